@@ -250,10 +250,6 @@ impl Group {
         self.node.change_pending(applied)
     }
 
-    pub fn lease(&self) -> &Lease {
-        &self.lease
-    }
-
     /// Whether this member leads, knows what is committed, nobody else can lead at `now`, and it is not
     /// about to hand its lead over.
     pub fn may_serve(&self, now: Mono) -> bool {
@@ -263,12 +259,19 @@ impl Group {
             && (self.has_lease(now) || crate::canary!(ServeWithoutLease))
     }
 
-    /// Whether nobody else can have been elected at `now`. Nobody ever is without the vote of an only voter, however late
-    /// it looks at its clock.
+    /// Whether nobody else can have been elected at `now`.
     fn has_lease(&self, now: Mono) -> bool {
+        self.is_only_voter() || self.lease.is_valid(self.node.term(), now)
+    }
+
+    /// When the lease of this leader ends; [`Mono::NEVER`] for an only voter, without whose vote nobody is elected.
+    pub fn lease_until(&self) -> Mono {
+        if self.is_only_voter() { Mono::NEVER } else { self.lease.until() }
+    }
+
+    fn is_only_voter(&self) -> bool {
         let Membership { voters, voters_outgoing, .. } = self.membership();
-        let is_only_voter = voters_outgoing.is_empty() && voters[..] == [self.node.id()];
-        is_only_voter || self.lease.is_valid(self.node.term(), now)
+        voters_outgoing.is_empty() && voters[..] == [self.node.id()]
     }
 
     /// Whether this member leads and could apply nothing of its log for long, though there is more: its disk

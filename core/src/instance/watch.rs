@@ -271,7 +271,7 @@ fn view(group: &Group, applied: LogIndex, member: InstanceId, now: Mono) -> Memb
         last: group.last_index(),
         commit: group.committed(),
         applied,
-        lease_until: group.may_serve(now).then(|| group.lease().until()),
+        lease_until: group.may_serve(now).then(|| group.lease_until()),
         voters: group.membership().voters.len(),
         is_voter: group.membership().voters.contains(&member),
         changing: group.membership().is_joint(),

@@ -22,7 +22,7 @@ pub struct LeaseCheck {
 
 impl Lease {
     fn runs_at(&self, now_ns: u64) -> bool {
-        self.until_true_ns.is_some_and(|until_ns| until_ns > now_ns)
+        self.until == Mono::NEVER || self.until_true_ns.is_some_and(|until_ns| until_ns > now_ns)
     }
 }
 
