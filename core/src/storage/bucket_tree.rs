@@ -56,7 +56,7 @@ impl<'a> Chain<'a> {
 }
 
 /// See the module.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct BucketTree {
     newest: PackedTree,
     older: OlderVersions,
@@ -252,7 +252,7 @@ impl DoubleEndedIterator for Rows<'_> {
 }
 
 /// Versions below the newest one, oldest first.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct OlderVersions {
     /// No list is empty.
     versions: BTreeMap<Key, Vec<Version>>,

@@ -4,6 +4,7 @@ mod bucket_tree;
 mod buckets;
 mod check;
 pub mod disk;
+mod dropped_buckets;
 mod intents;
 pub mod key;
 pub mod memory;

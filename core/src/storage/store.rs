@@ -22,19 +22,20 @@
 //!
 //! Everything here is the same on every replica, except how much garbage is left.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::bucket_tree::{BucketTree, Chain};
+use super::dropped_buckets::{DroppedBuckets, keys_behind};
 use super::intents::{Intents, LargeWrite};
 use super::key::{Key, KeyRef};
 use super::memory::allocation_bytes;
 use super::merge::Merge;
-use super::ordered::{ALL_KEYS, KeyRange, OrderedIndex};
+use super::ordered::{KeyRange, OrderedIndex};
 use super::queue::SegmentedQueue;
 use super::scan::BucketScan;
 use super::secondary::{IndexEntry, SecondaryIndex};
@@ -113,19 +114,15 @@ impl DroppedTable {
 pub(super) struct TableRows {
     pub table: TableId,
     /// Different for all rows that tables of a store ever had.
-    number: u64,
+    pub number: u64,
 }
 
 /// The keys of a table from a bucket on, in it only those behind a key.
 fn rows_of<'a>(
     table: &'a Table,
-    (first, after): (BucketId, Option<&[u8]>),
+    from: (BucketId, Option<&[u8]>),
 ) -> impl Iterator<Item = (BucketId, KeyRef<'a>, Chain<'a>)> {
-    let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-    table.buckets_from(first).flat_map(move |(bucket, tree)| {
-        let range = if bucket == first { (start, Bound::Unbounded) } else { ALL_KEYS };
-        tree.range(range).map(move |(key, chain)| (bucket, key, chain))
-    })
+    keys_behind(table.buckets_from(from.0), from)
 }
 
 /// A promise that garbage collection keeps what a reader as of some time needs, until it is dropped.
@@ -172,6 +169,8 @@ pub struct Store {
     holds: Vec<Weak<AsOf>>,
     /// Those of `holds` that need the tables there were, too, and the `table_changes` when they began.
     scans: Vec<(u64, Weak<AsOf>)>,
+    /// Where the scans of snapshots want copies of the buckets that are dropped.
+    dropped_buckets: Vec<Weak<RefCell<DroppedBuckets>>>,
     /// Reads below this may miss versions that were collected.
     readable_from: Timestamp,
     work: WorkMeter,
@@ -276,8 +275,14 @@ impl Store {
     pub fn drop_bucket(&mut self, bucket: BucketId) {
         let ids: Vec<TableId> = self.tables.keys().copied().collect();
         for id in ids {
-            let tree = self.tables.get_mut(&id).and_then(|table| table.take_bucket(bucket));
-            self.doomed.extend(tree.map(|tree| Doomed::Bucket { table: id, bucket, tree }));
+            if let Some(table) = self.tables.get_mut(&id)
+                && let Some(tree) = table.take_bucket(bucket)
+            {
+                for copies in self.dropped_buckets.iter().filter_map(Weak::upgrade) {
+                    copies.borrow_mut().keep(table.number(), bucket, &tree);
+                }
+                self.doomed.push_back(Doomed::Bucket { table: id, bucket, tree });
+            }
             // What fills an index must not meet rows of a bucket that is gone and came back.
             if self.building(id).is_some() {
                 self.finish_buckets(id);
@@ -777,6 +782,15 @@ impl Store {
         self.scans.retain(|(_, scan)| scan.strong_count() > 0);
         self.scans.push((self.table_changes, Rc::downgrade(&hold.0)));
         hold
+    }
+
+    /// Has buckets that are dropped from now on copied to what this returns, for as long as that lives.
+    pub(super) fn keep_dropped_buckets(&mut self) -> Rc<RefCell<DroppedBuckets>> {
+        let numbers = self.tables.values().map(Table::number);
+        let copies = Rc::new(RefCell::new(DroppedBuckets::of_tables(numbers)));
+        self.dropped_buckets.retain(|copies| copies.strong_count() > 0);
+        self.dropped_buckets.push(Rc::downgrade(&copies));
+        copies
     }
 
     /// Whether a hold is this store's.

@@ -1,17 +1,22 @@
 //! Making a snapshot's chunks.
 //!
 //! The scan goes through the tables there are when it begins, some keys at a time, while the log is applied. The rows of
-//! one that is dropped or truncated meanwhile stay for it, and it finds those that another table takes over.
+//! one that is dropped or truncated meanwhile stay for it, as do those of a bucket that leaves, and it finds those that
+//! another table takes over.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 use bytes::Bytes;
+use itertools::Itertools;
 
 use super::SnapshotMeta;
 use super::chunk::{ChunkRow, HEADER, Kind, begin, seal};
 use crate::base::{BucketId, LogIndex, TableId, Wire};
 use crate::seam::WorkKind;
 use crate::storage::bucket_tree::Chain;
+use crate::storage::dropped_buckets::DroppedBuckets;
 use crate::storage::key::{Key, KeyRef};
 use crate::storage::store::{Hold, Store, TableRows};
 use crate::storage::version::AsOf;
@@ -53,6 +58,7 @@ type Position = (TableId, BucketId, Key);
 pub struct SnapshotScan {
     at: AsOf,
     hold: Hold,
+    dropped: Rc<RefCell<DroppedBuckets>>,
     /// What is left to look at.
     tables: VecDeque<TableRows>,
     /// The last key looked at in the first of them.
@@ -74,9 +80,10 @@ impl SnapshotScan {
         );
         let at = meta.as_of();
         let hold = store.hold_tables(at);
+        let dropped = store.keep_dropped_buckets();
         let tables = store.table_rows().collect();
         let intents = store.open_intents_begin().map(|first| (first, 0));
-        SnapshotScan { at, hold, tables, after: None, intents, number: 1 }
+        SnapshotScan { at, hold, dropped, tables, after: None, intents, number: 1 }
     }
 
     /// Whether it was begun with this store: another state may have taken that one's place.
@@ -91,22 +98,41 @@ impl SnapshotScan {
         {
             return ScanStep::Outdated;
         }
-        let keys = self.tables.iter().enumerate().flat_map(|(nth, rows)| {
-            let after = self.after.as_ref().filter(|_| nth == 0);
-            let from = after.map(|(bucket, key)| (*bucket, Some(key.as_slice())));
-            let keys = store.keys_of(*rows, from.unwrap_or((BucketId(0), None)));
-            keys.map(|(bucket, key, chain)| (rows.table, bucket, key, chain))
-        });
-        let keys = keys.inspect(|_| store.work().add(WorkKind::Snapshot, 1));
-        let (chunk, last) = slice(self.at, keys, limits, self.number);
-        let Some((table, bucket, key)) = last else { return self.next_intents(store, limits) };
-        while self.tables.front().is_some_and(|rows| rows.table != table) {
-            self.tables.pop_front();
-        }
-        self.after = Some((bucket, key));
+        let (chunk, last) = self.next_rows(store, limits);
+        let Some(last) = last else { return self.next_intents(store, limits) };
+        self.move_to(last);
         let Some(chunk) = chunk else { return ScanStep::Nothing };
         self.number += 1;
         ScanStep::Chunk(chunk)
+    }
+
+    fn next_rows(&self, store: &Store, limits: SliceLimits) -> (Option<Bytes>, Option<Position>) {
+        let dropped = &*self.dropped.borrow();
+        let keys = self.tables.iter().enumerate().flat_map(|(nth, rows)| {
+            let after = self.after.as_ref().filter(|_| nth == 0);
+            let from =
+                after.map_or((BucketId(0), None), |(bucket, key)| (*bucket, Some(key.as_slice())));
+            // Where a bucket has come back, the copy of a key goes first: it has the scan's version.
+            let copied = dropped.keys_of(rows.number, from);
+            let keys = copied.merge_by(store.keys_of(*rows, from), |a, b| (a.0, a.1) <= (b.0, b.1));
+            keys.map(|(bucket, key, chain)| (rows.table, bucket, key, chain))
+        });
+        let keys = keys.inspect(|_| store.work().add(WorkKind::Snapshot, 1));
+        slice(self.at, keys, limits, self.number)
+    }
+
+    /// Notes the last key that was looked at, and frees the copies of buckets before it.
+    fn move_to(&mut self, (table, bucket, key): Position) {
+        let dropped = &mut *self.dropped.borrow_mut();
+        while let Some(rows) = self.tables.front() {
+            if rows.table == table {
+                dropped.release_below(rows.number, bucket);
+                break;
+            }
+            dropped.release(rows.number);
+            self.tables.pop_front();
+        }
+        self.after = Some((bucket, key));
     }
 
     fn next_intents(&mut self, store: &Store, limits: SliceLimits) -> ScanStep {

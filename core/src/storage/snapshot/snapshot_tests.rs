@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::file::{clean, list};
 use super::*;
-use crate::base::{GroupId, LogIndex, RowWrite, TableId, Term, Timestamp};
+use crate::base::{BucketId, GroupId, LogIndex, RowWrite, TableId, Term, Timestamp};
 use crate::seam::{Executor, Rng};
 use crate::storage::model_disk::ModelDisk;
 use crate::storage::store_tests::{put, table, write};
@@ -140,6 +140,8 @@ enum Change {
     Truncate(u32),
     /// The first one gets the rows of the other, which is gone then.
     Replace(u32, u32),
+    /// A bucket leaves, in all tables. Later writes to it are as if it had come back.
+    DropBucket(u16),
 }
 
 /// Whatever is dropped, truncated or replaced between two slices, and whatever comes behind it.
@@ -148,7 +150,7 @@ fn a_table_changed_during_the_scan_is_in_the_snapshot_as_it_was() {
     let one = SliceLimits { bytes: 1, keys: 1 };
     let changes = [1, 2, 3].into_iter().flat_map(|id| [Change::Drop(id), Change::Truncate(id)]);
     let changes = changes.chain([Change::Replace(1, 2), Change::Replace(2, 1)]);
-    let changes: Vec<Change> = changes.collect();
+    let changes: Vec<Change> = changes.chain([0, 3].map(Change::DropBucket)).collect();
     for (change, before) in (0..70u64).flat_map(|before| changes.iter().map(move |c| (*c, before)))
     {
         let mut writes = written(before, 60);
@@ -158,9 +160,13 @@ fn a_table_changed_during_the_scan_is_in_the_snapshot_as_it_was() {
         let mut chunks = vec![meta.to_chunk()];
         for slice in 0u64.. {
             match change {
+                Change::DropBucket(bucket) if slice == before + 9 => {
+                    writes.store.drop_bucket(BucketId(bucket));
+                }
                 _ if slice != before => {}
                 Change::Drop(id) => writes.store.drop_table(TableId(id)),
                 Change::Truncate(id) => writes.store.truncate_table(TableId(id)),
+                Change::DropBucket(bucket) => writes.store.drop_bucket(BucketId(bucket)),
                 Change::Replace(id, rows) => {
                     writes.store.replace_table(table(id, id == 1), TableId(rows));
                     // What has taken them over may go as well.
