@@ -239,13 +239,16 @@ impl ShardMember {
         self.gates.committed(committed);
     }
 
-    /// Applies the log's tail to memory, up to the first schema change that is not committed.
+    /// Applies the log's tail to memory, up to the first change of the schema or of buckets that is not applied: writes behind
+    /// it must not overtake it.
     fn speculate(&mut self) {
         while !self.budget.is_spent() && self.speculated < self.group.last_index() {
             let next = LogIndex(self.speculated.0 + 1);
             let Some(entry) = self.group.node().entry(next) else { break };
             if entry.kind == EntryKind::Normal {
-                if ShardEntry::is_schema(&entry.data) || self.waits_for_intents(&entry) {
+                let is_change =
+                    ShardEntry::is_schema(&entry.data) || ShardEntry::is_buckets(&entry.data);
+                if is_change || self.waits_for_intents(&entry) {
                     break;
                 }
                 crate::sometimes!("shard: a new leader runs the tail of its log");
