@@ -57,7 +57,10 @@ impl State {
         let shard = self.shard.as_ref().filter(|_| run.held.is_some());
         if shard.is_some_and(|shard| !run.reads.borrow().holds_since(&shard.store, run.at)) {
             crate::sometimes!("transaction: rows changed while they were looked for to be locked");
-            return Some(End::Outdated);
+            return Some(match self.reads_fixed_snapshot(run) {
+                true => End::Ran((Err(read_changed()), wait)),
+                false => End::Outdated,
+            });
         }
         let locks = &mut self.transactions.locks;
         let in_the_way = locks.in_the_way_of(run.locked.borrow().iter().cloned(), run.who, shares);

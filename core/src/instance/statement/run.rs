@@ -183,13 +183,22 @@ impl State {
         tables.map(|table| store.and_then(|store| store.shape_of(*table))).collect()
     }
 
+    /// Whether a statement reads its transaction's snapshot of all replica sets. That never moves on: run again, the
+    /// statement would find the same rows.
+    pub fn reads_fixed_snapshot(&self, run: &Run<'_>) -> bool {
+        run.within.is_some_and(|progress| self.transactions.has_fixed_snapshot(progress.id))
+    }
+
     /// Whether the tables of a statement were written to, or redefined, since it began, here or where rows of them have gone
     /// that it may have read.
+    ///
+    /// Writes do not count on a [fixed snapshot](State::reads_fixed_snapshot): its commit validates what it has read.
     pub fn is_outdated(&self, run: &Run<'_>) -> bool {
         let Some(shard) = &self.shard else { return true };
         let touches = &run.statement.prepared.touches;
         let mut tables = touches.reads.iter().chain(&touches.writes);
-        let changed = tables.any(|table| shard.store.newest_write(*table) > run.at)
+        let is_written = tables.any(|table| shard.store.newest_write(*table) > run.at);
+        let changed = is_written && !self.reads_fixed_snapshot(run)
             || run
                 .held
                 .as_ref()

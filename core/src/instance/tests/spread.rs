@@ -534,6 +534,44 @@ fn a_busy_table_is_read_as_of_one_moment() {
     }
 }
 
+/// Begins a transaction whose first statement others overtake until it takes a snapshot of all replica sets.
+fn begin_on_a_fixed_snapshot(world: &mut World) {
+    let there = one_of_each(world, 2)[1];
+    assert!(world.says(0, A, "begin", "BEGIN"));
+    world.query(0, A, "select sum(balance) from account");
+    let write = format!("update account set balance = balance + 1 where id = {there}");
+    world.query(1, B, &write);
+    while world.answer(0, A).is_none() {
+        world.run(Duration::from_micros(100));
+        if world.answer(1, B).is_some() {
+            world.query(1, B, &write);
+        }
+    }
+    world.run(Duration::from_secs(6));
+    assert!(world.state(0, |s| s.transactions.has_pinned_buckets(s.now.mono)));
+}
+
+/// Run again, it would see the same rows for ever, and keep all other writers of its table waiting.
+#[test]
+fn a_long_change_on_a_fixed_snapshot_comes_to_an_end() {
+    let mut world = sets(2);
+    (0..2).for_each(|at| world.connect(at, B));
+    let create = "create table g (id int primary key, v int) distributed globally";
+    let fill = "insert into g select generate_series(1, 20000), 0";
+    world.expect(0, A, &[(create, "CREATE TABLE"), (fill, "INSERT 0 20000")]);
+    let overtake = [("update g set v = v + 1 where id = 7", "UPDATE 1")];
+    begin_on_a_fixed_snapshot(&mut world);
+    world.expect(0, B, &overtake);
+    world.expect(
+        0,
+        A,
+        &[("update g set v = 9 where v = 0 and id % 1000 = 7", "UPDATE 20"), ("commit", "40001")],
+    );
+    begin_on_a_fixed_snapshot(&mut world);
+    world.expect(0, B, &overtake);
+    world.expect(0, A, &[("select id from g where v = 1 for update", "40001")]);
+}
+
 /// Rows that are here come without any wait, and are no reason for others to wait all the same.
 #[test]
 fn a_long_statement_over_replica_sets_takes_many_turns() {
