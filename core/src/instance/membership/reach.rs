@@ -32,8 +32,8 @@ use crate::seam::{Effect, Lane, Mono, PeerAddr};
 
 /// Silence of this many periods means that one instance does not hear another.
 const SILENT_PERIODS: u32 = 4;
-/// How long a request that left before a detour was found may go on without a word of it: whoever works on one says so
-/// more often.
+/// How long a request may go on without a word of it where the link is broken: either side may have missed the detour.
+/// Whoever works on a request says so more often.
 const LOST_PATIENCE: Duration = NOTICE_PERIOD.saturating_mul(3);
 
 impl State {
@@ -63,14 +63,13 @@ impl State {
             Some((address.clone(), via.clone()))
         };
         let detours: BTreeMap<_, _> = others.iter().filter_map(detour).collect();
+        for (id, address) in &others {
+            if detours.contains_key(address) || self.reach.detours.contains_key(address) {
+                self.requests.link_down(*id, now + LOST_PATIENCE);
+            }
+        }
         if detours != self.reach.detours {
             tracing::info!(?detours, "links are broken for some: other ways to reach them");
-            let until = now + LOST_PATIENCE;
-            for (id, address) in &others {
-                if detours.get(address) != self.reach.detours.get(address) {
-                    self.requests.link_down(*id, until);
-                }
-            }
             self.reach.detours = detours;
         }
     }
