@@ -24,6 +24,8 @@ pub struct Parameter {
 
 /// Seconds without a sign of life after which an instance is marked Offline.
 pub const AUTO_OFFLINE_TIMEOUT: &str = "governor_auto_offline_timeout";
+/// Seconds between two transfers of leadership that even out the leaders of failure domains; 0 for none.
+pub const BALANCE_LEADERS_PERIOD: &str = "governor_balance_leaders_period";
 /// Buckets that move to another replica set in one step, at most.
 pub const BUCKETS_AT_ONCE: &str = "governor_buckets_at_once";
 /// Log entries a learner may be behind and still be made a voter.
@@ -46,7 +48,7 @@ const fn parameter(
 }
 
 /// Every parameter, by name.
-pub static PARAMETERS: [Parameter; 9] = [
+pub static PARAMETERS: [Parameter; 10] = [
     parameter(PASSWORD_DIGITS, ValueKind::Bool, "true", "A new password needs a digit."),
     parameter(PASSWORD_LOWERCASE, ValueKind::Bool, "true", "A new password needs a small letter."),
     parameter(
@@ -67,6 +69,12 @@ pub static PARAMETERS: [Parameter; 9] = [
         ValueKind::Number(1, 86_400),
         "5",
         "Seconds of silence after which an instance is marked Offline.",
+    ),
+    parameter(
+        BALANCE_LEADERS_PERIOD,
+        ValueKind::Number(0, 86_400),
+        "30",
+        "Seconds between two leaders that move to a failure domain with fewer; 0 leaves them where they are.",
     ),
     parameter(
         BUCKETS_AT_ONCE,

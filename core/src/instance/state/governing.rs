@@ -22,6 +22,8 @@ pub struct Governing {
     /// Since the last plan a fact changed, a step ended, or this instance began to lead.
     pub dirty: bool,
     pub planned_at: LogIndex,
+    /// When the leaders of failure domains were last compared.
+    pub balanced_at: Mono,
     pub next_report: Mono,
     pub last_report: Vec<GroupReport>,
     /// The ring's leader when the last report was sent.
@@ -68,6 +70,7 @@ impl Governing {
     pub fn begin(&mut self, now: Mono, expected: impl Iterator<Item = InstanceId>) {
         self.groups.clear();
         self.commit_samples.clear();
+        self.balanced_at = now;
         self.heard = expected.map(|id| (id, Heard::first(now, false, true))).collect();
         self.dirty = true;
     }

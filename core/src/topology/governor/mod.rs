@@ -14,12 +14,14 @@
 //!               rows to be checked by all shards together ─► CheckRows ─► DdlCommit, or DdlAbort
 //! ```
 //!
-//! Replica-set failover is not here: that is Raft, and needs no governor.
+//! Replica-set failover is not here: that is Raft, and needs no governor. It only [spreads the leaders](balance_leaders)
+//! over failure domains afterwards.
 //!
 //! The caller carries out steps and calls again after something changed, at most once a turn. A
 //! proposal in flight will be planned again; the caller skips a step equal to one still in flight.
 
 mod buckets;
+mod leaders;
 mod membership;
 mod schema;
 mod states;
@@ -28,6 +30,7 @@ pub mod view;
 use super::ddl::{RowCheck, SchemaChange};
 use super::entry::RingEntry;
 use crate::base::{CatalogVersion, GroupId, InstanceId};
+pub use leaders::{balance_leaders, balancing_period};
 pub use view::{GovernorView, GroupFacts, InstanceFacts, silence_tolerated};
 
 use std::collections::BTreeSet;

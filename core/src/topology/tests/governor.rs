@@ -16,7 +16,9 @@ use crate::seam::Now;
 use crate::storage::MemoryUse;
 use crate::topology::config;
 use crate::topology::ddl::{CreateTableRequest, DdlRequest, ObjectKind, SchemaOp};
-use crate::topology::governor::{GovernorView, GroupFacts, InstanceFacts, Step, plan};
+use crate::topology::governor::{
+    GovernorView, GroupFacts, InstanceFacts, Step, balance_leaders, plan,
+};
 use crate::topology::model::BucketRange;
 use crate::topology::users::ADMIN;
 
@@ -73,6 +75,10 @@ impl World {
     }
 
     fn plan(&self) -> Vec<Step> {
+        plan(&self.view())
+    }
+
+    fn view(&self) -> GovernorView<'_> {
         let facts = |id: &InstanceId, up: bool| InstanceFacts {
             reachable: up,
             for_time: Duration::from_secs(60),
@@ -83,12 +89,12 @@ impl World {
                 resident: 0,
             },
         };
-        plan(&GovernorView {
+        GovernorView {
             now: Now::default(),
             ring: &self.ring,
             instances: self.up.iter().map(|(id, up)| (*id, facts(id, *up))).collect(),
             groups: self.groups.clone(),
-        })
+        }
     }
 
     fn carry_out(&mut self, step: Step) {
@@ -263,6 +269,13 @@ impl World {
                     self.carry_out(step);
                 }
             }
+            "balance" => {
+                self.settle();
+                if let Some(step) = balance_leaders(&self.view()) {
+                    writeln!(out, "  {step}").unwrap();
+                    self.carry_out(step);
+                }
+            }
             "settle" => {
                 self.settle();
                 out.push_str(&self.show());
@@ -314,6 +327,7 @@ scripts! {
     a_schema_change_waits_for_a_shard_without_a_leader,
     a_schema_change_does_not_wait_for_a_shard_without_buckets,
     an_instance_too_many_opens_a_second_replica_set_and_can_be_expelled_with_it,
+    leaders_spread_over_the_failure_domains_that_are_up,
     the_fourth_of_four_follows_the_ring_without_a_vote,
     of_five_instances_one_is_expelled_and_another_loses_its_vote_only,
     an_offline_voter_of_the_ring_stays_its_learner_when_the_fourth_takes_its_vote,
