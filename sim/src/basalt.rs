@@ -1,7 +1,6 @@
 //! The database itself as the system under test.
 
 use std::marker::PhantomData;
-use std::ops::Range;
 use std::time::Duration;
 
 use basalt_core::base::codec::CodecResult;
@@ -13,7 +12,10 @@ use basalt_core::storage::wal::WAL_DIR;
 use basalt_core::topology::placement::voter_count;
 use bytes::Bytes;
 
-use crate::node::{GroupView, Identity, Inspectable, Node, SCHEMA_BEHIND, SNAPSHOTS_READ, Votes};
+use crate::node::{
+    BUCKETS_LEAVING, GroupView, Identity, Inspectable, Node, Ownership, PREPARED, SCHEMA_BEHIND,
+    SNAPSHOTS_READ, Votes,
+};
 use crate::workload::{NoWire, PgWire, Wire};
 
 /// One instance of Basalt, and how its clients speak.
@@ -99,9 +101,9 @@ impl<W: Spoken> Node for Basalt<W> {
         id: u64,
         from: GroupId,
         to: GroupId,
-        buckets: Range<u16>,
+        buckets: &[BucketId],
     ) -> Option<Bytes> {
-        let what = PartRequest::Move { buckets: buckets.map(BucketId).collect(), to };
+        let what = PartRequest::Move { buckets: buckets.to_vec(), to };
         Some(self.request(id, RequestKind::Part { group: from, what }))
     }
 
@@ -181,6 +183,15 @@ impl<W> Inspectable for Basalt<W> {
         });
     }
 
+    fn ownership_version(&self) -> Option<u64> {
+        self.instance.ownership_version()
+    }
+
+    fn ownership(&self) -> Option<Ownership> {
+        let (group, applied, buckets) = self.instance.owned_buckets()?;
+        Some(Ownership { group, applied, buckets })
+    }
+
     fn check_stores(&self) -> Result<(), String> {
         self.instance.check_stores()
     }
@@ -199,6 +210,8 @@ impl<W> Inspectable for Basalt<W> {
             ("steps of the governor under way", kept.steps, 0),
             ("statements that make others wait", kept.alone, 0),
             ("open transactions", kept.transactions, 0),
+            (PREPARED, kept.prepared, 0),
+            (BUCKETS_LEAVING, kept.buckets_leaving, 0),
             ("locked rows", kept.locked_rows, 0),
             ("bytes that statements keep", kept.statement_bytes, 0),
             ("bytes of writes not committed", kept.uncommitted_bytes, 0),
@@ -234,6 +247,10 @@ impl<W> Inspectable for Basalt<W> {
             complete += usize::from(is_complete && !member.changing);
         });
         self.is_ready() && complete == 2
+    }
+
+    fn is_log_durable(&self) -> bool {
+        self.instance.is_log_durable()
     }
 
     fn is_ready(&self) -> bool {

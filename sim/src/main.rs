@@ -403,8 +403,7 @@ fn run_sweep(
     which: &Subject,
 ) -> Result<u8, String> {
     let names: Vec<&str> = match scenario {
-        // What moves buckets is to be asked for by its name: TRUNCATE is not of one moment there yet.
-        "all" => SCENARIOS.iter().map(|s| s.name).filter(|name| *name != "spread").collect(),
+        "all" => SCENARIOS.iter().map(|s| s.name).collect(),
         one => vec![one],
     };
     // Complains now rather than on a worker.

@@ -41,12 +41,46 @@ const HOMES: &[(&str, &[&str])] = &[
     ),
     ("clock", &["KeepLeaseOnTransfer", "RunOldPlan"]),
     ("dc3", &["ServeOldCatalog"]),
+    (
+        "rebalance",
+        &[
+            "ServeLeavingBucket",
+            "MoveDropsRow",
+            "KeepRowsOfFailedMove",
+            "MoveDuringSchemaChange",
+            "IndexOfOneSet",
+            "ServeForeignBucket",
+            "ScanMissesBuckets",
+            "SnapshotOmitsTransactions",
+        ],
+    ),
+    (
+        "txn",
+        &[
+            "OwnBeforeGiven",
+            "SendRowsEarly",
+            "IgnoreBucketMoves",
+            "ReadBeforeArrival",
+            "SkipReadValidation",
+            "TornSnapshot",
+            "ReadPastPrepared",
+            "SnapshotWithoutFreeze",
+            "SnapshotWithoutDrain",
+            "VoteBeforeDurable",
+            "DecideBeforeDurable",
+            "AbortWithoutAnchor",
+            "ForgetDecisionEarly",
+            "PresumeCommit",
+            "NeverAskAnchor",
+            "IgnoreDistributedDeadlock",
+            "KeepUncommittedPrepare",
+        ],
+    ),
+    ("bulk", &["CommitInOneTurn"]),
+    ("storm", &["CommitOrphanedIntents"]),
     // These take statements over many rows.
     ("calm-big", &["SliceWritesBlindly", "LockNothing"]),
 ];
-
-/// Bugs that hundreds of seeds do not find: the test that all are found leaves them out.
-pub const SELDOM_FOUND: &[&str] = &["CommitHalf"];
 
 impl Mutant {
     /// Whether it is this check's business to find the bug.

@@ -1,10 +1,9 @@
 //! What the world runs: a state machine behind the seam, and what the checks may ask it.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use basalt_core::base::codec::CodecResult;
-use basalt_core::base::{GroupId, InstanceId, LogIndex, Term};
+use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use basalt_core::seam::{Effects, Event, Mono, Now, PeerAddr, Traced, TurnWork};
 use bytes::Bytes;
 
@@ -37,6 +36,9 @@ pub const FILES: &str = "open files";
 pub const SNAPSHOTS_READ: &str = "snapshots open for followers";
 /// The resource that counts where the rows' schema is not the one of the ring.
 pub const SCHEMA_BEHIND: &str = "changes of the schema that rows do not have";
+/// The resources that only the leader of a replica set can release: a member that is cut off keeps them.
+pub const PREPARED: &str = "prepared transactions";
+pub const BUCKETS_LEAVING: &str = "buckets on their way";
 
 /// A state machine under test.
 pub trait Node: Inspectable + Sized {
@@ -82,7 +84,7 @@ pub trait Node: Inspectable + Sized {
         _id: u64,
         _from: GroupId,
         _to: GroupId,
-        _buckets: Range<u16>,
+        _buckets: &[BucketId],
     ) -> Option<Bytes> {
         None
     }
@@ -137,6 +139,15 @@ impl std::fmt::Display for GroupView {
     }
 }
 
+/// The buckets that a replica set serves as of an applied index.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Ownership {
+    pub group: GroupId,
+    pub applied: LogIndex,
+    /// In ascending order.
+    pub buckets: Vec<BucketId>,
+}
+
 /// What the checks may ask. A machine without groups answers nothing and is checked from outside.
 pub trait Inspectable {
     /// Adds a view of each group it is a member of.
@@ -166,6 +177,16 @@ pub trait Inspectable {
     ) {
     }
 
+    /// A number that changes whenever its [`Inspectable::ownership`] does; `None` where it knows of no buckets.
+    fn ownership_version(&self) -> Option<u64> {
+        None
+    }
+
+    /// The buckets of its replica set.
+    fn ownership(&self) -> Option<Ownership> {
+        None
+    }
+
     /// Whether its rows, their indexes and its count of bytes fit together. Looks at every row.
     ///
     /// # Errors
@@ -185,6 +206,11 @@ pub trait Inspectable {
     /// Whether a cluster of so many instances is complete, as far as it knows.
     fn is_formed(&self, _instances: usize) -> bool {
         self.is_ready()
+    }
+
+    /// Whether none of its writes waits for room on a full disk, or for its turn.
+    fn is_log_durable(&self) -> bool {
+        true
     }
 
     /// Whether it runs: it is through with its recovery.

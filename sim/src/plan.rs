@@ -214,6 +214,7 @@ impl Plan {
             (Extra::Keyless, self.limits.contains_key(KEYLESS)),
             (Extra::SpreadItems, self.limits.contains_key(SPREADS_ITEMS)),
             (Extra::MovingBuckets, self.limits.contains_key(MOVES_BUCKETS)),
+            (Extra::FixedLeaders, self.faults.is_empty() && self.topology.has_several_sets()),
         ];
         all.into_iter().filter(|(_, needed)| *needed).map(|(extra, _)| extra).collect()
     }

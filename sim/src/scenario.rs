@@ -12,15 +12,16 @@
 //! | `everything` | all that is survivable | combinations |
 //! | `forever` | a minority lost, cut off or on bad disks, or nobody hears all, for good | what never heals |
 //! | `beyond-budget` | more than a cluster survives | stop or refuse, never lie |
-//! | `spread` | network, clients, kills | buckets that move, transactions over several replica sets |
+//! | `rebalance` | network, clients, kills | buckets that move between two to eight replica sets |
+//! | `txn` | instances stop at the steps of commits, leaders are cut off | busy transactions over several replica sets |
+//! | `membership` | kills, stops, cuts | whole replica sets that join and leave |
 //!
 //! Work takes time, in every fourth seed several times as much. In part of the seeds of each there are more
 //! instances than one replica set takes, and in part of them instances have too little room for what clients ask. In
 //! every other one the founder is told of nobody, as an operator leaves it. A few clients of each run transactions of
 //! several statements, but where a table grows to a million rows. In part of those of `net`, `disk`, `clock`, `dc3`
 //! and `everything` only a core of the cluster heals, and the rest stays as broken as it is. Where rows are in several
-//! replica sets and anything fails, buckets move to and fro, and instances stop at the steps of commits. In part of those of
-//! `spread` an instance leaves for good, with its replica set.
+//! replica sets and anything fails, buckets move to and fro, and instances stop at the steps of commits.
 
 use std::collections::BTreeMap;
 
@@ -34,8 +35,9 @@ use crate::plan::{
     TIMEOUT_MS, TIMES_SLOWER, Topology,
 };
 use crate::workload::{
-    Mix, Op, ROWS_OF_SETUP, draw_bulk, draw_bulk_blocks, draw_clients, draw_fill, draw_followers,
-    draw_hot, draw_transactions, draw_visitors,
+    Mix, Op, ROWS_OF_SETUP, draw_bank, draw_bulk, draw_bulk_blocks, draw_clients, draw_fill,
+    draw_followers, draw_hot, draw_slow_transactions, draw_transactions, draw_truncations,
+    draw_visitors,
 };
 
 /// One scenario.
@@ -57,7 +59,9 @@ enum Shape {
     ThreeDcs,
     Forever,
     BeyondBudget,
-    Spread,
+    Rebalance,
+    Transactions,
+    Membership,
 }
 
 const ALL_AREAS: &[Area] = &[
@@ -157,11 +161,25 @@ pub const SCENARIOS: &[Scenario] = &[
         shape: Shape::BeyondBudget,
     },
     Scenario {
-        name: "spread",
+        name: "rebalance",
         what: "buckets move between replica sets while links fail and processes die",
         areas: &[Area::Network, Area::Client],
         also: &[Kind::ProcessKill, Kind::ProcessPause, Kind::ProcessStop],
-        shape: Shape::Spread,
+        shape: Shape::Rebalance,
+    },
+    Scenario {
+        name: "txn",
+        what: "busy transactions over several replica sets, whose instances stop at the steps of commits",
+        areas: &[],
+        also: &[Kind::NetDelay, Kind::NetJitter, Kind::NetIsolateLeader, Kind::DiskLoseUnsynced],
+        shape: Shape::Transactions,
+    },
+    Scenario {
+        name: "membership",
+        what: "whole replica sets join and are expelled while links fail and processes die",
+        areas: &[],
+        also: &[Kind::NetDelay, Kind::NetHalves, Kind::ProcessKill, Kind::ProcessStop],
+        shape: Shape::Membership,
     },
 ];
 
@@ -191,8 +209,8 @@ const FILL_CLIENTS: u16 = 4;
 /// One in so many runs of `calm-big` is of the largest kind: what the others find, they find sooner.
 const BIGGEST_EVERY: u64 = 12;
 
-/// In one in so many runs, instances that are killed come back at other addresses. Not where one may lose its data: one
-/// without data at a new address is nobody's successor, and the cluster waits for its old self.
+/// In one in so many runs, instances that are killed come back at other addresses. Not where one may lose its data, or
+/// die while it joins: one without data at a new address is nobody's successor, and the cluster waits for its old self.
 const MOVES_EVERY: u64 = 5;
 
 /// What the parts of a plan are drawn from. Each part has forks of `root` by names of its own, so none shifts another.
@@ -213,6 +231,7 @@ pub fn plan(scenario: &Scenario, seed: u64, abilities: Abilities) -> Plan {
     let chaos_ms = match scenario.shape {
         Shape::Big => 20_000,
         Shape::Storm => 4_000,
+        Shape::Transactions => root.fork("length").range(4, 8) * 1_000,
         _ => root.fork("length").range(4, 20) * 1_000,
     };
     let fills =
@@ -222,11 +241,7 @@ pub fn plan(scenario: &Scenario, seed: u64, abilities: Abilities) -> Plan {
     let mut clients = draw_all_clients(&draft, !faults.is_empty());
     let mut limits = draw_limits_for(&draft, &clients, &faults);
     if abilities.has_members && topology.has_several_sets() && !allowed.is_empty() {
-        // Where memory is short, the others cannot take its rows.
-        let may_leave = scenario.shape == Shape::Spread
-            && topology.copies() == 1
-            && !limits.contains_key("memory_bytes");
-        faults.extend(several_sets::draw(topology, may_leave, chaos_ms, root));
+        faults.extend(draw_faults_of_sets(&draft, &limits));
     }
     let slow = draw_sequences(&draft, &allowed, &mut faults, &mut limits);
     if abilities.mix == Mix::Sql && !fills {
@@ -258,7 +273,8 @@ pub fn plan(scenario: &Scenario, seed: u64, abilities: Abilities) -> Plan {
         limits,
         topology: topology.clone(),
         faults,
-        buggify: knobs.below(4) == 0,
+        // A storm is to find transactions that are half in the log, and only rare ways split small ones.
+        buggify: (knobs.below(4) == 0) != (scenario.shape == Shape::Storm),
         passwords: knobs.below(8) == 0,
         founder_is_told_of_nobody,
         core,
@@ -290,11 +306,29 @@ fn draw_faults(draft: &Draft<'_>) -> (Vec<Kind>, Vec<Fault>) {
         faults.extend(permanent_fault(topology, &budget, chaos_ms, &mut rng));
     }
     let keeps_copies = faults.iter().all(|fault| fault.kind.damage() == Damage::None);
-    if abilities.has_members && keeps_copies && root.fork("moves").below(MOVES_EVERY) == 0 {
+    let joins = scenario.shape == Shape::Membership
+        || faults.iter().any(|fault| fault.kind == Kind::LateJoin);
+    if abilities.has_members && keeps_copies && !joins && root.fork("moves").below(MOVES_EVERY) == 0
+    {
         let killed = faults.iter_mut().filter(|fault| fault.kind == Kind::ProcessKill);
         killed.for_each(|fault| fault.kind = Kind::ProcessMoved);
     }
     (allowed, faults)
+}
+
+/// The faults that show only where rows are in several replica sets.
+fn draw_faults_of_sets(draft: &Draft<'_>, limits: &BTreeMap<String, u64>) -> Vec<Fault> {
+    let Draft { scenario, topology, chaos_ms, root, .. } = *draft;
+    let gap_ms = if scenario.shape == Shape::Transactions { 1_000 } else { 4_000 };
+    let mut faults = if scenario.shape == Shape::Membership {
+        // Where memory is short, the others cannot take its rows.
+        let may_leave = !limits.contains_key("memory_bytes");
+        several_sets::joins_or_leaves(topology, may_leave, chaos_ms, &mut root.fork("members"))
+    } else {
+        several_sets::moves(gap_ms / 2, chaos_ms, &mut root.fork("bucket moves"))
+    };
+    faults.extend(several_sets::steps(topology, gap_ms, chaos_ms, &mut root.fork("steps")));
+    faults
 }
 
 /// Clients whose statements are transactions of their own, and those that change thousands of rows at once.
@@ -312,18 +346,25 @@ fn draw_all_clients(draft: &Draft<'_>, has_faults: bool) -> Vec<ClientPlan> {
     };
     let mut clients = match scenario.shape {
         Shape::Storm => draw_hot(abilities.mix, count, ops, &mut rng),
+        Shape::Transactions => draw_bank(abilities.mix, chaos_ms, topology, &mut rng),
         _ => draw_clients(abilities.mix, count, ops, chaos_ms, topology, &mut rng),
     };
     if abilities.mix != Mix::Sql {
         return clients;
+    }
+    if topology.has_several_sets() {
+        draw_truncations(&mut clients, &mut root.fork("truncations"));
     }
     if has_faults {
         draw_followers(&mut clients, &mut root.fork("followers"));
     }
     let mut rng = root.fork("bulk");
     if scenario.shape == Shape::Bulk || rng.below(BULK_EVERY) == 0 {
-        let is_large = matches!(scenario.shape, Shape::Bulk | Shape::Spread);
-        let rows = if is_large { BULK_ROWS } else { BULK_ROWS / 4 };
+        let rows = match scenario.shape {
+            Shape::Bulk if root.fork("huge").below(HUGE_EVERY) == 0 => HUGE_ROWS,
+            Shape::Bulk | Shape::Rebalance => BULK_ROWS,
+            _ => BULK_ROWS / 4,
+        };
         let mut bulk = draw_bulk(rows, chaos_ms, topology, &mut rng);
         draw_bulk_blocks(&mut bulk, &mut root.fork("bulk blocks"));
         clients.extend(bulk);
@@ -360,7 +401,7 @@ fn draw_limits_for(
         limits.extend(draw_slices(clients, &mut root.fork("slices")));
         limits.extend(draw_tightness(clients, &mut root.fork("tightness")));
     }
-    if scenario.shape == Shape::Spread {
+    if matches!(scenario.shape, Shape::Rebalance | Shape::Membership) {
         limits.insert(MOVES_BUCKETS.to_owned(), 1);
     }
     limits.extend(draw_connections(topology, clients, &mut root.fork("connections")));
@@ -377,7 +418,9 @@ fn draw_sequences(
 ) -> Option<u16> {
     let Draft { abilities, topology, chaos_ms, root, .. } = *draft;
     let mut rng = root.fork("hand-overs");
-    let may_hand_over = abilities.has_members && allowed.contains(&Kind::NetDelay);
+    // A sequence may take the place of all other faults, and some scenarios are about theirs.
+    let has_own = matches!(draft.scenario.shape, Shape::Transactions | Shape::Membership);
+    let may_hand_over = abilities.has_members && allowed.contains(&Kind::NetDelay) && !has_own;
     if !may_hand_over || topology.copies() <= 2 || rng.below(SEQUENCES_EVERY) != 0 {
         return None;
     }
@@ -408,6 +451,9 @@ fn draw_others(draft: &Draft<'_>, slow: Option<u16>, first: usize) -> Vec<Client
     let Draft { topology, chaos_ms, root, .. } = *draft;
     let mut rng = root.fork("transactions");
     let mut others = draw_transactions(slow.is_some(), chaos_ms, topology, &mut rng);
+    if slow.is_some() || draft.scenario.shape == Shape::Transactions {
+        draw_slow_transactions(&mut others, &mut root.fork("slow transactions"));
+    }
     if slow.is_some() {
         // They have to be under way when the lead changes.
         for client in &mut others {
@@ -473,14 +519,18 @@ fn draw_topology(shape: Shape, rng: &mut Rng) -> Topology {
     }
 }
 
-/// Draws more instances than one replica set takes, so that rows are in several: always in `spread`, otherwise in every
-/// fourth seed. Returns their number, and the replication factor.
+/// Instances and replication factors that make two to eight full replica sets.
+const SEVERAL_SETS: &[(usize, usize)] =
+    &[(2, 1), (2, 1), (3, 1), (3, 1), (5, 1), (8, 1), (4, 2), (6, 3), (6, 3), (6, 3), (9, 3)];
+
+/// Draws more instances than one replica set takes, so that rows are in several: always in the scenarios about
+/// that, otherwise in every fourth seed. Returns their number, and the replication factor.
 fn more_than_the_factor(shape: Shape, rng: &mut Rng) -> Option<(usize, usize)> {
     let all: &[(usize, usize)] = match shape {
         // One in each data centre, twice.
         Shape::ThreeDcs => &[(6, 3)],
-        Shape::Spread => {
-            return rng.choose(&[(2, 1), (3, 1), (4, 2), (6, 3), (6, 3), (9, 3)]).copied();
+        Shape::Rebalance | Shape::Transactions | Shape::Membership => {
+            return rng.choose(SEVERAL_SETS).copied();
         }
         Shape::Storm => return None,
         // No replica set may be too small to lose one.
@@ -642,6 +692,9 @@ const FOUNDER_ALONE_EVERY: u64 = 2;
 const BULK_EVERY: u64 = 8;
 /// Rows that such a client adds at once, at most: several turns' work.
 const BULK_ROWS: u64 = 6_000;
+/// In one of so many seeds of `bulk` they are more than any one turn may take.
+const HUGE_EVERY: u64 = 16;
+const HUGE_ROWS: u64 = 24_000;
 
 /// In one of so many seeds all machines are slower.
 const SLOW_EVERY: u64 = 4;

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use crate::check::Check;
 use crate::faults::Kind;
-use crate::mutants::{Mutant, SELDOM_FOUND, hunt, mutants};
+use crate::mutants::{hunt, mutants};
 use crate::plan::{Fault, Plan};
 use crate::repeat::{ECHO_PREFIX, Window, compare, echo};
 use crate::run::{run, subject};
@@ -71,8 +71,7 @@ fn each_planted_bug_of_the_database_is_found_by_a_fitting_check() {
     let abilities = subject("basalt").expect("the database");
     let make = |seed: u64, name: &str| plan(Scenario::by_name(name).unwrap(), seed, abilities);
     let mut missed = Vec::new();
-    let is_sought = |mutant: &Mutant| !SELDOM_FOUND.contains(&mutant.name);
-    for mutant in mutants("basalt").into_iter().filter(is_sought) {
+    for mutant in mutants("basalt") {
         let caught = hunt(mutant, SEEDS_MAX, &make);
         println!("{:<20} {:<10} {:?}", mutant.name, mutant.home, caught.by_fitting);
         if caught.by_fitting.is_none_or(|catch| catch.seeds > SEEDS_MAX) {
@@ -106,7 +105,7 @@ fn the_database_passes_every_scenario() {
 }
 
 /// Plans that found what hardly any other does.
-const RARE: [(&str, u64); 12] = [
+const RARE: [(&str, u64); 11] = [
     // A snapshot's file was gone before a slow follower had pulled it.
     ("everything", 1484),
     // A new leader cut the log of the ring under a member with a full disk, which led the rows.
@@ -128,8 +127,6 @@ const RARE: [(&str, u64); 12] = [
     ("net", 24),
     // As many buckets came as left while a statement looked at all rows.
     ("clock", 108),
-    // An index that another session added at the same time, and that the rows were against.
-    ("spread", 26),
     // A request that left just before the way to its leader broke for good.
     ("forever", 21_000_023),
 ];

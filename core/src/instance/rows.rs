@@ -19,7 +19,7 @@ use crate::shard::reader::{Own, StoreReader};
 use crate::shard::sequences::LeadLost;
 use crate::storage::Wanted;
 use crate::topology::model::ReplicasetState;
-use crate::txn::ledger::{HoldingState, Record};
+use crate::txn::ledger::Record;
 
 impl State {
     /// The replica set that this instance belongs to.
@@ -83,10 +83,7 @@ impl State {
 
     /// Whether a bucket is about to leave.
     pub fn moves_buckets(&self) -> bool {
-        let leaves = |shard: &ShardMember| {
-            let mut holdings = shard.ledger.holdings();
-            holdings.any(|(_, held)| matches!(held.state, HoldingState::Leaving { .. }))
-        };
+        let leaves = |shard: &ShardMember| shard.ledger.leaving().next().is_some();
         self.moving.begins || self.shard.as_ref().is_some_and(leaves)
     }
 

@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Instance;
 use super::state::ring::RingMember;
 use super::state::{Phase, State};
-use crate::base::{GroupId, InstanceId, LogIndex, Term};
+use crate::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use crate::group::Group;
 use crate::seam::{Mono, Now};
 use crate::shard::ShardMember;
@@ -62,6 +62,10 @@ pub struct Kept {
     pub alone: u64,
     /// Transactions over several statements whose rows are led here.
     pub transactions: u64,
+    /// Transactions that are prepared here and have not ended.
+    pub prepared: u64,
+    /// Buckets that are served neither here nor by the replica set they are sent to.
+    pub buckets_leaving: u64,
     /// Rows that somebody has locked.
     pub locked_rows: u64,
     /// Bytes that statements under way are counted with, and results that nobody has read.
@@ -112,6 +116,8 @@ impl Instance {
             steps: state.governing.steps_under_way() as u64,
             alone: state.slices.exclusive_locks() as u64,
             transactions: (state.transactions.count() + state.transactions.begun()) as u64,
+            prepared: shard.map_or(0, |s| s.ledger.prepared().count() as u64),
+            buckets_leaving: shard.map_or(0, |s| s.ledger.leaving().count() as u64),
             locked_rows: state.transactions.locks.count() as u64,
             statement_bytes: {
                 let workbench = &state.workbench;
@@ -167,6 +173,12 @@ impl Instance {
     /// Whether it answers a probe of its health with *ready*.
     pub fn is_ready(&self) -> bool {
         self.state.borrow().is_ready()
+    }
+
+    /// Whether all that its log was given is on disk. A full disk keeps records waiting in memory.
+    pub fn is_log_durable(&self) -> bool {
+        let durability = &self.state.borrow().durability;
+        durability.wal().is_none_or(|wal| durability.durable() >= wal.last_lsn().0)
     }
 
     /// The identity an operator names it by, once it has one.
@@ -249,6 +261,22 @@ impl Instance {
         {
             see(shard.group.id(), shard.applied, shard.state_hash());
         }
+    }
+
+    /// A number that changes whenever a bucket comes or leaves here; `None` while the buckets are not known.
+    pub fn ownership_version(&self) -> Option<u64> {
+        let state = self.state.borrow();
+        state.ring.as_ref().filter(|ring| ring.state.default_bucket_count() > 0)?;
+        Some(state.shard.as_ref()?.ledger.changes())
+    }
+
+    /// The replica set of this instance, its applied index, and the buckets that it serves as of that index.
+    pub fn owned_buckets(&self) -> Option<(GroupId, LogIndex, Vec<BucketId>)> {
+        let state = self.state.borrow();
+        let (ring, shard) = (state.ring.as_ref()?, state.shard.as_ref()?);
+        let all = (0..=ring.state.default_bucket_count()).map(BucketId);
+        let owned = all.filter(|bucket| shard.ledger.owns(*bucket)).collect();
+        Some((shard.group.id(), shard.applied, owned))
     }
 
     /// Whether indexes and counts of the rows here are what the rows say. It looks at all of them.

@@ -122,6 +122,61 @@ canaries! {
     KeepHold => "resources",
     /// What the first slice of a long statement kept is counted for ever.
     KeepMemory => "resources",
+    /// A transaction of any size is appended and applied in one turn.
+    CommitInOneTurn => "turns",
+    /// A new leader commits the part of a large transaction that it finds in its log.
+    CommitOrphanedIntents => "sql invariants acks linearizability",
+
+    /// A bucket is served while its rows are sent away.
+    ServeLeavingBucket => "acks linearizability serializability invariants sql",
+    /// The taker of a bucket serves it before the giver has logged that it is given.
+    OwnBeforeGiven => "ownership",
+    /// Rows of a bucket are sent while transactions that write to it are prepared or not applied.
+    SendRowsEarly => "acks linearizability serializability invariants sql",
+    /// A bucket that moves loses a row.
+    MoveDropsRow => "acks linearizability serializability invariants sql",
+    /// A taker keeps the rows of an earlier attempt to send a bucket.
+    KeepRowsOfFailedMove => "resources acks linearizability serializability invariants sql",
+    /// Rows of a bucket are sent and taken while a table is truncated or redefined.
+    MoveDuringSchemaChange => "sql invariants",
+    /// An index, a unique one too, is searched in one replica set only.
+    IndexOfOneSet => "sql serializability",
+    /// A read that a stale map sent to the wrong replica set is answered there.
+    ServeForeignBucket => "acks linearizability serializability invariants sql",
+    /// A scan of all replica sets does not count whether they had all buckets.
+    ScanMissesBuckets => "acks linearizability serializability invariants sql",
+    /// Reads stay valid though their bucket has come or left since.
+    IgnoreBucketMoves => "serializability invariants sql",
+    /// A transaction reads a bucket as of a moment before it arrived.
+    ReadBeforeArrival => "serializability invariants sql",
+    /// A transaction that writes in several replica sets commits without validating what it only read.
+    SkipReadValidation => "serializability invariants",
+    /// A query over several replica sets is not validated: each was read at a moment of its own.
+    TornSnapshot => "serializability invariants",
+    /// A read does not wait for a prepared transaction that has written its row.
+    ReadPastPrepared => "serializability invariants linearizability",
+    /// A snapshot of all replica sets is taken without stopping writers.
+    SnapshotWithoutFreeze => "serializability invariants sql",
+    /// A snapshot of all replica sets does not wait for prepared transactions that are committed elsewhere.
+    SnapshotWithoutDrain => "serializability invariants sql",
+    /// A participant votes to commit before its log has the prepared writes for good.
+    VoteBeforeDurable => "acks serializability invariants",
+    /// The anchor announces its decision before its log has it for good.
+    DecideBeforeDurable => "acks serializability invariants",
+    /// A participant aborts by itself when the anchor does not answer.
+    AbortWithoutAnchor => "acks serializability invariants",
+    /// The anchor forgets decisions that participants have not carried out.
+    ForgetDecisionEarly => "acks serializability invariants",
+    /// The anchor says that a transaction is committed which it has only prepared.
+    PresumeCommit => "acks serializability invariants",
+    /// Nobody resolves a prepared transaction whose coordinator is gone.
+    NeverAskAnchor => "resources answers liveness",
+    /// Deadlocks over several replica sets are not looked for.
+    IgnoreDistributedDeadlock => "answers liveness acks",
+    /// A leader that loses its lead keeps the prepared transactions that were never committed.
+    KeepUncommittedPrepare => "replicas",
+    /// A snapshot leaves out the prepared transactions and the decisions.
+    SnapshotOmitsTransactions => "replicas",
 }
 
 #[cfg(feature = "canaries")]

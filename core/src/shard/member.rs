@@ -373,7 +373,8 @@ impl ShardMember {
             let has_read = |table: &TableId| reads.clone().any(|(reads, _)| reads.has_read(*table));
             prepared.intents.iter().any(has_read) || prepared.writes.iter().any(touches)
         };
-        others.find(|(_, prepared)| touches(prepared)).map(|(id, _)| id)
+        let found = others.find(|(_, prepared)| touches(prepared)).map(|(id, _)| id);
+        found.filter(|_| !crate::canary!(ReadPastPrepared))
     }
 
     /// Appends an entry that the caller applies at once.

@@ -186,7 +186,8 @@ impl<'a> StoreReader<'a> {
     /// As [`StoreReader::shard`], if it has the rows of the bucket.
     fn owner_of(&self, table: &TableDef, bucket: BucketId) -> SqlResult<&'a ShardMember> {
         let shard = self.shard(table)?;
-        if self.covers(&shard.ledger, bucket) { Ok(shard) } else { Err(SqlError::rows_elsewhere()) }
+        let is_here = self.covers(&shard.ledger, bucket) || crate::canary!(ServeForeignBucket);
+        if is_here { Ok(shard) } else { Err(SqlError::rows_elsewhere()) }
     }
 
     /// The store, if it has this version of the table: a plan may be older or newer than the log.

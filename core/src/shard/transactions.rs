@@ -181,9 +181,11 @@ impl Open {
     /// Whether the transaction may go on as if it had begun now.
     fn validity(&mut self, shard: &ShardMember) -> Validity {
         let holds = |reads: &ReadSet| {
-            reads.is_empty()
-                || !shard.ledger.changed_since(self.moves, reads.buckets())
-                    && reads.holds_since(&shard.store, self.at)
+            let has_moved = || {
+                shard.ledger.changed_since(self.moves, reads.buckets())
+                    && !crate::canary!(IgnoreBucketMoves)
+            };
+            reads.is_empty() || !has_moved() && reads.holds_since(&shard.store, self.at)
         };
         self.is_overtaken = self.is_overtaken || !holds(&self.reads);
         match (self.is_overtaken, holds(&self.latest.reads)) {
@@ -593,7 +595,8 @@ impl Transactions {
                 open.table_changes = shard.store.table_changes();
             }
         }
-        if open.moves != moves || open.is_doubtful && validity != Validity::Valid {
+        let has_other_buckets = open.moves != moves && !crate::canary!(ReadBeforeArrival);
+        if has_other_buckets || open.is_doubtful && validity != Validity::Valid {
             // Rows that came since are not of its moment.
             return Err(match validity {
                 Validity::StatementOutdated => SqlError::statement_outdated(),

@@ -293,6 +293,9 @@ impl Ledger {
     /// Whether a bucket is served here.
     pub fn owns(&self, bucket: BucketId) -> bool {
         match self.buckets.get(&bucket) {
+            Some(Holding { state: HoldingState::Leaving { .. }, .. }) => {
+                crate::canary!(ServeLeavingBucket)
+            }
             Some(holding) => holding.state == HoldingState::Owned,
             None => self.began_with_all(),
         }
@@ -332,6 +335,12 @@ impl Ledger {
     /// Buckets that came or left, with what is here of them.
     pub fn holdings(&self) -> impl Iterator<Item = (BucketId, Holding)> {
         self.buckets.iter().map(|(bucket, holding)| (*bucket, *holding))
+    }
+
+    /// Buckets whose rows are being sent to another replica set.
+    pub fn leaving(&self) -> impl Iterator<Item = BucketId> {
+        let leaves = |(_, held): &(_, Holding)| matches!(held.state, HoldingState::Leaving { .. });
+        self.holdings().filter(leaves).map(|(bucket, _)| bucket)
     }
 
     /// Carries out a committed change of buckets; one that comes late or twice does nothing. Gives the buckets whose
@@ -379,7 +388,7 @@ impl Ledger {
                     if !arrival.follows(held, *epoch) {
                         continue;
                     }
-                    if arrival.part == 0 {
+                    if arrival.part == 0 && !crate::canary!(KeepRowsOfFailedMove) {
                         emptied.push(*bucket);
                     }
                     let Arrival { from, attempt, part, is_last, .. } = *arrival;
@@ -457,6 +466,9 @@ impl Ledger {
     pub fn as_of(&self, index: LogIndex) -> Ledger {
         let mut ledger = self.clone();
         ledger.undo_above(index);
+        if crate::canary!(SnapshotOmitsTransactions) {
+            ledger.transactions.clear();
+        }
         ledger
     }
 

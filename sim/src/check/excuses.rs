@@ -26,6 +26,7 @@ pub struct Excuses {
 const AMNESIA: &[Check] = &[
     Check::Raft,
     Check::Leases,
+    Check::Ownership,
     Check::Replicas,
     Check::Linearizability,
     Check::Serializability,

@@ -11,6 +11,7 @@ mod excuses;
 mod items;
 mod leases;
 mod linear;
+mod ownership;
 mod possible;
 mod raft;
 mod replicas;
@@ -37,6 +38,7 @@ pub enum Check {
     Invariants,
     Raft,
     Leases,
+    Ownership,
     Replicas,
     Sql,
     Acks,
@@ -61,6 +63,7 @@ impl Check {
         ),
         (Check::Raft, "one leader a term, committed entries agree and stay"),
         (Check::Leases, "no two members serve reads on their own at one moment of true time"),
+        (Check::Ownership, "no two replica sets own a bucket at one moment of true time"),
         (Check::Replicas, "equal state at equal applied index, also of who would recover now"),
         (Check::Sql, "every answer has the right shape and the value of a plain model"),
         (Check::Acks, "nothing acknowledged is lost, nothing refused is seen, unknowns resolve"),
@@ -79,6 +82,7 @@ impl Check {
             Check::Invariants => "invariants",
             Check::Raft => "raft",
             Check::Leases => "leases",
+            Check::Ownership => "ownership",
             Check::Replicas => "replicas",
             Check::Sql => "sql",
             Check::Acks => "acks",
@@ -118,6 +122,7 @@ impl Failure {
 pub struct Monitor {
     raft: raft::RaftCheck,
     leases: leases::LeaseCheck,
+    ownership: ownership::OwnershipCheck,
     replicas: replicas::ReplicaCheck,
     turns: turns::TurnCheck,
     excuses: Excuses,
@@ -129,6 +134,7 @@ impl Monitor {
         Monitor {
             raft: raft::RaftCheck::new(hosts),
             leases: leases::LeaseCheck::default(),
+            ownership: ownership::OwnershipCheck::new(hosts),
             replicas: replicas::ReplicaCheck::default(),
             turns: turns::TurnCheck::default(),
             excuses,
@@ -164,6 +170,10 @@ impl Monitor {
         if !self.excuses.cover(Check::Leases) {
             let result = self.leases.look(now_ns, host, views, clock);
             self.note(Check::Leases, result);
+        }
+        if !self.excuses.cover(Check::Ownership) {
+            let result = self.ownership.look(host, node);
+            self.note(Check::Ownership, result);
         }
     }
 
@@ -207,6 +217,7 @@ impl Monitor {
     pub fn process_began(&mut self, host: u16) {
         self.raft.process_began(host);
         self.leases.process_changed(host);
+        self.ownership.process_began(host);
         self.replicas.process_began(host);
     }
 

@@ -49,11 +49,13 @@ impl Budget {
     /// Whether a plan keeps to the rule, however it was made.
     pub fn is_survivable(topology: &Topology, faults: &[Fault]) -> bool {
         let mut harmed: Vec<u16> = Vec::new();
-        let mut leaving: Vec<u16> = Vec::new();
+        let is_of_whole_set = |kind: Kind| {
+            let nodes = faults.iter().filter(|f| f.kind == kind).map(|f| f.nodes.len());
+            topology.has_several_sets() && nodes.sum::<usize>() == topology.copies()
+        };
         for fault in faults {
-            // The only one of a replica set goes once that has given its buckets away.
-            if fault.kind == Kind::Expel && topology.copies() == 1 {
-                leaving.extend(&fault.nodes);
+            // A replica set has no buckets before it is full, and gives them away before its last instance goes.
+            if matches!(fault.kind, Kind::Expel | Kind::LateJoin) && is_of_whole_set(fault.kind) {
                 continue;
             }
             match fault.kind.damage() {
@@ -68,7 +70,7 @@ impl Budget {
         }
         harmed.sort_unstable();
         harmed.dedup();
-        harmed.len() <= topology.survives() && leaving.len() < topology.nodes.len().min(2)
+        harmed.len() <= topology.survives()
     }
 }
 

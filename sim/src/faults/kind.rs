@@ -125,9 +125,9 @@ kinds! {
     68 LateJoin "topology.late-join" Members None "an instance starts for the first time among faults";
     69 ProcessMoved "process.new-address" Process None "an instance dies and comes back at another address";
     70 HandOver "group.hand-over" Members None "the lead of the rows is handed to an instance";
-    71 MoveBuckets "buckets.move" Members None "a replica set gives a thousand buckets to another one";
+    71 MoveBuckets "buckets.move" Members None "a replica set gives a third of its buckets to another one";
     72 PauseAtStep "process.pause-at-step" Process None "an instance pauses soon after a step of a distributed commit or a bucket move";
-    73 KillAtStep "process.kill-at-step" Process None "an instance dies soon after a step of a distributed commit or a bucket move";
+    73 KillAtStep "process.kill-at-step" Process None "an instance loses power soon after a step of a distributed commit or a bucket move";
 }
 
 impl Kind {

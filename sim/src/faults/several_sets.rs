@@ -1,7 +1,8 @@
 //! What shows only where rows are in several replica sets.
 //!
 //! ```text
-//!   moves     1,000 buckets go to another replica set; the governor sends as many back, others perhaps
+//!   moves     a replica set gives a third of its buckets away; the governor sends as many back, others perhaps
+//!   members   the instances of a whole replica set join late, or are expelled
 //!   steps     prepare ─► validate ─► decide ─► end        who said one of these stands still or dies, for longer
 //!                  ╳ here, or at any other step           than others wait for it, and so does who moves buckets
 //! ```
@@ -16,55 +17,79 @@ use crate::plan::{Fault, Topology};
 pub const STEPS_PASSED: u64 = 4;
 /// Longer than a message takes: then the others have heard the step.
 const LIVES_ON_MS: u64 = 50;
+/// Long enough for a busy instance to say its steps.
+const STALL_MS: u64 = 400;
 
-/// Buckets that move, or a replica set that leaves, and instances that stop in the middle of what concerns several sets.
-pub fn draw(topology: &Topology, may_leave: bool, chaos_ms: u64, root: &Rng) -> Vec<Fault> {
-    let mut rng = root.fork("leaving");
-    let mut faults = if may_leave && rng.below(2) == 0 {
-        vec![leaves(topology, chaos_ms, &mut rng)]
-    } else {
-        moves(chaos_ms, &mut root.fork("bucket moves"))
-    };
-    faults.extend(steps(topology, chaos_ms, &mut root.fork("steps")));
-    faults
-}
-
-/// Has buckets move to and fro, wherever they are.
-fn moves(chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
+/// Has buckets move to and fro, wherever they are, at most `gap_ms` apart.
+pub fn moves(gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut at_ms = rng.below(1_000);
     while at_ms < chaos_ms {
         let amount = rng.below(1_000);
         let (kind, for_ms) = (Kind::MoveBuckets, Some(1));
         faults.push(Fault { kind, at_ms, for_ms, nodes: vec![0], peers: Vec::new(), amount });
-        at_ms += rng.range(500, 2_000);
+        at_ms += rng.range(gap_ms / 4, gap_ms);
     }
     faults
 }
 
-/// Has one instance leave for good, and its replica set with it, which gives all its buckets away before.
-fn leaves(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Fault {
-    let nodes = vec![rng.below(topology.nodes.len() as u64) as u16];
-    let at_ms = rng.below(chaos_ms / 2);
-    Fault { kind: Kind::Expel, at_ms, for_ms: None, nodes, peers: Vec::new(), amount: 1 }
+/// Has the last instances, as many as make a replica set, join late, or be expelled, or both. They take their share of the
+/// buckets, and give all away before they go.
+pub fn joins_or_leaves(
+    topology: &Topology,
+    may_leave: bool,
+    chaos_ms: u64,
+    rng: &mut Rng,
+) -> Vec<Fault> {
+    let (joins, leaves) = match rng.below(3) {
+        0 if may_leave => (false, true),
+        1 if may_leave => (true, true),
+        _ => (true, false),
+    };
+    let (all, half_ms) = (topology.nodes.len(), chaos_ms / 2);
+    let mut faults = Vec::new();
+    for node in all - topology.copies()..all {
+        let fault = |kind, at_ms, for_ms| Fault {
+            kind,
+            at_ms,
+            for_ms,
+            nodes: vec![node as u16],
+            peers: Vec::new(),
+            amount: 1,
+        };
+        faults.extend(joins.then(|| fault(Kind::LateJoin, rng.below(half_ms), Some(1))));
+        let earliest_ms = if joins { half_ms } else { 0 };
+        faults.extend(leaves.then(|| fault(Kind::Expel, earliest_ms + rng.below(half_ms), None)));
+    }
+    faults
 }
 
-/// Has instances stand still or die at the steps of what concerns several replica sets.
-fn steps(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
+/// Has instances stand still or die at the steps of what concerns several replica sets, at most `gap_ms` apart.
+pub fn steps(topology: &Topology, gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut at_ms = rng.below(1_000);
     while at_ms < chaos_ms {
         let kind = if rng.below(3) == 0 { Kind::KillAtStep } else { Kind::PauseAtStep };
         let lives_on_ms = if rng.below(2) == 0 { 0 } else { rng.below(LIVES_ON_MS) };
-        faults.push(Fault {
+        let trap = Fault {
             kind,
             at_ms,
             for_ms: Some(rng.range(200, 2_500)),
             nodes: vec![rng.below(topology.nodes.len() as u64) as u16],
             peers: Vec::new(),
             amount: rng.below(STEPS_PASSED) + STEPS_PASSED * lives_on_ms,
-        });
-        at_ms += rng.range(500, 4_000);
+        };
+        if kind == Kind::KillAtStep && lives_on_ms > 0 {
+            // Others hear the step, and the disk has none of what was written for it.
+            faults.push(Fault {
+                kind: Kind::DiskStall,
+                for_ms: Some(STALL_MS),
+                amount: 1,
+                ..trap.clone()
+            });
+        }
+        faults.push(trap);
+        at_ms += rng.range(gap_ms / 8, gap_ms);
     }
     faults
 }

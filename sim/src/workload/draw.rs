@@ -79,6 +79,27 @@ pub fn draw_hot(mix: Mix, count: u16, ops: u64, rng: &mut Rng) -> Vec<ClientPlan
     (0..count).map(|client| plan(ops_of(client))).collect()
 }
 
+/// Clients that move money, write pairs of rows, and look whether they see all of that or nothing.
+pub fn draw_bank(mix: Mix, chaos_ms: u64, topology: &Topology, rng: &mut Rng) -> Vec<ClientPlan> {
+    let (count, ops) = (rng.range(3, 6) as u16, rng.range(40, 120));
+    if mix != Mix::Sql {
+        return draw_clients(mix, count, ops, chaos_ms, topology, rng);
+    }
+    let of: Vec<(u64, Make)> =
+        vec![(6, transfer), (3, bank_read), (2, snapshot), (3, pair_write), (3, pair_read)];
+    let weights = Weights { of, keys: PAIRS };
+    // They are done sooner or later than the faults: some seeds have few conflicts, others many.
+    let think_us = (chaos_ms * 1_000 / ops) >> rng.below(3);
+    let mut draw = |client| ClientPlan {
+        dc: rng.below(u64::from(topology.dcs())) as u8,
+        think_us,
+        ops: (0..ops).map(|k| weights.op(client, k, rng)).collect(),
+        followers: 0,
+        stays_on: None,
+    };
+    (0..count).map(&mut draw).collect()
+}
+
 /// A client that changes rows of its own looks at them once more at the end.
 fn look_last(ops: &mut Vec<Op>) {
     let own: BTreeSet<u64> = ops.iter().filter_map(own_row_written).collect();
@@ -214,6 +235,24 @@ pub fn draw_bulk_blocks(clients: &mut [ClientPlan], rng: &mut Rng) {
     for op in clients.iter_mut().flat_map(|client| &mut client.ops) {
         if *op == Op::BulkUpdate && rng.below(3) == 0 {
             *op = Op::BulkBlock;
+        }
+    }
+}
+
+/// Where the schema changes, has a table truncated again and again in every other seed, while the other clients fill it and
+/// read it: it must be empty in all replica sets at one moment.
+pub fn draw_truncations(clients: &mut [ClientPlan], rng: &mut Rng) {
+    let mut ops = clients.iter().flat_map(|client| &client.ops);
+    if !ops.any(|op| matches!(op, Op::Schema { .. })) || rng.below(2) != 0 {
+        return;
+    }
+    for op in clients.iter_mut().flat_map(|client| &mut client.ops) {
+        match *op {
+            Op::Schema { change } if change != SchemaChange::CreateScratch && rng.below(3) == 0 => {
+                *op = Op::Schema { change: SchemaChange::TruncateScratch };
+            }
+            Op::Read { .. } | Op::BankRead | Op::PairRead { .. } => *op = Op::ScratchRead,
+            _ => {}
         }
     }
 }

@@ -23,8 +23,8 @@ mod wire;
 
 pub use client::{ANSWER_NS_MAX, Client, Move, Role, Situation};
 pub use draw::{
-    Mix, draw_bulk, draw_bulk_blocks, draw_clients, draw_fill, draw_followers, draw_hot,
-    draw_visitors,
+    Mix, draw_bank, draw_bulk, draw_bulk_blocks, draw_clients, draw_fill, draw_followers, draw_hot,
+    draw_truncations, draw_visitors,
 };
 pub use history::{Entry, History, Operation, Outcome, Rows};
 pub use message::{MESSAGE_IDS, Message};
@@ -33,7 +33,7 @@ pub use op::{
     OWN_MODULUS, Op, PAIRS, REGISTERS, SchemaChange, own_row_next,
 };
 pub use pg::{KEYS_PER_CLIENT, PASSWORD, PgWire, ROWS_OF_SETUP, own_keys};
-pub use transaction::{Ending, Fact, Step, Transaction, draw_transactions};
+pub use transaction::{Ending, Fact, Step, Transaction, draw_slow_transactions, draw_transactions};
 #[cfg(test)]
 pub use transaction::{Flaw, run_in_memory};
 pub use wire::{Answer, Extra, Manner, NoWire, Request, Said, Tight, Wire};

@@ -413,6 +413,8 @@ fn setup() -> Vec<(Option<Extra>, String)> {
         ),
         // They move more often, with more going on between.
         (Extra::MovingBuckets, "ALTER SYSTEM SET governor_buckets_at_once = 100"),
+        (Extra::MovingBuckets, "ALTER SYSTEM SET governor_balance_leaders_period = 1"),
+        (Extra::FixedLeaders, "ALTER SYSTEM SET governor_balance_leaders_period = 0"),
     ];
     let always = always.into_iter().map(|step| (None, step));
     // They come first: the usual tables are not made then.

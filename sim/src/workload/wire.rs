@@ -16,6 +16,8 @@ pub enum Extra {
     SpreadItems,
     /// Buckets move to replica sets with too few.
     MovingBuckets,
+    /// Leaders stay where they are, so that none changes without a fault.
+    FixedLeaders,
 }
 
 /// What a client asks.

@@ -239,7 +239,7 @@ pub(super) fn loss_of(fault: &Fault) -> Loss {
         Kind::FileLostEntry => Loss { names: Names::LoseEntries, ..prefix },
         Kind::FileTruncatedTail => Loss { tail: Tail::Truncated, ..prefix },
         Kind::FileZeroTail => Loss { tail: Tail::Zeroed, ..prefix },
-        Kind::DiskLoseUnsynced => prefix,
+        Kind::DiskLoseUnsynced | Kind::KillAtStep => prefix,
         // The rest take what they get: it varies with the amount.
         _ => {
             let orders = [Order::KeepAll, Order::Prefix, Order::Any];

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use basalt_core::base::{GroupId, Term};
+use basalt_core::base::{BucketId, GroupId, Term};
 use basalt_core::seam::{Event, PeerAddr, StopReason};
 
 use super::blackout::{lies_in_wait, loss_of};
@@ -20,8 +20,8 @@ pub(super) fn is_step_fault(kind: Kind) -> bool {
 
 /// The address an operator's command comes from.
 const OPERATOR: &str = "operator:3301";
-/// A third of all that there are.
-const BUCKETS_MOVED: u16 = 1_000;
+/// A replica set is asked to give away one of so many equal parts of its buckets.
+const BUCKET_PARTS: usize = 3;
 
 impl<N: Node> World<'_, N> {
     pub(super) fn fault_begins(&mut self, index: u32) {
@@ -346,8 +346,7 @@ impl<N: Node> World<'_, N> {
         self.give(leader, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
     }
 
-    /// Asks the leader of a replica set to give a third of all buckets to another one, as the governor does. It gives
-    /// those of them that it has.
+    /// Asks the leader of a replica set to give a third of its buckets to another one, as the governor does.
     fn move_buckets(&mut self, fault: &Fault) {
         let mut leaders: BTreeMap<GroupId, (Term, u16)> = BTreeMap::new();
         for host in &self.hosts {
@@ -358,15 +357,21 @@ impl<N: Node> World<'_, N> {
         }
         let sets: Vec<(GroupId, u16)> =
             leaders.into_iter().map(|(group, (_, leader))| (group, leader)).collect();
-        let (third, draw) = (fault.amount % 3, fault.amount as usize / 3);
+        let (part, draw) =
+            (fault.amount as usize % BUCKET_PARTS, fault.amount as usize / BUCKET_PARTS);
         let (from, to) = (draw % sets.len().max(1), draw / sets.len().max(1));
         let Some((group, leader)) = sets.get(from).copied() else { return };
         let others: Vec<GroupId> =
             sets.iter().map(|(other, _)| *other).filter(|other| *other != group).collect();
         let Some(to) = others.get(to % others.len().max(1)) else { return };
         let Some(process) = &self.hosts[usize::from(leader)].process else { return };
-        let first = 1 + third as u16 * BUCKETS_MOVED;
-        let buckets = first..first + BUCKETS_MOVED;
+        let mut owned = process.node.ownership().map_or(Vec::new(), |owned| owned.buckets);
+        // The governor alone moves the global tables.
+        owned.retain(|bucket| *bucket != BucketId::GLOBAL);
+        let Some(buckets) = owned.chunks(owned.len().div_ceil(BUCKET_PARTS).max(1)).nth(part)
+        else {
+            return;
+        };
         let Some(bytes) = process.node.give_buckets(self.now_ns, group, *to, buckets) else {
             return;
         };

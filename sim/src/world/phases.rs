@@ -20,7 +20,9 @@ use super::host::Host;
 use super::{Happening, SAMPLE_NS, World};
 use crate::check::Check;
 use crate::faults::Kind;
-use crate::node::{FILES, GroupView, Node, SCHEMA_BEHIND, SNAPSHOTS_READ};
+use crate::node::{
+    BUCKETS_LEAVING, FILES, GroupView, Node, PREPARED, SCHEMA_BEHIND, SNAPSHOTS_READ,
+};
 use crate::plan::{ClientPlan, Fault, Plan};
 use crate::workload::{ANSWER_NS_MAX, Client, REGISTERS, Request, Role, Wire};
 
@@ -86,8 +88,8 @@ fn recovery_ns(plan: &Plan) -> u64 {
     let limit = |name: &str, usual: u64| plan.limits.get(name).copied().unwrap_or(usual);
     let tick_ms = limit("tick_ms", usual.tick.as_millis() as u64);
     let election_ms = tick_ms * limit("election_ticks", usual.election_ticks as u64);
-    let ends_set =
-        plan.topology.copies() == 1 && plan.faults.iter().any(|fault| fault.kind == Kind::Expel);
+    let expels = plan.faults.iter().filter(|fault| fault.kind == Kind::Expel);
+    let ends_set = expels.map(|fault| fault.nodes.len()).sum::<usize>() >= plan.topology.copies();
     let asked_ms = if ends_set { DECISIONS_ASKED_MS } else { 0 };
     (RECOVERY_MS + RECOVERY_ELECTIONS * election_ms + asked_ms) * 1_000_000
 }
@@ -390,8 +392,10 @@ impl<N: Node> World<'_, N> {
             resources.clear();
             process.node.resources(&mut resources);
             if lost.contains(&host.identity.node) {
-                // It may have heard of a change in the ring's log and not in that of the rows, or the other way round.
-                resources.retain(|(name, ..)| *name != SCHEMA_BEHIND);
+                // It may have heard how something began in one log, and not how it ended.
+                resources.retain(|(name, ..)| {
+                    ![SCHEMA_BEHIND, PREPARED, BUCKETS_LEAVING].contains(name)
+                });
             }
             let by_others = |name: &str| {
                 let by = if N::USED_BY_OTHERS.contains(&name) { asking } else { 0 };

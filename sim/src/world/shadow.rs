@@ -61,7 +61,8 @@ impl<N: Node> World<'_, N> {
                 node.groups(self.hosts[usize::from(host)].clock.read(self.now_ns), &mut views);
                 let machine = &self.hosts[usize::from(host)];
                 // What waits for a turn may be written behind what is under way.
-                let rests = machine.process.as_ref().is_some_and(Process::rests);
+                let rests = |process: &Process<N>| process.rests() && process.node.is_log_durable();
+                let rests = machine.process.as_ref().is_some_and(rests);
                 let is_durable = must_be_back && rests && !machine.disk.unsynced().is_something();
                 let durable = if is_durable { machine.views.as_slice() } else { &[] };
                 self.monitor.shadow(host, durable, &views, &node);

@@ -2,6 +2,7 @@
 //!
 //! Such a fault lies in wait on its instances until they say one, and lasts from then on.
 
+use super::blackout::loss_of;
 use super::{Happening, World};
 use crate::faults::Kind;
 use crate::faults::several_sets::STEPS_PASSED;
@@ -61,7 +62,8 @@ impl<N: Node> World<'_, N> {
             machine.paused += 1;
         } else {
             machine.held_down += 1;
-            self.kill(host, None);
+            // It loses its power: what it has just said must be on its disk already.
+            self.kill(host, Some(loss_of(&fault)));
         }
         self.struck.note_if(ran, fault.kind);
         self.tell(format!("n{} has said a step: fault {index} strikes", host + 1));

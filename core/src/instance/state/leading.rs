@@ -81,7 +81,9 @@ pub struct Frozen {
 
 impl Frozen {
     pub fn tables(&self, now: Mono) -> impl Iterator<Item = &BTreeSet<TableId>> {
-        self.by.values().filter(move |freeze| freeze.until > now).map(|freeze| &freeze.tables)
+        let holds =
+            move |freeze: &&Freeze| freeze.until > now && !crate::canary!(SnapshotWithoutFreeze);
+        self.by.values().filter(holds).map(|freeze| &freeze.tables)
     }
 }
 

@@ -98,6 +98,7 @@ impl Gathered {
         match page.source {
             _ if page.is_global => vec![self.owner(BucketId::GLOBAL)],
             ScanSource::Bucket(bucket) => vec![self.owner(bucket)],
+            ScanSource::Index(_) if crate::canary!(IndexOfOneSet) => vec![self.owner(BucketId(1))],
             ScanSource::AllBuckets | ScanSource::Index(_) => self.groups.clone(),
         }
     }
@@ -125,7 +126,12 @@ impl Gathered {
     /// As [`Gathered::next_of`]; at the end of a scan of everything, sees whether that was all.
     pub fn go_on(&self, page: &PageKey, group: GroupId, found: &Found) -> Option<SpreadPosition> {
         let next = self.next_of(page, found);
-        if !page.is_global && !matches!(page.source, ScanSource::Bucket(_)) {
+        let is_of_one_set = match page.source {
+            ScanSource::Bucket(_) => true,
+            ScanSource::Index(_) => page.is_global || crate::canary!(IndexOfOneSet),
+            ScanSource::AllBuckets => page.is_global,
+        };
+        if !is_of_one_set {
             let mut served = self.served.borrow_mut();
             served.insert(group, (found.buckets, found.schema));
             if next.is_none() && !self.is_whole(served.values()) {
@@ -142,7 +148,9 @@ impl Gathered {
         served: impl Iterator<Item = &'s (u16, CatalogVersion)> + Clone,
     ) -> bool {
         let buckets: u32 = served.clone().map(|(buckets, _)| u32::from(*buckets)).sum();
-        buckets == u32::from(self.all_buckets) && served.map(|(_, schema)| schema).all_equal()
+        let has_one_schema = served.map(|(_, schema)| schema).all_equal();
+        (buckets == u32::from(self.all_buckets) || crate::canary!(ScanMissesBuckets))
+            && has_one_schema
     }
 
     /// Where a scan goes on behind what was found; `None` at its end.

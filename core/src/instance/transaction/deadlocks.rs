@@ -89,7 +89,7 @@ async fn search(me: Shared) {
 
 async fn search_once(me: &Shared) {
     let first = ask_all(me).await;
-    if victims(waits_for(&first)).is_empty() {
+    if victims(waits_for(&first)).is_empty() || crate::canary!(IgnoreDistributedDeadlock) {
         return;
     }
     let mut waits = ask_all(me).await;

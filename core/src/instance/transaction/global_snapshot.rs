@@ -119,7 +119,7 @@ pub async fn fix(
     let decided = wait::join(decided).await.into_iter().collect::<SqlResult<Vec<_>>>()?;
     let deadline = me.borrow().patience_ends();
     for id in decided.into_iter().flatten() {
-        while me.borrow().has_prepared(id) {
+        while me.borrow().has_prepared(id) && !crate::canary!(SnapshotWithoutDrain) {
             interrupt.check()?;
             wait_for_end(me, id, deadline, interrupt).await?;
         }

@@ -49,6 +49,9 @@ pub fn is_large(writes: &[RowWrite]) -> bool {
 
 /// How many of the first writes go into one entry; at least one.
 pub fn rows_of_entry(writes: &[RowWrite]) -> usize {
+    if crate::canary!(CommitInOneTurn) {
+        return writes.len();
+    }
     let mut bytes = 0;
     let in_parts = crate::buggify!("transaction: an entry for each quarter of the rows");
     let rows = if in_parts { (writes.len() / 4).max(1) } else { TURN_ROWS };
@@ -176,6 +179,9 @@ impl<'a> LargeCommit<'a> {
                 writes.by_ref().take(count).collect()
             };
             under_way.push_back(self.append(&entry)?);
+            if crate::buggify!("transaction: a pause between its entries") {
+                wait::pause(self.me).await;
+            }
         }
         self.next_turn().await?;
         while self.tables.iter().any(|table| self.me.borrow().is_frozen(*table)) {

@@ -103,7 +103,9 @@ pub async fn answer(me: &Shared, what: PartRequest, interrupt: &Interrupt) -> Re
                 Ok(_) => ResponseKind::Failed(lost()),
                 Err(error) => return ResponseKind::Failed(error),
             };
-            return settled(me, decided.unwrap_or_default(), answer).await;
+            let index = decided.unwrap_or_default();
+            return settled(me, index.filter(|_| !crate::canary!(DecideBeforeDurable)), answer)
+                .await;
         }
         PartRequest::PinBuckets { transaction } => {
             global_snapshot::until_writers_had_their_time(me).await;
@@ -206,6 +208,7 @@ async fn prepare(
         let prepared = me.borrow_mut().try_prepare(progress, anchor);
         let error = match prepared {
             Ok((index, has_read)) => {
+                let index = index.filter(|_| !crate::canary!(VoteBeforeDurable));
                 return settled(me, index, ResponseKind::Prepared { has_read }).await;
             }
             Err(error) => error,
@@ -278,6 +281,9 @@ async fn outcome(me: &Shared, id: TransactionId) -> ResponseKind {
         let record = state.shard.as_ref().and_then(|shard| shard.ledger.transaction(id)).cloned();
         match record {
             Some(Record::Committed { .. }) => Ok(state.newest_unsettled()),
+            Some(Record::Prepared(_)) if crate::canary!(PresumeCommit) => {
+                return ResponseKind::Done;
+            }
             Some(Record::Prepared(_)) => {
                 crate::sometimes!("transaction: its anchor gives it up");
                 state.end_transaction(id, false, Vec::new())

@@ -42,7 +42,7 @@ pub fn advance(me: &Shared) {
         let mut asked = Vec::new();
         for (id, prepared) in shard.ledger.prepared() {
             let age = now.mono.since(*seen.entry(id).or_insert(now.mono));
-            if age >= ORPHAN_AFTER && asking.insert(id) {
+            if age >= ORPHAN_AFTER && !crate::canary!(NeverAskAnchor) && asking.insert(id) {
                 asked.push((id, prepared.anchor));
             }
         }
@@ -52,7 +52,10 @@ pub fn advance(me: &Shared) {
         let reminded = decisions.unknown_to_others(now.mono, &shard.ledger, most);
         asking.extend(reminded.iter().map(|(id, _)| *id));
         // Who coordinates may still ask again.
-        let forgotten = decisions.forget(now.mono, 2 * state.config.times.statement_patience);
+        let mut forgotten = decisions.forget(now.mono, 2 * state.config.times.statement_patience);
+        if crate::canary!(ForgetDecisionEarly) {
+            forgotten.extend(decisions.waiting.drain(..).map(|(_, id)| id));
+        }
         if !forgotten.is_empty() {
             crate::sometimes!("transaction: a decision is forgotten");
             let _ = shard.forget(now, forgotten);
@@ -132,7 +135,7 @@ async fn ask_anchor(me: Shared, transaction: TransactionId, anchor: GroupId) {
         match ask_part(&me, anchor, PartRequest::Outcome { transaction }, deadline).await {
             Answer::Response(ResponseKind::Done) => Some(true),
             Answer::Response(ResponseKind::Failed(_)) => Some(false),
-            _ => None,
+            _ => crate::canary!(AbortWithoutAnchor).then_some(false),
         }
     };
     let state = &mut *me.borrow_mut();

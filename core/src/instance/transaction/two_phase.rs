@@ -62,7 +62,8 @@ pub async fn commit(
     let (writers, mut readers): (Vec<_>, Vec<_>) =
         transaction.parts().into_iter().partition(|(_, has_written)| *has_written);
     let writers: Vec<GroupId> = writers.into_iter().map(|(group, _)| group).collect();
-    if writers.is_empty() && transaction.is_of_one_moment() && !transaction.has_locked() {
+    let is_consistent = transaction.is_of_one_moment() || crate::canary!(TornSnapshot);
+    if writers.is_empty() && is_consistent && !transaction.has_locked() {
         end_everywhere(me, transaction, None);
         return Ok(());
     }
@@ -94,6 +95,9 @@ pub async fn commit(
                     other => return Err(refused(other)),
                 }
             }
+        }
+        if anchor.is_some() && crate::canary!(SkipReadValidation) {
+            readers.clear();
         }
         // Only now: what was read must still be so when everything is prepared.
         let valid = validate(me, transaction, &readers, step_ends()).await;

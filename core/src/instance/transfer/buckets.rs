@@ -180,12 +180,11 @@ impl State {
     fn may_give(&mut self) -> bool {
         let is_postponed = self.postpones_moves();
         self.shard.as_ref().is_some_and(|shard| {
-            let mut holdings = shard.ledger.holdings();
             !is_postponed
                 && shard.building().is_none()
                 && !self.changes_rows()
                 && self.now.mono >= self.moving.not_before
-                && !holdings.any(|(_, held)| matches!(held.state, HoldingState::Leaving { .. }))
+                && shard.ledger.leaving().next().is_none()
         })
     }
 
@@ -512,6 +511,9 @@ async fn hand_over(me: &Shared) -> SqlResult<()> {
         match send_rows(me, own, to, buckets).await {
             Ok(attempt) => {
                 crate::sometimes!("buckets: given to another replica set");
+                if crate::canary!(OwnBeforeGiven) {
+                    tell_owner(me, own, (to, attempt), ids.clone()).await?;
+                }
                 change(me, BucketChange::Given { buckets: ids.clone(), attempt }).await?;
                 tell_owner(me, own, (to, attempt), ids).await?;
             }
@@ -542,7 +544,7 @@ async fn send_rows(
         (state.now.mono + PATIENCE, shard.group.last_index())
     };
     // Nobody has written to them since they began to leave: behind this entry there is nothing of them.
-    while me.borrow().has_use_of(&buckets, last) {
+    while me.borrow().has_use_of(&buckets, last) && !crate::canary!(SendRowsEarly) {
         if me.borrow().now.mono >= deadline {
             return Err(refused("transactions that use them do not end"));
         }
@@ -572,7 +574,7 @@ async fn send_rows(
             if !parts.is_empty() {
                 wait::next_turn(me).await;
             }
-            let (rows, is_last) = {
+            let (mut rows, is_last) = {
                 let state = me.borrow();
                 let leads = |shard: &&ShardMember| shard.leading() == Some(term);
                 let shard = state.shard.as_ref().filter(leads).ok_or_else(lost)?;
@@ -582,6 +584,9 @@ async fn send_rows(
                 rows_behind(shard, &buckets, last.as_ref())
             };
             last = rows.last().cloned();
+            if crate::canary!(MoveDropsRow) && rows.len() > 20 {
+                rows.pop();
+            }
             let buckets = buckets.clone();
             let arrival = Arrival { from: own, attempt, buckets, part, is_last, rows };
             parts.push(PartRequest::Arrive { schema, arrival });
@@ -687,6 +692,7 @@ impl State {
     /// Whether the tables are as they were at a version of the catalog.
     fn has_tables_of(&self, schema: CatalogVersion) -> bool {
         self.shard.as_ref().is_some_and(|shard| shard.schema == schema)
+            || crate::canary!(MoveDuringSchemaChange)
     }
 
     /// Whether anything that was begun with these buckets may still come to pass: in the log up to `last`, or behind it.

@@ -199,7 +199,8 @@ impl ShardMember {
         let are_orphaned = self.intents_term < entry.term && !self.ledger.has_prepared_intents();
         if self.store.has_open_intents() && are_orphaned {
             crate::sometimes!("shard: a large transaction whose leader is gone");
-            self.store.decide_intents(entry.index, None);
+            let commit = crate::canary!(CommitOrphanedIntents).then(|| self.clock.last());
+            self.store.decide_intents(entry.index, commit);
         }
     }
 
@@ -223,7 +224,9 @@ impl ShardMember {
         let keep = self.undoing_to.unwrap_or(self.settled.max(self.applied));
         if self.speculated > keep && !crate::canary!(KeepSpeculation) {
             crate::sometimes!("shard: writes undone that lost their leader");
-            self.ledger.undo_above(keep);
+            if !crate::canary!(KeepUncommittedPrepare) {
+                self.ledger.undo_above(keep);
+            }
             self.undoing_to = Some(keep);
             self.undo();
         }

@@ -18,6 +18,8 @@ const ELEMENTS: u32 = ATTEMPTS_MAX * STEPS_MAX as u32;
 const ACCESSES_MAX: u64 = 5;
 /// Pauses between statements are this long on average, at most: others wait for what is locked meanwhile.
 const PAUSE_US_MAX: u64 = 40_000;
+/// The average pause of a slow transaction.
+const SLOW_PAUSE_US: u32 = 70_000;
 
 /// Clients that share few keys: two to five, or many.
 pub fn draw_transactions(
@@ -45,6 +47,23 @@ pub fn draw_transactions(
         stays_on: None,
     };
     (0..clients).map(&mut draw).collect()
+}
+
+/// Makes every third transaction a slow one, which reads a list and then reads or changes another: leaders change and buckets
+/// move between its statements, while it has hardly anything locked.
+pub fn draw_slow_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
+    for op in clients.iter_mut().flat_map(|client| &mut client.ops) {
+        let Op::Transaction(transaction) = op else { continue };
+        if rng.below(3) != 0 {
+            continue;
+        }
+        let [read, other] = [(); 2].map(|()| rng.below(u64::from(LISTS_OF_SETUP)) as u8);
+        let then = if rng.below(3) == 0 { Step::Read(other) } else { Step::Append(other) };
+        let mut steps = [None; STEPS_MAX];
+        (steps[0], steps[1]) = (Some(Step::Read(read)), Some(then));
+        let (ending, pause_us) = (Ending::Commit, SLOW_PAUSE_US);
+        *transaction = Transaction { first: transaction.first, steps, ending, pause_us };
+    }
 }
 
 /// The keys that are in use at one time.

@@ -21,7 +21,7 @@ mod engine;
 use serde::{Deserialize, Serialize};
 
 pub(super) use conversation::Conversation;
-pub use draw::draw_transactions;
+pub use draw::{draw_slow_transactions, draw_transactions};
 #[cfg(test)]
 pub use engine::{Flaw, run_in_memory};
 

@@ -1,0 +1,76 @@
+//! Ownership: a bucket has at most one owner at any moment of true time.
+//!
+//! Ownership changes when an entry is applied, so a replica set owns what its most advanced replica says. A giver applies
+//! that a bucket leaves before it sends a row, and the taker serves it only after that: the sets never overlap.
+
+use std::collections::BTreeMap;
+
+use basalt_core::base::GroupId;
+
+use crate::node::{Inspectable, Ownership};
+
+pub struct OwnershipCheck {
+    /// The version of each host's ownership when it was last looked at.
+    versions: Vec<Option<u64>>,
+    /// What each replica set owns, by the replica that has applied most.
+    newest: BTreeMap<GroupId, Ownership>,
+}
+
+impl OwnershipCheck {
+    pub fn new(hosts: usize) -> OwnershipCheck {
+        OwnershipCheck { versions: vec![None; hosts], newest: BTreeMap::new() }
+    }
+
+    /// Compares the buckets of a host with those of all other replica sets, if its last turn changed them.
+    pub fn look(&mut self, host: u16, node: &impl Inspectable) -> Result<(), String> {
+        let version = node.ownership_version();
+        if std::mem::replace(&mut self.versions[usize::from(host)], version) == version {
+            return Ok(());
+        }
+        node.ownership().map_or(Ok(()), |seen| self.note(seen))
+    }
+
+    pub fn process_began(&mut self, host: u16) {
+        self.versions[usize::from(host)] = None;
+    }
+
+    fn note(&mut self, seen: Ownership) -> Result<(), String> {
+        if self.newest.get(&seen.group).is_some_and(|known| known.applied >= seen.applied) {
+            return Ok(());
+        }
+        for other in self.newest.values().filter(|other| other.group != seen.group) {
+            let shared = seen.buckets.iter().find(|own| other.buckets.binary_search(own).is_ok());
+            if let Some(bucket) = shared {
+                return Err(format!(
+                    "bucket {} is owned by group {} at index {} and by group {} at index {}",
+                    bucket.0, seen.group, seen.applied, other.group, other.applied
+                ));
+            }
+        }
+        self.newest.insert(seen.group, seen);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_core::base::{BucketId, LogIndex};
+
+    use super::*;
+
+    fn owns(group: u64, applied: u64, buckets: &[u16]) -> Ownership {
+        let buckets = buckets.iter().copied().map(BucketId).collect();
+        Ownership { group: GroupId(group), applied: LogIndex(applied), buckets }
+    }
+
+    #[test]
+    fn a_bucket_is_taken_only_after_it_has_left_and_a_lagging_replica_does_not_count() {
+        let mut check = OwnershipCheck::new(0);
+        check.note(owns(1, 5, &[1, 2])).unwrap();
+        assert!(check.note(owns(2, 3, &[2])).unwrap_err().starts_with("bucket 2 is owned"));
+        check.note(owns(1, 6, &[1])).unwrap();
+        check.note(owns(2, 3, &[2])).unwrap();
+        check.note(owns(1, 5, &[1, 2])).unwrap();
+        assert!(check.note(owns(1, 7, &[1, 2])).is_err());
+    }
+}
