@@ -7,7 +7,8 @@
 Six instances hold two replica sets. While pgbench runs TPC-B on three of them, three more instances join and take a
 third of the buckets; then all three are expelled, which empties their replica set first. Another client adds up the
 money of each table again and again, all in one statement. For each stage it prints the transactions a second and how
-many milliseconds one took, tries that ended in 40001 included (median, 99th percentile, maximum).
+many milliseconds one took, tries that ended in 40001 included (median, 99th percentile, maximum); then the same of a
+client that updates single rows: as it waits for no lock, that is the pause of a statement.
 """
 
 import argparse
@@ -29,6 +30,7 @@ from cluster import Cluster, Node  # noqa: E402
 BUCKETS = 3_000
 SUMS = """SELECT (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(tbalance) FROM pgbench_tellers),
     (SELECT sum(bbalance) FROM pgbench_branches), (SELECT coalesce(sum(delta), 0) FROM pgbench_history)"""
+ONE_ROW = "\\set aid random(1, 100000)\nUPDATE pgbench_accounts SET bid = bid WHERE aid = :aid;\n\\sleep 2 ms\n"
 
 
 class Checker(threading.Thread):
@@ -50,9 +52,8 @@ class Checker(threading.Thread):
                     self.wrong.append(sums)
 
 
-def pgbench(node, number, log, seconds):
-    command = ["pgbench", "-n", "-c", "2", "-T", str(seconds), "--max-tries=1000", "-l",
-               f"--log-prefix={log}/p{number}", node.url()]
+def pgbench(node, log, *options):
+    command = ["pgbench", "-n", "-T", "600", "--max-tries=1000", "-l", f"--log-prefix={log}", *options, node.url()]
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
 
@@ -89,7 +90,7 @@ def expel(cluster, nodes):
 def latencies(log, begun, ended):
     """Milliseconds that transactions took which ended between two times, sorted."""
     took = []
-    for file in glob.glob(f"{log}/p*"):
+    for file in glob.glob(f"{log}*"):
         for line in open(file):
             if not line.endswith("\n"):  # cut short when pgbench was ended
                 continue
@@ -97,6 +98,10 @@ def latencies(log, begun, ended):
             if begun <= int(seconds) + int(part) / 1e6 < ended:
                 took.append(int(micros) / 1_000)
     return sorted(took)
+
+
+def spread_of(took):
+    return f"{took[len(took) // 2]:7.1f} {took[len(took) * 99 // 100]:7.1f} {took[-1]:7.1f}"
 
 
 def main():
@@ -110,7 +115,9 @@ def main():
         subprocess.run(["pgbench", "-i", "-q", "-s", str(args.scale), first.url()], check=True, stdout=subprocess.DEVNULL)
         log = cluster.folder / "pgbench"
         log.mkdir()
-        running = [pgbench(node, k, log, 600) for k, node in enumerate(cluster.nodes[1:6:2])]
+        (log / "script.sql").write_text(ONE_ROW)
+        running = [pgbench(node, log / f"tpcb{k}", "-c", "2") for k, node in enumerate(cluster.nodes[1:6:2])]
+        running.append(pgbench(cluster.nodes[2], log / "row", "-f", log / "script.sql"))
         checker = Checker(cluster.nodes[4].url())
         checker.start()
         stages = [("two replica sets", time.time())]
@@ -135,10 +142,9 @@ def main():
             said += [line for line in bench.communicate()[0].splitlines() if "error" in line or "FATAL" in line]
         shares = buckets(first)
         for (name, begun), (_, ended) in zip(stages, stages[1:]):
-            took = latencies(log, begun, ended)
+            took, paused = (latencies(log / kind, begun, ended) for kind in ("tpcb", "row"))
             rate = len(took) / (ended - begun)
-            print(f"{name:22} {ended - begun:6.1f} s  {rate:7.0f} a second   ms {took[len(took) // 2]:7.1f} "
-                  f"{took[len(took) * 99 // 100]:7.1f} {took[-1]:8.1f}")
+            print(f"{name:22} {ended - begun:6.1f} s  {rate:7.0f} a second   ms {spread_of(took)}   one row {spread_of(paused)}")
         print(f"buckets in the end: {shares}; {checker.sums} sums, {len(checker.wrong)} wrong; {len(said)} errors")
         for what in (said + checker.wrong)[:10]:
             print(what)

@@ -59,15 +59,6 @@ def fill(cluster, sets):
         time.sleep(0.5)
 
 
-def accounts_by_set(node):
-    """Accounts of each replica set, by its name."""
-    found = {}
-    for account in range(1, 40):
-        plan = node.admin(f"EXPLAIN SELECT balance FROM account WHERE id = {account};\n")
-        found.setdefault(re.search(r"Replica Sets: (\S+)", plan)[1], []).append(account)
-    return found
-
-
 def transfer(one, other):
     change = "UPDATE account SET balance = balance {} 1 WHERE id = {};\n"
     return "BEGIN;\n" + change.format("-", one) + change.format("+", other) + "COMMIT;\n"
@@ -90,7 +81,7 @@ def over_sets(args, folder):
         fill(one, 1)
         time.sleep(2)
         node = three.nodes[0]
-        of_sets = accounts_by_set(node)
+        of_sets = three.keys_by_set("account", range(1, 40))
         # The client is connected to the leader of its first account.
         own = node.value("SELECT replicaset_name FROM _pico_instance WHERE raft_id = 1")
         (here, near, *_), (far, *_) = of_sets.pop(own), next(iter(of_sets.values()))

@@ -7,6 +7,7 @@ import json
 import os
 import pathlib
 import random
+import re
 import shutil
 import signal
 import socket
@@ -135,15 +136,18 @@ class Node:
 
 
 class Cluster:
-    """`count` nodes of one replica set, each in a data centre of its own. A context manager."""
+    """`count` nodes in replica sets of `factor`, dealt out to `centres` data centres. A context manager.
 
-    def __init__(self, count=3, factor=None):
+    By default they are one replica set, and each has a data centre of its own.
+    """
+
+    def __init__(self, count=3, factor=None, centres=None):
         self.folder = pathlib.Path(tempfile.mkdtemp(prefix="basalt-test-"))
         self.nodes = []
         factor = factor or count
         for k in range(1, count + 1):
             peer = f"127.0.0.1:{self.nodes[0].port}" if self.nodes else None
-            self.nodes.append(Node(self.folder, k, peer, factor, f"dc{k}"))
+            self.nodes.append(Node(self.folder, k, peer, factor, f"dc{(k - 1) % (centres or count) + 1}"))
 
     def __enter__(self):
         try:
@@ -199,6 +203,14 @@ class Cluster:
             "SELECT a.address FROM _pico_peer_address a JOIN _pico_instance i ON a.raft_id = i.raft_id "
             f"WHERE i.name = '{name}' AND a.connection_type = 'iproto'").rsplit(":", 1)[1]
         return next(n for n in self.nodes if str(n.port) == port)
+
+    def keys_by_set(self, table, keys):
+        """These values of a table's key `id`, by the name of the replica set that has their row."""
+        plans = self.live().admin("".join(f"EXPLAIN SELECT * FROM {table} WHERE id = {key};\n" for key in keys))
+        found = {}
+        for key, name in zip(keys, re.findall(r"Replica Sets: (\w+)", plans), strict=True):
+            found.setdefault(name, []).append(key)
+        return found
 
     def live(self):
         return next(n for n in self.nodes if n.alive())

@@ -1,16 +1,20 @@
 #!/usr/bin/env python3
-"""Several replica sets of real processes: transfers while buckets move, and while leaders are killed.
+"""Several replica sets of real processes: transfers while buckets move, and while instances are killed.
 
     cargo build --release -p basalt-server && python3 tests/clients/run.py psycopg
     target/venv/bin/python tests/clients/spread.py
 
-Clients move money between accounts, two rows a transaction, on all instances, and another one adds up all accounts
-again and again. The sum is the same in each answer. First half of the buckets go to a second replica set, then the
-leader of each replica set is killed with SIGKILL and comes back. A transfer may end in 40001 or 40P01, or with its
-connection; none may be there by half.
+Clients move money between accounts, two rows and a receipt a transaction, on all instances, and others add up all accounts
+again and again. The sum is the same in each answer. First half of the buckets go to a second replica set. From then on each
+transfer is between the two, and SIGKILL strikes the leader of each, an instance that only has clients, and a whole data
+centre. After each it prints the longest time without a transfer, and sees that no row stays locked. A transfer may end in
+40001 or 40P01, or with its connection; one that was confirmed has its receipt, and the receipts explain every balance.
 """
 
+import contextlib
+import itertools
 import random
+import signal
 import sys
 import threading
 import time
@@ -22,6 +26,8 @@ from cluster import Cluster
 ACCOUNTS, START = 1_000, 100
 # Retry the transaction; an instance that starts, or knows no leader yet.
 RETRY = {"40001", "40P01", "57P03", "08007", "08006"}
+# Seconds after a kill by which transfers have to go on, however busy the machine is.
+OUTAGE_MAX = 3
 
 
 class Client(threading.Thread):
@@ -50,11 +56,32 @@ class Client(threading.Thread):
                 self.wrong.append(str(error))
 
 
-def transfer(db):
-    one, other = random.sample(range(1, ACCOUNTS + 1), 2)
-    with db.transaction():
-        db.execute("UPDATE account SET balance = balance - 1 WHERE id = %s", (one,))
-        db.execute("UPDATE account SET balance = balance + 1 WHERE id = %s", (other,))
+class Bank:
+    """Transfers from one of two groups of accounts to the other, and remembers those that were confirmed."""
+
+    def __init__(self):
+        self.groups = [range(1, ACCOUNTS + 1, 2), range(2, ACCOUNTS + 1, 2)]
+        self.numbers, self.confirmed = itertools.count(), set()
+        self.sums, self.wrong = 0, []
+
+    def transfer(self, db):
+        payer, payee = (random.choice(group) for group in random.sample(self.groups, 2))
+        number = next(self.numbers)
+        with db.transaction():
+            db.execute("UPDATE account SET balance = balance - 1 WHERE id = %s", (payer,))
+            db.execute("UPDATE account SET balance = balance + 1 WHERE id = %s", (payee,))
+            db.execute("INSERT INTO receipt VALUES (%s, %s, %s)", (number, payer, payee))
+        self.confirmed.add(number)
+
+    def audit(self, db):
+        balances = dict.fromkeys(range(1, ACCOUNTS + 1), START)
+        receipts = db.execute("SELECT id, payer, payee FROM receipt").fetchall()
+        for _, payer, payee in receipts:
+            balances[payer] -= 1
+            balances[payee] += 1
+        lost = self.confirmed - {number for number, *_ in receipts}
+        assert not lost, f"confirmed transfers are gone: {sorted(lost)[:10]}"
+        assert dict(db.execute("SELECT id, balance FROM account")) == balances, "a transfer is there in part"
 
 
 def add_up(db):
@@ -62,11 +89,29 @@ def add_up(db):
     assert found == (ACCOUNTS, ACCOUNTS * START), f"{found} is not the sum of one moment"
 
 
-def spread(cluster):
-    """Has buckets move, and waits until each replica set has its share."""
+@contextlib.contextmanager
+def at_work(cluster, bank):
+    """Has a client transfer through each instance, and two add up. Gives those that transfer."""
+    movers = [Client(cluster, k, bank.transfer) for k in range(len(cluster.nodes))]
+    checkers = [Client(cluster, k, add_up) for k in (1, 4)]
+    for client in movers + checkers:
+        client.start()
+    yield movers
+    for client in movers + checkers:
+        client.stop.set()
+    for client in movers + checkers:
+        client.join(10)
+    bank.sums += sum(len(client.done) for client in checkers)
+    bank.wrong += [what for client in movers + checkers for what in client.wrong]
+
+
+def spread(cluster, newcomers):
+    """Starts the instances of a second replica set, and waits until each has its share of the buckets."""
     node = cluster.live()
-    node.admin("ALTER SYSTEM SET governor_move_buckets = true;\n")
     begun = time.monotonic()
+    for newcomer in newcomers:
+        cluster.nodes.append(newcomer)
+        newcomer.start()
     least = "SELECT min(n) FROM (SELECT sum(bucket_id_end - bucket_id_start + 1) n FROM _pico_bucket " \
             "GROUP BY current_replicaset_name HAVING (SELECT count(DISTINCT current_replicaset_name) FROM _pico_bucket) = 2) s"
     while node.value(least) != "1500":
@@ -88,40 +133,62 @@ def longest_gap(clients, begun):
     return max(after - before for before, after in zip([begun, *done], done))
 
 
+def lock_all(cluster):
+    """Writes every account and takes it back, which fails where a row is locked or prepared for long."""
+    with psycopg.connect(cluster.live().url(), autocommit=True) as db:
+        db.execute("SET statement_timeout = '1s'")
+        with db.transaction(force_rollback=True):
+            db.execute("UPDATE account SET balance = balance")
+
+
+def strike(cluster, name, victims, bank):
+    """Kills instances in the middle of transfers, measures what clients notice, and starts the instances again."""
+    with at_work(cluster, bank) as movers:
+        time.sleep(0.5)
+        for node in victims:
+            node.signal(signal.SIGKILL)
+        begun = time.monotonic()
+        time.sleep(OUTAGE_MAX + 0.5)
+        gap = longest_gap(movers, begun)
+    for node in victims:
+        node.process.wait(10)
+    lock_all(cluster)
+    unlocked = time.monotonic() - begun
+    print(f"{name} killed: longest gap {gap:.2f} s, no row locked after {unlocked:.1f} s", flush=True)
+    assert gap < OUTAGE_MAX, "nobody took over"
+    for node in victims:
+        node.start()
+    for node in victims:
+        node.wait_ready()
+
+
 def main():
-    with Cluster(6, 3) as cluster:
+    cluster = Cluster(6, 3, centres=3)
+    cluster.nodes, newcomers = cluster.nodes[:3], cluster.nodes[3:]
+    with cluster:
         with psycopg.connect(cluster.nodes[0].url(), autocommit=True) as db:
             db.execute("CREATE TABLE account (id INT PRIMARY KEY, balance BIGINT NOT NULL)")
+            db.execute("CREATE TABLE receipt (id INT PRIMARY KEY, payer INT, payee INT)")
             db.execute(f"INSERT INTO account SELECT g, {START} FROM generate_series(1, {ACCOUNTS}) g")
-        movers = [Client(cluster, k, transfer) for k in range(6)]
-        checkers = [Client(cluster, k, add_up) for k in (1, 4)]
-        for client in movers + checkers:
-            client.start()
-        begun = time.monotonic()
-        seconds = spread(cluster)
-        print(f"1,500 buckets moved in {seconds:.1f} s, longest gap {longest_gap(movers, begun):.2f} s", flush=True)
-        for node in leaders(cluster):
+        bank = Bank()
+        with at_work(cluster, bank) as movers:
             begun = time.monotonic()
-            node.kill()
-            time.sleep(4)
-            gap = longest_gap(movers, begun)
-            node.start()
-            node.wait_ready()
-            print(f"a leader killed: longest gap {gap:.2f} s", flush=True)
-            assert gap < 3, "nobody took over"
-        for client in movers + checkers:
-            client.stop.set()
-        for client in movers + checkers:
-            client.join(10)
-        wrong = [what for client in movers + checkers for what in client.wrong]
+            seconds = spread(cluster, newcomers)
+            print(f"1,500 buckets moved in {seconds:.1f} s, longest gap {longest_gap(movers, begun):.2f} s", flush=True)
+        bank.groups = list(cluster.keys_by_set("account", range(1, ACCOUNTS + 1)).values())
+        for node in leaders(cluster):
+            strike(cluster, "a leader", [node], bank)
+        leading = leaders(cluster)
+        strike(cluster, "an instance with a client", [next(n for n in cluster.nodes if n not in leading)], bank)
+        strike(cluster, "a data centre", [n for n in cluster.nodes if n.domain == leading[0].domain], bank)
         with psycopg.connect(cluster.nodes[5].url(), autocommit=True) as db:
             add_up(db)
-        moved, added = (sum(len(client.done) for client in all) for all in (movers, checkers))
-        print(f"{moved} transfers, {added} sums, {len(wrong)} wrong")
-        for what in wrong[:10]:
+            bank.audit(db)
+        print(f"{len(bank.confirmed)} transfers, each whole; {bank.sums} sums, {len(bank.wrong)} wrong")
+        for what in bank.wrong[:10]:
             print(what)
-        assert moved > 100 and added > 10
-        return 1 if wrong else 0
+        assert len(bank.confirmed) > 100 and bank.sums > 10
+        return 1 if bank.wrong else 0
 
 
 if __name__ == "__main__":
