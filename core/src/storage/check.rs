@@ -35,7 +35,7 @@ impl Store {
         let indexes =
             |table: &Table| indexes(table).map(SecondaryIndex::recount_bytes).sum::<u64>();
         let tables = self.each_table().map(|table| rows(table) + indexes(table)).sum::<u64>();
-        tables + self.recount_queued() + self.doomed_bytes()
+        tables + self.recount_queued() + self.doomed_bytes() + self.copied_bytes()
     }
 
     /// The bytes that the newest rows take with their index entries, one version each: what is here beyond

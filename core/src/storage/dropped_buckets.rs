@@ -6,6 +6,7 @@
 //! differently: a unique index that these rows once refused would be built.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
 use super::bucket_tree::{BucketTree, Chain};
@@ -18,31 +19,43 @@ use crate::base::BucketId;
 pub struct DroppedBuckets {
     /// Has an entry for each table that the scan has not finished.
     of_tables: BTreeMap<u64, BTreeMap<BucketId, BucketTree>>,
+    /// Of all copies.
+    bytes: u64,
 }
 
 impl DroppedBuckets {
     pub fn of_tables(numbers: impl Iterator<Item = u64>) -> DroppedBuckets {
-        DroppedBuckets { of_tables: numbers.map(|number| (number, BTreeMap::new())).collect() }
+        let of_tables = numbers.map(|number| (number, BTreeMap::new())).collect();
+        DroppedBuckets { of_tables, bytes: 0 }
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Copies a bucket that is dropped. If it comes back and goes again, the first copy stays: it has the scan's rows.
     pub fn keep(&mut self, table: u64, bucket: BucketId, tree: &BucketTree) {
         if let Some(buckets) = self.of_tables.get_mut(&table) {
             crate::sometimes!("snapshots: a bucket leaves while it is being scanned");
-            buckets.entry(bucket).or_insert_with(|| tree.clone());
+            if let Entry::Vacant(place) = buckets.entry(bucket) {
+                self.bytes += place.insert(tree.clone()).bytes();
+            }
         }
     }
 
     /// Frees the copies of a table's buckets below `bucket`, which the scan has passed.
     pub fn release_below(&mut self, table: u64, bucket: BucketId) {
         if let Some(buckets) = self.of_tables.get_mut(&table) {
-            *buckets = buckets.split_off(&bucket);
+            let needed = buckets.split_off(&bucket);
+            let passed = std::mem::replace(buckets, needed);
+            self.bytes -= passed.values().map(BucketTree::bytes).sum::<u64>();
         }
     }
 
     /// Frees the copies of a table that the scan has finished, and makes no more.
     pub fn release(&mut self, table: u64) {
-        self.of_tables.remove(&table);
+        let passed = self.of_tables.remove(&table).unwrap_or_default();
+        self.bytes -= passed.values().map(BucketTree::bytes).sum::<u64>();
     }
 
     /// The keys in a table's copies behind a position, in bucket and key order.

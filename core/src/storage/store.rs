@@ -280,6 +280,7 @@ impl Store {
             {
                 for copies in self.dropped_buckets.iter().filter_map(Weak::upgrade) {
                     copies.borrow_mut().keep(table.number(), bucket, &tree);
+                    self.work.add(WorkKind::Snapshot, tree.len());
                 }
                 self.doomed.push_back(Doomed::Bucket { table: id, bucket, tree });
             }
@@ -926,7 +927,13 @@ impl Store {
 
     /// Bytes of everything here.
     pub fn bytes(&self) -> u64 {
-        self.held_bytes + self.queued_bytes
+        self.held_bytes + self.queued_bytes + self.copied_bytes()
+    }
+
+    /// Bytes of the dropped buckets that were copied for snapshots.
+    pub(super) fn copied_bytes(&self) -> u64 {
+        let copies = self.dropped_buckets.iter().filter_map(Weak::upgrade);
+        copies.map(|copies| copies.borrow().bytes()).sum()
     }
 
     /// Bytes of a table's rows and indexes; those of buckets being freed included.
