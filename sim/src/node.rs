@@ -36,8 +36,9 @@ pub const FILES: &str = "open files";
 pub const SNAPSHOTS_READ: &str = "snapshots open for followers";
 /// The resource that counts where the rows' schema is not the one of the ring.
 pub const SCHEMA_BEHIND: &str = "changes of the schema that rows do not have";
-/// The resources that only the leader of a replica set can release: a member that is cut off keeps them.
+/// The resource that counts prepared transactions; a member that is cut off never hears of their end.
 pub const PREPARED: &str = "prepared transactions";
+/// The resource that counts buckets between two owners; a member that is cut off never hears of their arrival.
 pub const BUCKETS_LEAVING: &str = "buckets on their way";
 
 /// A state machine under test.
@@ -208,7 +209,7 @@ pub trait Inspectable {
         self.is_ready()
     }
 
-    /// Whether none of its writes waits for room on a full disk, or for its turn.
+    /// Whether all that its log was given is on disk.
     fn is_log_durable(&self) -> bool {
         true
     }

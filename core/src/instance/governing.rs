@@ -63,9 +63,10 @@ fn plan(state: &mut State) -> Vec<Step> {
     }
     let patience = state.config.times.report * SILENT_PERIODS;
     state.governing.watch(now.mono, patience, || governor::silence_tolerated(&ring.state));
-    let balances = governor::balancing_period(&ring.state)
+    let is_balancing_due = governor::balancing_period(&ring.state)
         .is_some_and(|period| now.mono.since(state.governing.balanced_at) >= period);
-    let has_news = state.governing.dirty || state.governing.planned_at != ring.applied || balances;
+    let has_news =
+        state.governing.dirty || state.governing.planned_at != ring.applied || is_balancing_due;
     // Who is heard is followed all the same.
     if !has_news || ring.group.is_stalled() {
         return Vec::new();
@@ -82,12 +83,13 @@ fn plan(state: &mut State) -> Vec<Step> {
         groups: state.governing.group_facts(),
     };
     let mut steps = governor::plan(&view);
-    if balances {
-        state.governing.balanced_at = now.mono;
-        if let Some(transfer) = governor::balance_leaders(&view) {
+    if is_balancing_due {
+        let transfer = governor::balance_leaders(&view, state.governing.last_transfer.as_ref());
+        if let Some(transfer) = &transfer {
             crate::sometimes!("governor: a leader moves to a failure domain with fewer");
-            steps.push(transfer);
+            steps.push(transfer.clone());
         }
+        (state.governing.balanced_at, state.governing.last_transfer) = (now.mono, transfer);
     }
     steps.retain(|step| !state.governing.in_flight.iter().any(|other| same_step(step, other)));
     state.governing.in_flight.extend(steps.iter().cloned());

@@ -10,7 +10,7 @@ use super::ddl::row_changes;
 use super::errors::outcome_unknown;
 use super::message::{Body, RequestKind, Response, ResponseKind};
 use super::state::ring::Proposed;
-use super::state::{Shared, serving};
+use super::state::{Shared, State, serving};
 use super::statement::{committing, forwarding, signals};
 use super::transaction::held_back::let_writers_end;
 use super::transaction::participant;
@@ -184,12 +184,26 @@ fn membership(me: &Shared, group: GroupId, changes: &[Change]) -> ResponseKind {
 
 fn transfer(me: &Shared, group: GroupId, to: InstanceId) -> ResponseKind {
     let state = &mut *me.borrow_mut();
+    if group == state.own_group() && keeps_lead(state) {
+        // The governor sees that nothing has changed, and asks again in time.
+        return ResponseKind::Done;
+    }
     let Some(member) = state.group_mut(group) else { return ResponseKind::NotLeader(None) };
     if !member.is_leader() {
         return ResponseKind::NotLeader(member.leader());
     }
     member.transfer_leader(to);
     ResponseKind::Done
+}
+
+/// Whether this instance stays in the cluster and has long work under way, which a transfer of its lead would abort.
+fn keeps_lead(state: &State) -> bool {
+    let own = state.ring.as_ref().and_then(|ring| ring.state.instances.get(&state.me()));
+    let has_long_work = state.transactions.has_large_writer(state.now.mono)
+        || state.slices.exclusive_locks() > 0
+        || !state.large.is_free()
+        || state.changing_rows.is_some();
+    has_long_work && own.is_some_and(|own| own.is_member())
 }
 
 /// Where the ring stands, from a leader that knows that it leads.

@@ -74,7 +74,7 @@ pub static PARAMETERS: [Parameter; 10] = [
         BALANCE_LEADERS_PERIOD,
         ValueKind::Number(0, 86_400),
         "30",
-        "Seconds between two leaders that move to a failure domain with fewer; 0 leaves them where they are.",
+        "Seconds between two transfers of leadership to a failure domain with fewer leaders; 0 for none.",
     ),
     parameter(
         BUCKETS_AT_ONCE,

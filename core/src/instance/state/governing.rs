@@ -24,6 +24,8 @@ pub struct Governing {
     pub planned_at: LogIndex,
     /// When the leaders of failure domains were last compared.
     pub balanced_at: Mono,
+    /// The transfer of leadership that was planned then.
+    pub last_transfer: Option<Step>,
     pub next_report: Mono,
     pub last_report: Vec<GroupReport>,
     /// The ring's leader when the last report was sent.

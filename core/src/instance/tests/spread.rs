@@ -541,7 +541,9 @@ fn begin_on_a_fixed_snapshot(world: &mut World) {
     world.query(0, A, "select sum(balance) from account");
     let write = format!("update account set balance = balance + 1 where id = {there}");
     world.query(1, B, &write);
+    let late = world.now + 3_000 * MS;
     while world.answer(0, A).is_none() {
+        assert!(world.now < late, "no answer after three seconds");
         world.run(Duration::from_micros(100));
         if world.answer(1, B).is_some() {
             world.query(1, B, &write);

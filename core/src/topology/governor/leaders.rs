@@ -25,8 +25,8 @@ pub fn balancing_period(ring: &RingState) -> Option<Duration> {
     (seconds > 0).then(|| Duration::from_secs(seconds))
 }
 
-/// The transfer that evens out the leaders most, if any does.
-pub fn balance_leaders(view: &GovernorView<'_>) -> Option<Step> {
+/// The transfer that evens out the leaders most, if any does. The `last` one has failed if it is due again, and is passed over.
+pub fn balance_leaders(view: &GovernorView<'_>, last: Option<&Step>) -> Option<Step> {
     let period = balancing_period(view.ring)?;
     let domain_of = |id: InstanceId| view.ring.instances.get(&id).map(|i| &i.failure_domain);
     let ready = view.ring.replicasets.values().filter(|set| set.state == ReplicasetState::Ready);
@@ -47,7 +47,8 @@ pub fn balance_leaders(view: &GovernorView<'_>) -> Option<Step> {
             (difference > 1).then_some((difference, group, Reverse(*to)))
         })
     });
-    transfers.max().map(|(_, group, Reverse(to))| Step::TransferLeader { group, to })
+    let step = |&(_, group, Reverse(to)): &(usize, _, _)| Step::TransferLeader { group, to };
+    transfers.filter(|transfer| Some(&step(transfer)) != last).max().as_ref().map(step)
 }
 
 /// Whether a voter is there to stay, has been reachable for a whole period, and has nearly all of the log.

@@ -14,7 +14,7 @@
 //!               rows to be checked by all shards together ─► CheckRows ─► DdlCommit, or DdlAbort
 //! ```
 //!
-//! Replica-set failover is not here: that is Raft, and needs no governor. It only [spreads the leaders](balance_leaders)
+//! Replica-set failover is not here: that is Raft, and needs no governor. The governor only [spreads the leaders](balance_leaders)
 //! over failure domains afterwards.
 //!
 //! The caller carries out steps and calls again after something changed, at most once a turn. A

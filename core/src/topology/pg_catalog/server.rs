@@ -286,7 +286,6 @@ fn languages(_: &View<'_>) -> Vec<Vec<Datum>> {
     vec![row(12, "internal"), row(14, "sql")]
 }
 
-/// Whether a role may make others; superusers may.
 /// The role that owns `public`: nobody has made it, and nobody can be it.
 fn database_owner() -> User {
     User {
@@ -302,6 +301,7 @@ fn database_owner() -> User {
     }
 }
 
+/// Whether a role may make others; superusers may.
 fn creates_roles(view: &View<'_>, user: &User) -> bool {
     view.ring.catalog.users.holds(user.id, Privilege::Create, Object::User(None))
 }

@@ -269,9 +269,10 @@ impl World {
                     self.carry_out(step);
                 }
             }
+            "rest" => self.settle(),
             "balance" => {
                 self.settle();
-                if let Some(step) = balance_leaders(&self.view()) {
+                if let Some(step) = balance_leaders(&self.view(), None) {
                     writeln!(out, "  {step}").unwrap();
                     self.carry_out(step);
                 }
