@@ -23,6 +23,8 @@
 //! that this instance has acknowledged and does not have. The instance then notes that beside its
 //! identity and stops; its next start comes back as a new one.
 
+use uuid::Uuid;
+
 use super::catch_up;
 use super::failure::{Failure, unusable};
 use super::joining::join;
@@ -33,7 +35,7 @@ use crate::instance::state::identity::{self, Identity};
 use crate::instance::state::members::{self, Members};
 use crate::instance::state::{Phase, Shared, small_file};
 use crate::instance::wait::log_is_durable;
-use crate::seam::{DiskOp, StopReason};
+use crate::seam::{DiskErrorKind, DiskOp, StopReason};
 use crate::storage::disk::{DiskHandle, ROOT_DIR};
 use crate::storage::snapshot::SNAPSHOT_DIR;
 use crate::storage::temporary;
@@ -76,7 +78,7 @@ async fn start(me: &Shared) -> Result<(), Failure> {
                     return Err(Failure::Stop(StopReason::Unusable(NOBODY_TO_ASK.into())));
                 }
                 true => found_cluster(me),
-                false => join(me, None).await?,
+                false => join(me, joining_uuid(me, &disk).await?, None).await?,
             };
             begin(me, &disk, identity).await?;
         }
@@ -86,7 +88,10 @@ async fn start(me: &Shared) -> Result<(), Failure> {
             let old = me.borrow_mut().identity.take();
             let identity = match old {
                 Some(old) if crate::canary!(KeepIdentity) => old,
-                old => join(me, old.map(|old| old.uuid)).await?,
+                old => {
+                    let uuid = me.borrow_mut().random_uuid();
+                    join(me, uuid, old.map(|old| old.uuid)).await?
+                }
             };
             begin(me, &disk, identity).await?;
         }
@@ -115,8 +120,29 @@ async fn resume(me: &Shared, disk: &DiskHandle) -> Result<bool, Failure> {
     if let Some(why) = small_file::read(disk, identity::LOST_FILE, identity::MAX_BYTES).await? {
         return Err(Failure::Damaged(String::from_utf8_lossy(&why).into_owned()));
     }
+    end_joining(disk).await?;
     start_groups(me, disk, &identity, true).await?;
     Ok(true)
+}
+
+/// The uuid under which a new instance asks to join: that of an earlier life which died while it asked, or a new one.
+async fn joining_uuid(me: &Shared, disk: &DiskHandle) -> Result<Uuid, Failure> {
+    let earlier = small_file::read(disk, identity::JOINING_FILE, identity::MAX_BYTES).await?;
+    if let Some(uuid) = earlier.and_then(|bytes| Uuid::from_slice(&bytes).ok()) {
+        crate::sometimes!("boot: a join that was cut short goes on");
+        return Ok(uuid);
+    }
+    let uuid = me.borrow_mut().random_uuid();
+    small_file::write(disk, identity::JOINING_FILE, uuid.as_bytes().to_vec().into()).await?;
+    Ok(uuid)
+}
+
+/// Removes the uuid of a join for good, once the identity has it.
+async fn end_joining(disk: &DiskHandle) -> Result<(), Failure> {
+    match disk.run(DiskOp::Remove { path: identity::JOINING_FILE.into() }).await {
+        Err(error) if error.kind != DiskErrorKind::NotFound => Err(error.into()),
+        _ => Ok(disk.sync_dir(ROOT_DIR).await?),
+    }
 }
 
 /// Finds out whom to ask if the rest of the data cannot be used. A hint that cannot be read keeps no
@@ -174,6 +200,7 @@ async fn begin(me: &Shared, disk: &DiskHandle, identity: Identity) -> Result<(),
     start_groups(me, disk, &identity, false).await?;
     log_is_durable(me).await;
     small_file::write(disk, identity::FILE, identity.encode()).await?;
+    end_joining(disk).await?;
     tracing::info!(name = identity.name, id = %identity.id, "new instance");
     Ok(())
 }

@@ -13,13 +13,16 @@ use crate::seam::{Lane, PeerAddr, StopReason};
 /// Answers to a request to join that wait to be read, at most.
 const JOIN_REPLIES_MAX: usize = 16;
 
-/// Asks the peers, in turn, until one of them makes this instance a member, in the place of the one
+/// Asks the peers, in turn, until one of them makes this instance a member under `uuid`, in the place of the one
 /// it was before, if any.
-pub async fn join(me: &Shared, replaces: Option<uuid::Uuid>) -> Result<Identity, Failure> {
+pub async fn join(
+    me: &Shared,
+    uuid: uuid::Uuid,
+    replaces: Option<uuid::Uuid>,
+) -> Result<Identity, Failure> {
     let (request, peers) = {
         let mut state = me.borrow_mut();
         state.phase = Phase::Joining;
-        let uuid = state.random_uuid();
         if !state.is_told_of_others() {
             crate::sometimes!("boot: the others are known from the list of members only");
         }

@@ -17,6 +17,10 @@
 //! Beside it, the file `members` says where the others are ([`members`](super::members)), and the
 //! file `lost` says, in words, why nobody may go on under this identity: entries that
 //! were acknowledged under it are gone. It counts from the moment its name is durable.
+//!
+//! Before it, the file `joining` has the uuid alone. The cluster may have made the instance the founder of a replica set by
+//! the time it dies, and nobody else can start that. So its next life asks under the same uuid and gets the same answer. The
+//! file is gone for good before the instance takes part in anything: one that loses its data later must be a new one.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -30,6 +34,8 @@ const FRAME: Frame = Frame { what: "identity file", magic: *b"BSLTID\0\0", versi
 pub const FILE: &str = "identity";
 /// Name of the file that says that entries were lost.
 pub const LOST_FILE: &str = "lost";
+/// Name of the file with the 16 bytes of the uuid under which the instance asks to join.
+pub const JOINING_FILE: &str = "joining";
 /// More than any identity, or the story of its end, takes.
 pub const MAX_BYTES: u64 = 4096;
 

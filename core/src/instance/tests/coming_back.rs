@@ -13,6 +13,23 @@ fn founder_with_a_damaged_log(world: &mut World) {
     world.run(Duration::from_secs(8));
 }
 
+/// Nobody else can start the replica set that it was to found.
+#[test]
+fn an_instance_that_dies_while_it_joins_is_the_same_one_in_its_next_life() {
+    let mut world = three();
+    world.nodes.iter_mut().for_each(|node| node.loses = |body| matches!(body, Body::JoinReply(_)));
+    let founder = world.add(3);
+    world.run(Duration::from_secs(2));
+    world.kill(founder);
+    world.nodes.iter_mut().for_each(|node| node.loses = |_| false);
+    world.add(3);
+    world.run(Duration::from_secs(2));
+    world.start(founder);
+    world.run(Duration::from_secs(8));
+    assert_eq!((world.state(founder, State::me), world.online(0)), (InstanceId(4), 5));
+    assert!(!world.nodes[founder].disk.paths().contains(&identity::JOINING_FILE.to_owned()));
+}
+
 fn damage_the_log(world: &mut World, at: usize) {
     let disk = &mut world.nodes[at].disk;
     let log = disk.paths().into_iter().find(|path| path.starts_with("wal/")).unwrap();
