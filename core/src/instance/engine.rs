@@ -114,6 +114,10 @@ impl Engine for InstanceEngine {
         if !state.runs_here(call.prepared) || state.is_held_back(call.prepared).is_some() {
             return Attempt::MustWait;
         }
+        let transaction = call.context.transaction.as_ref();
+        if transaction.is_some_and(|own| own.may_have_lost_writes(state.routes.version())) {
+            return Attempt::MustWait;
+        }
         let access = ClusterAccess::default();
         if state.route(&call.statement(&access)) != Route::One(state.own_group()) {
             return Attempt::MustWait;
@@ -298,7 +302,7 @@ async fn execute(me: &Shared, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Outc
     let outcome = match &call.prepared.plan {
         Plan::Ddl(ddl, options) => catalog_changes::schema_change(me, call, ddl, options).await,
         Plan::Access(_) | Plan::AlterSystem(_) => catalog_changes::decision(me, call).await,
-        _ => match on_leader_then_unlock(me, call, &access, rows).await {
+        _ => match run_and_finish(me, call, &access, rows).await {
             Ended::Here(ran) => {
                 let mut outcome = me.borrow_mut().outcome(ran, call, began);
                 if let Ok(done) = &mut outcome.result {
@@ -324,19 +328,27 @@ enum Ended {
     Elsewhere(Outcome),
 }
 
-/// As [`on_leader`]; where the statement is a transaction of its own, releases the advisory locks of that transaction.
-async fn on_leader_then_unlock(
+/// As [`on_leader`]. Then a statement that is a transaction of its own releases its advisory locks; one within a transaction
+/// makes sure that it has seen that transaction's writes.
+async fn run_and_finish(
     me: &Shared,
     call: &Call<'_>,
     access: &ClusterAccess,
     rows: &mut RowWriter<'_>,
 ) -> Ended {
     let ended = on_leader(me, call, access, rows).await;
-    if call.context.transaction.is_none() {
+    let Some(transaction) = &call.context.transaction else {
         let pid = call.context.values.backend_pid;
         advisory_locks::end(me, pid, LocksEnd::Transaction { behind: 0 }).await;
+        return ended;
+    };
+    match committing::check_writes_in_place(me, transaction, call.interrupt).await {
+        Ok(()) => ended,
+        Err(error) => {
+            rows.restart();
+            Ended::Elsewhere(failed(error))
+        }
     }
-    ended
 }
 
 /// How often a statement whose leader was replaced while it ran is given a whole patience for the next one.

@@ -258,6 +258,8 @@ pub struct Transaction {
     judged: RefCell<Vec<(u64, Judged)>>,
     /// The number of its first statement that has locked rows for it.
     locked_by: Cell<Option<u64>>,
+    /// The version of the bucket map by which the rows that it has written were last known to be where it left them.
+    map_version: Cell<u64>,
 }
 
 /// Whether what a transaction has found, in whatever replica sets, was so at one moment.
@@ -334,6 +336,7 @@ impl Transaction {
             orphans: RefCell::default(),
             judged: RefCell::default(),
             locked_by: Cell::default(),
+            map_version: Cell::new(0),
         }
     }
 
@@ -387,6 +390,19 @@ impl Transaction {
     /// The replica sets that have a part of it, and whether they may have written.
     pub fn parts(&self) -> Vec<(GroupId, bool)> {
         self.parts.borrow().iter().map(|(group, part)| (*group, part.has_written())).collect()
+    }
+
+    /// Whether buckets may have moved away from under its writes, by the present version of the bucket map.
+    pub fn may_have_lost_writes(&self, map_version: u64) -> bool {
+        if !self.parts.borrow().values().any(Part::has_written) {
+            self.map_version.set(map_version);
+        }
+        self.map_version.get() != map_version
+    }
+
+    /// Notes that its writes are still in place by this version of the bucket map.
+    pub fn confirm_writes(&self, map_version: u64) {
+        self.map_version.set(map_version);
     }
 
     /// Notes that `group` is asked: it may keep something of the transaction, even if it never answers.

@@ -24,7 +24,7 @@ use crate::instance::wait::{self, unless_interrupted};
 use crate::session::{
     Attempt, Done, Interrupt, Outcome, Reason, Tag, Transaction, TransactionProgress,
 };
-use crate::shard::transactions::{SILENCE, lost};
+use crate::shard::transactions::{SILENCE, lost, read_changed};
 
 /// How long an instance may take to say whether a transaction goes on.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
@@ -169,6 +169,34 @@ async fn finish_large(
         LargeEnd::Lost | LargeEnd::Blocked(_) => (Err(lost()), None),
         LargeEnd::Failed(error) => (Err(error), None),
     }
+}
+
+/// Checks, where buckets have moved, that none has left from under the writes of a transaction. They stay with the old owner,
+/// so that its later statements would find the rows as they were before.
+///
+/// # Errors
+/// `40001`; that of `interrupt`.
+pub async fn check_writes_in_place(
+    me: &Shared,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    let (version, deadline) = {
+        let state = me.borrow();
+        (state.routes.version(), state.patience_ends())
+    };
+    if !transaction.may_have_lost_writes(version) {
+        return Ok(());
+    }
+    crate::sometimes!("transaction: buckets have moved since it wrote");
+    interrupt.check()?;
+    let mut writers = transaction.parts();
+    writers.retain(|(_, has_written)| *has_written);
+    let valid = two_phase::validate(me, transaction, &writers, deadline);
+    let Some(valid) = unless_interrupted(interrupt, valid).await else { return interrupt.check() };
+    valid.map_err(|error| if error.is_statement_outdated() { read_changed() } else { error })?;
+    transaction.confirm_writes(version);
+    Ok(())
 }
 
 /// Gives a transaction up. A leader that does not hear of it asks in time ([`advance`]).

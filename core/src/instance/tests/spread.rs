@@ -343,6 +343,17 @@ pub fn move_bucket(world: &mut World, bucket: BucketId, to: GroupId) {
     panic!("{bucket} does not move");
 }
 
+/// What it has written stays with the old owner, and the new one has the row as it was.
+#[test]
+fn a_transaction_does_not_read_past_its_writes_in_a_bucket_that_has_left() {
+    let mut world = sets(2);
+    let id = one_of_each(&world, 2)[0];
+    let delete = format!("delete from account where id = {id}");
+    world.expect(0, A, &[("begin", "BEGIN"), (&delete, "DELETE 1")]);
+    move_bucket(&mut world, bucket_of(id), GroupId(2));
+    world.expect(0, A, &[(&format!("select owner from account where id = {id}"), "40001")]);
+}
+
 /// Also where its bucket comes back to a leader that has counted it before.
 #[test]
 fn a_sequence_gives_no_value_twice_when_its_bucket_moves() {

@@ -440,6 +440,11 @@ impl State {
     /// As [`State::check_valid`].
     fn validate(&mut self, progress: TransactionProgress) -> SqlResult<()> {
         let (transactions, shard) = self.kept_transactions()?;
+        let mut written = transactions.locks.buckets_of(progress.id).into_iter();
+        let is_prepared = shard.ledger.transaction(progress.id).is_some();
+        if !is_prepared && !written.all(|bucket| shard.ledger.owns(bucket)) {
+            return Err(read_changed());
+        }
         let validated = transactions.validate(shard, progress).map(drop);
         validated.map_err(|error| match transactions.validity(shard, progress.id) {
             Validity::StatementOutdated => SqlError::statement_outdated(),
