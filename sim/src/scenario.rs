@@ -359,10 +359,12 @@ fn draw_all_clients(draft: &Draft<'_>, has_faults: bool) -> Vec<ClientPlan> {
         draw_followers(&mut clients, &mut root.fork("followers"));
     }
     let mut rng = root.fork("bulk");
-    if scenario.shape == Shape::Bulk || rng.below(BULK_EVERY) == 0 {
+    if matches!(scenario.shape, Shape::Bulk | Shape::Transactions) || rng.below(BULK_EVERY) == 0 {
         let rows = match scenario.shape {
             Shape::Bulk if root.fork("huge").below(HUGE_EVERY) == 0 => HUGE_ROWS,
             Shape::Bulk | Shape::Rebalance => BULK_ROWS,
+            // Enough to be in every replica set.
+            Shape::Transactions => 160,
             _ => BULK_ROWS / 4,
         };
         let mut bulk = draw_bulk(rows, chaos_ms, topology, &mut rng);

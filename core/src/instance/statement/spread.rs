@@ -69,7 +69,12 @@ pub async fn run(
         transaction.begin_statement();
         let is_first = transaction.done() == 0 && transaction.parts().is_empty();
         if !is_first || !only_reads(statement.prepared) {
-            let outcome = run_until_valid(me, statement, transaction, interrupt, rows).await?;
+            let ran = run_until_valid(me, statement, transaction, interrupt, rows).await;
+            if ran.as_ref().is_err_and(SqlError::is_rows_elsewhere) {
+                // It is run again when the bucket has arrived, and some replica sets may have its writes already.
+                transaction.restart_statement();
+            }
+            let outcome = ran?;
             transaction.next_statement();
             return Ok(outcome.tag);
         }

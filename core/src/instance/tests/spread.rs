@@ -354,6 +354,28 @@ fn a_transaction_does_not_read_past_its_writes_in_a_bucket_that_has_left() {
     world.expect(0, A, &[(&format!("select owner from account where id = {id}"), "40001")]);
 }
 
+/// The first replica set has taken its share of the writes when the second finds that one of its buckets has left.
+#[test]
+fn a_statement_that_is_run_again_for_a_moved_bucket_writes_once() {
+    let mut world = sets(2);
+    world.connect(1, B);
+    let there = one_of_each(&world, 2)[1];
+    let lock = format!("select owner from account where id = {there} for update");
+    world.expect(1, B, &[("begin", "BEGIN"), (&lock, "SELECT 1")]);
+    world.expect(0, A, &[("begin", "BEGIN")]);
+    world.query(0, A, "update account set balance = balance + 1");
+    world.run(Duration::from_millis(200));
+    move_bucket(&mut world, bucket_of(there), GroupId(1));
+    world.expect(1, B, &[("rollback", "ROLLBACK")]);
+    world.run(Duration::from_secs(2));
+    assert!(world.said(0, A, "UPDATE 1000"), "{:?}", world.answer(0, A));
+    world.expect(
+        0,
+        A,
+        &[("commit", "COMMIT"), ("select 'n', sum(balance) from account", "n101000")],
+    );
+}
+
 /// Also where its bucket comes back to a leader that has counted it before.
 #[test]
 fn a_sequence_gives_no_value_twice_when_its_bucket_moves() {
