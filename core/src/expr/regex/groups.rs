@@ -11,6 +11,8 @@
 //! What stands between groups and wants the same is one part. A repeated group keeps its last turn: `(x){2,5}` is
 //! `x{1,4}(x)`, and only of `(x)*` and `(x)?` the turns are taken one by one.
 
+mod back_references;
+
 use std::rc::Rc;
 
 use super::Span;
@@ -36,6 +38,21 @@ enum Kind {
     Chain(Vec<Piece>),
     /// Any number of turns, up to a greatest.
     Turns(Box<Piece>, Option<u32>),
+    /// Turns of a part with back references, each of which has to be verified.
+    VerifiedTurns(Box<Piece>, Count),
+    /// Copies of the text that a group took.
+    BackReference {
+        group: usize,
+        ignores_case: bool,
+        count: Count,
+    },
+}
+
+/// How often a quantifier repeats a part; `max` absent is any number.
+#[derive(Clone, Copy, Debug)]
+struct Count {
+    min: u32,
+    max: Option<u32>,
 }
 
 /// What parts of a pattern have in common with their neighbours, or not.
@@ -45,6 +62,7 @@ struct Traits {
     /// Some parts within want more, others less.
     is_mixed: bool,
     has_groups: bool,
+    has_back_references: bool,
 }
 
 impl Traits {
@@ -55,11 +73,12 @@ impl Traits {
             prefers: self.prefers.or(other.prefers),
             is_mixed: self.is_mixed || other.is_mixed || differ,
             has_groups: self.has_groups || other.has_groups,
+            has_back_references: self.has_back_references || other.has_back_references,
         }
     }
 
     fn is_plain(self) -> bool {
-        !self.is_mixed && !self.has_groups
+        !self.is_mixed && !self.has_groups && !self.has_back_references
     }
 }
 
@@ -73,6 +92,12 @@ impl Piece {
                 let inner = Piece::new(inner);
                 let traits = Traits { has_groups: true, ..inner.traits };
                 Piece::of(node, Kind::Group(*number, Box::new(inner)), traits)
+            }
+            Node::BackReference { group, ignores_case, .. } => {
+                let (group, ignores_case) = (*group, *ignores_case);
+                let count = Count { min: 1, max: Some(1) };
+                let traits = Traits { has_back_references: true, ..Traits::default() };
+                Piece::of(node, Kind::BackReference { group, ignores_case, count }, traits)
             }
             Node::Alternatives(branches) => {
                 let branches: Vec<Piece> = branches.iter().map(Piece::new).collect();
@@ -142,6 +167,13 @@ impl Piece {
         {
             return Piece { traits, ..piece };
         }
+        let count = Count { min: *min, max: *max };
+        if let Node::BackReference { group, ignores_case, .. } = **inner {
+            return Piece::of(node, Kind::BackReference { group, ignores_case, count }, traits);
+        }
+        if piece.traits.has_back_references {
+            return Piece::of(node, Kind::VerifiedTurns(Box::new(piece), count), traits);
+        }
         if !piece.traits.has_groups {
             return Piece::of(node, Kind::Plain, traits);
         }
@@ -204,6 +236,9 @@ impl Piece {
             }
             Kind::Chain(pieces) => split_chain(pieces, text, span, groups, work),
             Kind::Turns(piece, max) => self.split_turns(piece, *max, text, span, groups, work),
+            Kind::VerifiedTurns(..) | Kind::BackReference { .. } => {
+                Err(SqlError::internal("a back reference that was not verified"))
+            }
         }
     }
 
@@ -266,20 +301,29 @@ fn split_chain(
     groups: &mut [Option<Span>],
     work: &Work,
 ) -> SqlResult<()> {
-    // Where each piece may begin, so that it and those behind it match the rest; from the last one to the second.
-    let mut begins = vec![Positions::only(span.end)];
-    for piece in pieces[1..].iter().rev() {
-        let backward = piece.automata.of(Direction::Backward)?;
-        let ends = begins.last().expect("there is the end");
-        begins.push(backward.reach(text, &span, ends, work)?);
-    }
     let mut at = span.start;
-    for piece in pieces {
-        let allowed = begins.pop().expect("one for each piece");
+    for (piece, allowed) in pieces.iter().zip(allowed_ends(pieces, text, &span, work)?) {
         let ends = piece.ends(text, &(at..span.end), work)?;
         let end = piece.choose(&ends, &allowed)?;
         piece.split(text, at..end, groups, work)?;
         at = end;
     }
     Ok(())
+}
+
+/// For each piece of a chain, where it may end so that those behind it match the rest of the span.
+fn allowed_ends(
+    pieces: &[Piece],
+    text: Text<'_>,
+    span: &Span,
+    work: &Work,
+) -> SqlResult<Vec<Positions>> {
+    let mut allowed = vec![Positions::only(span.end)];
+    for piece in pieces[1..].iter().rev() {
+        let backward = piece.automata.of(Direction::Backward)?;
+        let ends = allowed.last().expect("there is the end");
+        allowed.push(backward.reach(text, span, ends, work)?);
+    }
+    allowed.reverse();
+    Ok(allowed)
 }

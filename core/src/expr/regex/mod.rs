@@ -10,14 +10,14 @@
 //!                                   └──► NFA sets [reach]: where a part may end or begin
 //! ```
 //!
-//! Nothing backtracks. The DFA takes a step a byte. Where it gives up, and for the groups, sets of NFA states are
+//! Only back references backtrack ([`groups`]). The DFA takes a step a byte. Where it gives up, and for the groups, sets of NFA states are
 //! stepped over the text, which counts as [`Work`]. An ASCII text, which most are, is matched by an automaton without
 //! the thousands of other letters that `\w` has.
 //!
 //! What a lookahead or lookbehind finds are places of the text, found before the rest of the pattern is looked for: its
 //! automata then pass them as they pass the begin of a word. DFAs cannot, so that such a pattern is stepped.
 //!
-//! Left out, and refused by name (0A000): back references, more than six lookarounds, basic and extended syntax (flags
+//! Left out, and refused by name (0A000): more than six lookarounds, basic and extended syntax (flags
 //! `b` and `e`), collating elements with names.
 
 mod class;
@@ -138,6 +138,9 @@ impl Regex {
     /// Errors: 54000 where text and pattern take too many steps; 2201B for a pattern that is too complex.
     pub fn is_match(&self, text: &str, work: &Work) -> SqlResult<bool> {
         let matcher = self.matcher(text)?;
+        if matcher.tree.has_back_references() {
+            return Ok(self.matches(text)?.next(0, work)?.is_some());
+        }
         let arounds = matcher.look_around(text, work)?;
         matcher.search.is_match(Text { string: text, arounds: &arounds }, work)
     }
@@ -165,8 +168,19 @@ impl Matches<'_> {
     /// The first match that begins at `from` or behind. What is before `from` counts for `^` and the like.
     ///
     /// Errors: 54000 where text and pattern take too many steps.
-    pub fn next(&self, from: usize, work: &Work) -> SqlResult<Option<Span>> {
-        self.matcher.search.find(self.whole(work)?, from, &self.starts, work)
+    pub fn next(&self, mut from: usize, work: &Work) -> SqlResult<Option<Span>> {
+        let (Matcher { search, tree, .. }, text) = (self.matcher, self.whole(work)?);
+        while let Some(candidate) = search.find(text, from, &self.starts, work)? {
+            if !tree.has_back_references() {
+                return Ok(Some(candidate));
+            }
+            let found = tree.verified_from(text, candidate.start, self.regex.groups(), work)?;
+            match self.text[candidate.start..].chars().next() {
+                Some(first) if found.is_none() => from = candidate.start + first.len_utf8(),
+                _ => return Ok(found),
+            }
+        }
+        Ok(None)
     }
 
     fn whole(&self, work: &Work) -> SqlResult<Text<'_>> {
@@ -183,7 +197,7 @@ impl Matches<'_> {
     /// What each group took of a match; `None` for one that took no part. Errors as [`Matches::next`].
     pub fn groups(&self, found: &Span, work: &Work) -> SqlResult<Vec<Option<Span>>> {
         let mut spans = vec![None; self.regex.groups()];
-        self.matcher.tree.split(self.whole(work)?, found.clone(), &mut spans, work)?;
+        self.matcher.tree.verify(self.whole(work)?, found.clone(), &mut spans, work)?;
         Ok(spans)
     }
 }

@@ -16,6 +16,8 @@ const SIZE_MAX: usize = 20_000;
 const RANGES_PER_SIZE: usize = 16;
 /// Nesting of groups.
 const DEPTH_MAX: usize = 100;
+/// PostgreSQL's bound on the code of a character.
+const CODE_MAX: u32 = 0x7fff_fffe;
 /// PostgreSQL's bound on `{m,n}`.
 const REPEAT_MAX: u32 = 255;
 
@@ -39,6 +41,12 @@ pub enum Node {
     Alternatives(Vec<Rc<Node>>),
     /// Parentheses that keep what they took, counted from 0.
     Group(usize, Rc<Node>),
+    /// The text that a group took, once more. Automata match `like` in its place, which accepts that text and others.
+    BackReference {
+        group: usize,
+        ignores_case: bool,
+        like: Rc<Node>,
+    },
     /// `max` absent is any number; no preference is that of the node.
     Repeat {
         node: Rc<Node>,
@@ -87,7 +95,7 @@ impl Node {
             Node::Around(nth) => Hir::look(MARKS[*nth].0),
             Node::Sequence(nodes) => Hir::concat(all(nodes)),
             Node::Alternatives(nodes) => Hir::alternation(all(nodes)),
-            Node::Group(_, node) => node.hir(),
+            Node::Group(_, node) | Node::BackReference { like: node, .. } => node.hir(),
             Node::Repeat { node, min, max, .. } => {
                 let (min, max, greedy, sub) = (*min, *max, true, Box::new(node.hir()));
                 Hir::repetition(Repetition { min, max, greedy, sub })
@@ -115,8 +123,32 @@ impl Node {
             Node::Sequence(nodes) => Node::Sequence(all(nodes)),
             Node::Alternatives(nodes) => Node::Alternatives(all(nodes)),
             Node::Group(at, node) => Node::Group(*at, node.in_ascii()),
+            Node::BackReference { group, ignores_case, like } => {
+                let (group, ignores_case) = (*group, *ignores_case);
+                Node::BackReference { group, ignores_case, like: like.in_ascii() }
+            }
             Node::Repeat { node, min, max, prefers } => {
                 Node::Repeat { node: node.in_ascii(), min: *min, max: *max, prefers: *prefers }
+            }
+        })
+    }
+
+    /// A pattern that matches, at any place, every text that this one matches at some place.
+    fn anywhere(&self) -> Rc<Node> {
+        let all = |nodes: &[Rc<Node>]| nodes.iter().map(|node| node.anywhere()).collect();
+        Rc::new(match self {
+            Node::Chars(class) => Node::Chars(class.clone()),
+            Node::Look(_) | Node::Around(_) => Node::Sequence(Vec::new()),
+            Node::Sequence(nodes) => Node::Sequence(all(nodes)),
+            Node::Alternatives(nodes) => Node::Alternatives(all(nodes)),
+            Node::Group(_, node) => return node.anywhere(),
+            // Any text: copies of copies would nest without a bound.
+            Node::BackReference { .. } => {
+                let node = Rc::new(Node::Chars(of('\0', char::MAX)));
+                Node::Repeat { node, min: 0, max: None, prefers: None }
+            }
+            Node::Repeat { node, min, max, prefers } => {
+                Node::Repeat { node: node.anywhere(), min: *min, max: *max, prefers: *prefers }
             }
         })
     }
@@ -129,8 +161,8 @@ pub fn parse(pattern: &str, flags: Flags) -> SqlResult<Parsed> {
     }
     let (pattern, flags) = directives(pattern, flags)?;
     let chars = pattern.chars().collect();
-    let arounds = Vec::new();
-    let mut parser = Parser { chars, at: 0, flags, size: 0, groups: 0, arounds, in_around: false };
+    let (groups, arounds) = (Vec::new(), Vec::new());
+    let mut parser = Parser { chars, at: 0, flags, size: 0, groups, arounds, in_around: false };
     if flags.literal {
         let mut nodes = Vec::new();
         while let Some(c) = parser.next() {
@@ -140,7 +172,7 @@ pub fn parse(pattern: &str, flags: Flags) -> SqlResult<Parsed> {
     }
     let node = parser.alternatives(0)?;
     match parser.peek() {
-        None => Ok(Parsed { node, groups: parser.groups, arounds: parser.arounds }),
+        None => Ok(Parsed { node, groups: parser.groups.len(), arounds: parser.arounds }),
         Some(_) => Err(invalid("parentheses () not balanced")),
     }
 }
@@ -197,7 +229,8 @@ struct Parser {
     flags: Flags,
     /// See [`SIZE_MAX`].
     size: usize,
-    groups: usize,
+    /// The pattern and the size of each group; `None` until its parenthesis closes.
+    groups: Vec<Option<(Rc<Node>, usize)>>,
     arounds: Vec<Around>,
     /// Within a lookaround, where no parentheses capture.
     in_around: bool,
@@ -208,6 +241,8 @@ enum Escape {
     Char(char),
     Class(ClassUnicode),
     Look(Look),
+    /// The number of a group, counted from 0.
+    BackReference(usize),
 }
 
 impl Parser {
@@ -307,6 +342,7 @@ impl Parser {
                 Escape::Char(c) => self.character(c),
                 Escape::Class(class) => self.class(class),
                 Escape::Look(look) => Ok(Rc::new(Node::Look(look))),
+                Escape::BackReference(group) => self.back_reference(group),
             },
             Some(c) => self.character(c),
             None => Err(invalid("invalid escape \\ sequence")),
@@ -324,17 +360,27 @@ impl Parser {
                 return Err(invalid("quantifier operand invalid"));
             }
         } else if !self.in_around {
-            number = Some(self.groups);
-            self.groups += 1;
+            number = Some(self.groups.len());
+            self.groups.push(None);
         }
+        let size_before = self.size;
         let inner = self.alternatives(depth + 1)?;
         if !self.accept(")") {
             return Err(invalid("parentheses () not balanced"));
         }
-        Ok(match number {
-            Some(number) => Rc::new(Node::Group(number, inner)),
-            None => inner,
-        })
+        let Some(number) = number else { return Ok(inner) };
+        self.groups[number] = Some((inner.clone(), self.size - size_before));
+        Ok(Rc::new(Node::Group(number, inner)))
+    }
+
+    fn back_reference(&mut self, group: usize) -> SqlResult<Rc<Node>> {
+        let closed = self.groups.get(group).cloned().flatten().filter(|_| !self.in_around);
+        let Some((node, size)) = closed else {
+            return Err(invalid("invalid backreference number"));
+        };
+        self.grow(size)?;
+        let ignores_case = self.flags.case_insensitive;
+        Ok(Rc::new(Node::BackReference { group, ignores_case, like: node.anywhere() }))
     }
 
     fn around(&mut self, is_behind: bool, is_negated: bool, depth: usize) -> SqlResult<Rc<Node>> {
@@ -411,9 +457,11 @@ impl Parser {
         self.at -= 1;
         let digits = self.chars[self.at..].iter().take_while(|c| c.is_ascii_digit()).take(255);
         let number: String = digits.collect();
-        let refers = number.parse::<usize>().is_ok_and(|n| number.len() == 1 || n <= self.groups);
-        if refers && !number.starts_with('0') {
-            return Err(SqlError::unsupported("a back reference in a regular expression"));
+        let refers = |group: &usize| number.len() == 1 || *group <= self.groups.len();
+        let group = number.parse::<usize>().ok().filter(refers);
+        if let Some(group) = group.filter(|_| !number.starts_with('0')) {
+            self.at += number.len();
+            return Ok(Escape::BackReference(group - 1));
         }
         let start = self.at;
         let value = self.code(8, 1, 3)?;
@@ -434,9 +482,11 @@ impl Parser {
             count += 1;
             self.at += 1;
         }
-        char::from_u32(value)
-            .filter(|_| count >= least)
-            .ok_or_else(|| invalid("invalid escape \\ sequence"))
+        if count < least || value > CODE_MAX {
+            return Err(invalid("invalid escape \\ sequence"));
+        }
+        // A code that Unicode does not have is in no text, and this noncharacter hardly is.
+        Ok(char::from_u32(value).unwrap_or(char::MAX))
     }
 
     /// The atom with the quantifier behind it.
@@ -532,7 +582,9 @@ impl Parser {
         let low = match self.bracket_char()? {
             Escape::Char(c) => c,
             Escape::Class(class) => return Ok(class),
-            Escape::Look(_) => return Err(invalid("invalid escape \\ sequence")),
+            Escape::Look(_) | Escape::BackReference(_) => {
+                return Err(invalid("invalid escape \\ sequence"));
+            }
         };
         let is_range =
             self.peek() == Some('-') && self.chars.get(self.at + 1).is_some_and(|c| *c != ']');

@@ -166,7 +166,11 @@ impl Automaton {
         work: &Work,
     ) -> SqlResult<Positions> {
         let mut found = Positions::none_of(span, work)?;
-        self.run(text, span, &|at| from.contains(at), work, &mut |at| {
+        let last = match self.direction {
+            Direction::Forward => from.iter().next_back(),
+            Direction::Backward => from.iter().next(),
+        };
+        self.run(text, span, (&|at| from.contains(at), last), work, &mut |at| {
             found.insert(at);
             true
         })?;
@@ -176,25 +180,26 @@ impl Automaton {
     /// Whether the part matches anywhere in a text.
     pub fn is_anywhere(&self, text: Text<'_>, work: &Work) -> SqlResult<bool> {
         let mut found = false;
-        self.run(text, &(0..text.string.len()), &|_| true, work, &mut |_| {
+        self.run(text, &(0..text.string.len()), (&|_| true, None), work, &mut |_| {
             found = true;
             false
         })?;
         Ok(found)
     }
 
-    /// Calls `found` with each place in turn, until it says false.
+    /// Calls `found` with each place in turn, until it says false. No match begins behind `last`, if that is known.
     fn run(
         &self,
         text: Text<'_>,
         span: &Span,
-        begins: &dyn Fn(usize) -> bool,
+        (begins, last): (&dyn Fn(usize) -> bool, Option<usize>),
         work: &Work,
         found: &mut dyn FnMut(usize) -> bool,
     ) -> SqlResult<()> {
         work.spend(self.nfa.states().len() as u64)?;
         let bytes = text.string.as_bytes();
         let (mut now, mut next) = (States::new(&self.nfa), States::new(&self.nfa));
+        let mut may_begin = true;
         for passed in 0..=span.len() {
             let (at, byte) = match self.direction {
                 Direction::Forward => (span.start + passed, span.start + passed),
@@ -204,7 +209,9 @@ impl Automaton {
                 self.enter(self.nfa.start_anchored(), text, at, &mut now);
             }
             work.spend(now.list.len() as u64 + 1)?;
-            if now.is_match && !found(at) || passed == span.len() {
+            may_begin &= last != Some(at);
+            let is_over = passed == span.len() || !may_begin && now.list.is_empty();
+            if now.is_match && !found(at) || is_over {
                 break;
             }
             next.clear();

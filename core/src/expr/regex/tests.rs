@@ -68,7 +68,13 @@ fn patterns() {
         ("a", "[[:foo:]]", "! invalid character class"),
         ("a", "a\\", "! invalid escape \\ sequence"),
         ("a", "\\q", "! invalid escape \\ sequence"),
-        ("a", "(a)\\1", "a back reference in a regular expression is not supported"),
+        ("a", "(a)\\1", "false"),
+        ("aA", "(?i)(a)\\1", "true"),
+        ("äbäb", "^(.b)\\1$", "true"),
+        ("a", "(a)\\2", "! invalid backreference number"),
+        ("a", "(a\\1)", "! invalid backreference number"),
+        ("a", "(a)(?=\\1)", "! invalid backreference number"),
+        ("a", "(a)[\\1]", "! invalid escape \\ sequence"),
         ("ab", "a(?=b)", "true"),
         ("ac", "a(?=b)", "false"),
         ("ac", "a(?!b)", "true"),
@@ -163,6 +169,13 @@ fn steps_are_bounded() {
     assert!(needed > 1_000, "{needed}");
     assert_eq!(steps(needed).unwrap(), needed);
     assert_eq!(steps(needed - 1).unwrap_err().state.code(), "54000");
+}
+
+#[test]
+fn backtracking_is_bounded() {
+    let regex = regex("^(a*)(a*)(a*)(a*)b\\1\\2\\3\\4$");
+    let text = format!("{}b{}", "a".repeat(200), "a".repeat(201));
+    assert_eq!(regex.is_match(&text, &Work::new(1_000_000)).unwrap_err().state.code(), "54000");
 }
 
 #[test]
