@@ -342,6 +342,25 @@ def copy(connection):
     connection.execute("DROP TABLE copied")
 
 
+def copy_progress(connection):
+    """Another session sees how far a COPY has come, and nothing when it is over."""
+    query = """SELECT relid::regclass::text, command, type, bytes_processed, tuples_processed > 0, tuples_excluded > 0
+               FROM pg_stat_progress_copy WHERE pid = %s"""
+    data, pid = "".join(f"{k}\n" for k in range(10_000)), connection.info.backend_pid
+    expected = [("progress", "COPY FROM", "PIPE", len(data), True, True)]
+    connection.execute("CREATE TABLE progress (id int PRIMARY KEY)")
+    with psycopg.connect(os.environ["URL"], autocommit=True) as other:
+        with connection.cursor().copy("COPY progress FROM STDIN WHERE id % 2 = 0") as into:
+            into.write(data)
+            connection.pgconn.flush()
+            end = time.monotonic() + 10
+            while (seen := other.execute(query, [pid]).fetchall()) != expected and time.monotonic() < end:
+                time.sleep(0.02)
+        equal(seen, expected, "under way")
+        equal(other.execute(query, [pid]).fetchall(), [], "afterwards")
+    connection.execute("DROP TABLE progress")
+
+
 def server_cursor(connection):
     """A named cursor with a parameter, fetched in pieces, and moved."""
     with connection.transaction(), connection.cursor("found", scrollable=True) as cursor:
@@ -359,7 +378,7 @@ def main():
             for mode in MODES:
                 report.case(f"{sql_type} {mode}", lambda t=sql_type, m=mode: round_trip(connection, t, m))
         for body in (error_states, many, pipeline, broken_pipeline, fetching, prepared, type_lookup, notifications,
-                     refused, transactions, write_skew, notices, copy, server_cursor):
+                     refused, transactions, write_skew, notices, copy, copy_progress, server_cursor):
             report.case(body.__name__.replace("_", " "), lambda b=body: b(connection))
         connection.execute("DROP TABLE unique_rows")
         connection.execute("DROP TABLE batch")

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use super::engine::Transaction;
 use super::settings::Settings;
 use crate::base::{UserId, text_format};
-use crate::topology::activity::{Backend, BackendState, QUERY_BYTES_MAX, WaitEvent};
+use crate::topology::activity::{Backend, BackendState, CopyProgress, QUERY_BYTES_MAX, WaitEvent};
 
 /// Times are microseconds since 2000-01-01 UTC.
 #[derive(Debug)]
@@ -24,6 +24,7 @@ pub(super) struct Status {
     query_started: Cell<Option<i64>>,
     /// The transaction of a block; a statement by itself is its own.
     transaction: RefCell<Option<Rc<Transaction>>>,
+    copy: Cell<Option<CopyProgress>>,
 }
 
 #[derive(Debug)]
@@ -45,6 +46,7 @@ impl Status {
             query: RefCell::default(),
             query_started: Cell::new(None),
             transaction: RefCell::default(),
+            copy: Cell::new(None),
         }
     }
 
@@ -78,6 +80,18 @@ impl Status {
         *self.transaction.borrow_mut() = transaction;
     }
 
+    /// A `COPY` begins or ends.
+    pub fn copying(&self, progress: Option<CopyProgress>) {
+        self.copy.set(progress);
+    }
+
+    /// Counts what the `COPY` under way has done.
+    pub fn count_copied(&self, count: impl FnOnce(&mut CopyProgress)) {
+        let Some(mut progress) = self.copy.get() else { return };
+        count(&mut progress);
+        self.copy.set(Some(progress));
+    }
+
     /// The row; `None` before the login. `is_writing`: it waits for the client to read.
     pub fn backend(&self, is_writing: bool) -> Option<Backend> {
         let login = self.login.get()?;
@@ -108,6 +122,7 @@ impl Status {
             transaction_started: transaction
                 .map(|(_, began)| began)
                 .or(query_started.filter(|_| is_active)),
+            copy: self.copy.get(),
         })
     }
 }

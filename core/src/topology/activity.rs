@@ -86,6 +86,20 @@ pub struct Backend {
     pub query_started: Option<i64>,
     pub transaction: Option<TransactionId>,
     pub transaction_started: Option<i64>,
+    pub copy: Option<CopyProgress>,
+}
+
+/// How far a `COPY` under way has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CopyProgress {
+    /// `None` for a query.
+    pub table: Option<TableId>,
+    /// It is a `COPY FROM`.
+    pub is_from: bool,
+    pub bytes: u64,
+    pub rows: u64,
+    /// Rows that the WHERE clause has left out.
+    pub rows_excluded: u64,
 }
 
 /// Bytes of a text that are shown at most: `track_activity_query_size`, without the byte that ends it.
@@ -200,7 +214,9 @@ wire_struct!(Backend {
     query_started,
     transaction,
     transaction_started,
+    copy,
 });
+wire_struct!(CopyProgress { table, is_from, bytes, rows, rows_excluded });
 wire_tags!(BackendState {
     Active = 1,
     Idle = 2,
@@ -292,6 +308,7 @@ mod tests {
             query_started: None,
             transaction: Some(transaction(1)),
             transaction_started: Some(0),
+            copy: None,
         };
         let mut all = Activity { backends: vec![backend], ..Activity::default() };
         // 20 is in no transaction block: the id it waits with is all that is known of it.

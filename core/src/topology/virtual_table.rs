@@ -52,8 +52,9 @@ pub struct View<'a> {
 }
 
 /// The oids of the tables that show what the sessions of all instances do.
-pub const SHOWS_ACTIVITY: [u32; 7] = [
+pub const SHOWS_ACTIVITY: [u32; 8] = [
     PG_STAT_ACTIVITY,
+    PG_STAT_PROGRESS_COPY,
     PG_STAT_SSL,
     PG_STAT_GSSAPI,
     PG_LOCKS,
@@ -62,6 +63,7 @@ pub const SHOWS_ACTIVITY: [u32; 7] = [
     PG_STAT_USER_TABLES,
 ];
 pub const PG_STAT_ACTIVITY: u32 = 12_222;
+pub const PG_STAT_PROGRESS_COPY: u32 = 12_322;
 pub const PG_STAT_SSL: u32 = 12_249;
 pub const PG_STAT_GSSAPI: u32 = 12_253;
 pub const PG_LOCKS: u32 = 12_073;

@@ -329,6 +329,7 @@ mod tests {
                 query_started: Some(4),
                 transaction: Some(transaction),
                 transaction_started: None,
+                copy: None,
             }],
             waits: vec![Wait { pid: 7, event, since: 3, lock: Some(lock) }],
             advisory: vec![AdvisoryClaim {

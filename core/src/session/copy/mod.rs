@@ -44,6 +44,7 @@ use crate::pgwire::backend::{self, CopyDirection};
 use crate::pgwire::{Encoding, Format, Message};
 use crate::sql::plan::copy::{Copy, CopyFormat, CopyIn, CopyKind, CopyOut};
 use crate::sql::plan::{Plan, Prepared};
+use crate::topology::activity::CopyProgress;
 
 /// Most rows that are inserted at once: a power of two, as all numbers of them.
 const ROWS_MAX: usize = 512;
@@ -60,11 +61,18 @@ impl<E: Engine> Conversation<E> {
     /// Carries out a `COPY`, to its end.
     pub(super) async fn copy(&mut self, prepared: &Prepared, copy: &Copy) -> SqlResult<Tag> {
         self.check_may_run(prepared)?;
-        let rows = match copy {
-            Copy::In(copy) => self.copy_in(copy).await?,
-            Copy::Out(copy) => self.copy_out(copy).await?,
+        let (table, is_from) = match copy {
+            Copy::In(copy) => (Some(copy.table), true),
+            Copy::Out(copy) => (copy.table, false),
         };
-        Ok(Tag { words: "COPY", rows: Some(rows) })
+        let progress = CopyProgress { table, is_from, ..CopyProgress::default() };
+        self.client.shared.status.copying(Some(progress));
+        let rows = match copy {
+            Copy::In(copy) => self.copy_in(copy).await,
+            Copy::Out(copy) => self.copy_out(copy).await,
+        };
+        self.client.shared.status.copying(None);
+        Ok(Tag { words: "COPY", rows: Some(rows?) })
     }
 
     fn copy_encoding(&self, format: &CopyFormat) -> SqlResult<Encoding> {
@@ -94,7 +102,10 @@ impl<E: Engine> Conversation<E> {
             let frame = self.client.copy_frame(&*self.engine, until).await?;
             let decoded = self.client.encoding.decode_frame(&frame)?;
             match decoded.message()? {
-                Message::CopyData(data) => input.push(data),
+                Message::CopyData(data) => {
+                    self.client.shared.status.count_copied(|done| done.bytes += data.len() as u64);
+                    input.push(data);
+                }
                 Message::CopyDone => {
                     input.finish();
                     is_done = true;
@@ -137,10 +148,15 @@ impl<E: Engine> Conversation<E> {
         let mut at = 0;
         while at < batch.places.len() {
             let rows = at..at + loading.next_count(batch.places.len() - at);
-            match self.insert_some(loading, batch, rows.clone()).await {
-                Ok(inserted) => loading.inserted += inserted,
+            let inserted = match self.insert_some(loading, batch, rows.clone()).await {
+                Ok(inserted) => inserted,
                 Err(error) => return Err(self.blame(loading, batch, rows, error).await),
-            }
+            };
+            loading.inserted += inserted;
+            self.client.shared.status.count_copied(|done| {
+                done.rows += inserted;
+                done.rows_excluded += (rows.len() as u64).saturating_sub(inserted);
+            });
             at = rows.end;
         }
         Ok(())
@@ -243,13 +259,27 @@ impl<E: Engine> Conversation<E> {
         let Kept { bytes: mut rows, memory, count, .. } = rows;
         let mut sent = 0;
         while sent < rows.len() {
-            let portion = output.rows(&rows[sent..], PORTION_BYTES, &mut self.client.out.bytes);
+            let portion = self.write_copied(output, &rows[sent..], PORTION_BYTES);
             sent += portion;
             forget_sent(&mut rows, &mut sent);
             memory.keep_at_most(rows.len());
             self.take_turn(portion / WRITES_A_READ).await?;
         }
         Ok(count)
+    }
+
+    /// Writes rows for the client, as [`Output::rows`] does, and counts them. Returns the bytes of `rows` that are done.
+    fn write_copied(&mut self, output: &Output<'_>, rows: &[u8], limit: usize) -> usize {
+        /// The tag and the length of a `CopyData`.
+        const HEADER_BYTES: u64 = 5;
+        let before = self.client.out.bytes.len();
+        let (taken, count) = output.rows(rows, limit, &mut self.client.out.bytes);
+        let written = (self.client.out.bytes.len() - before) as u64;
+        self.client.shared.status.count_copied(|done| {
+            done.rows += count;
+            done.bytes += written - count * HEADER_BYTES;
+        });
+        taken
     }
 }
 

@@ -46,20 +46,21 @@ impl Output<'_> {
         }
     }
 
-    /// Appends the first of `rows`, which are whole `DataRow` messages, up to about `limit` bytes; how many bytes of them
-    /// that were.
-    pub fn rows(&self, rows: &[u8], limit: usize, out: &mut Vec<u8>) -> usize {
-        let mut at = 0;
+    /// Appends the first of `rows`, which are whole `DataRow` messages, up to about `limit` bytes. Returns how many
+    /// bytes of them that were, and how many rows.
+    pub fn rows(&self, rows: &[u8], limit: usize, out: &mut Vec<u8>) -> (usize, u64) {
+        let (mut at, mut count) = (0, 0);
         while at < rows.len().min(limit) {
             let (length, _) = backend::leading_messages(&rows[at..], 1);
-            let Some(body) = rows.get(at + 5..at + length) else { return rows.len() };
+            let Some(body) = rows.get(at + 5..at + length) else { return (rows.len(), count) };
             backend::copy_data(out, |out| match self.format.kind {
                 CopyKind::Binary => self.binary(body, out),
                 _ => self.line(backend::values_of(body), &self.forced, out),
             });
             at += length;
+            count += 1;
         }
-        at
+        (at, count)
     }
 
     /// Appends what comes behind the rows.

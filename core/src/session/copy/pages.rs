@@ -143,7 +143,7 @@ impl<E: Engine> Conversation<E> {
                 writer.row(&values[..width])?;
                 written += values.iter().map(Datum::memory_bytes).sum::<usize>();
             }
-            output.rows(&portion, usize::MAX, &mut self.client.out.bytes);
+            self.write_copied(output, &portion, usize::MAX);
             self.take_turn(portion.len() / WRITES_A_READ).await?;
         }
         Ok(())

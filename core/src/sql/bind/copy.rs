@@ -21,6 +21,7 @@ impl Binder<'_> {
         let options = self.copy_options(stmt)?;
         match &stmt.what {
             Copied::Query(text) => Ok(Copy::Out(CopyOut {
+                table: None,
                 pages: None,
                 query: self.source.text().get(text.clone()).unwrap_or_default().to_owned(),
                 force_quote: options.force_quote.clone(),
@@ -39,17 +40,17 @@ impl Binder<'_> {
         listed: &[String],
         options: Options,
     ) -> SqlResult<CopyOut> {
-        let (schema, name, known, key) = match self.copied_relation(name)? {
+        let (table, schema, name, known, key) = match self.copied_relation(name)? {
             Relation::Table(table) => {
                 refuse_kind(&table, "from")?;
                 let known = given_columns(&table, listed)?;
                 let key = table.primary_key.iter().map(|at| &table.columns[usize::from(*at)].name);
                 let key = key.map(|column| format!("t.{}", quote_identifier(column))).collect();
-                (table.schema.clone(), table.name.clone(), known, key)
+                (Some(table.id), table.schema.clone(), table.name.clone(), known, key)
             }
             Relation::Virtual(table) => {
                 let known = table.columns.iter().map(|column| column.name.clone()).collect();
-                (table.schema.clone(), table.name.clone(), known, Vec::new())
+                (None, table.schema.clone(), table.name.clone(), known, Vec::new())
             }
         };
         let columns = copied_columns(&name, &known, listed)?;
@@ -64,6 +65,7 @@ impl Binder<'_> {
             key,
         };
         Ok(CopyOut {
+            table,
             pages: (!key.is_empty()).then(|| pages(key)),
             query: format!("SELECT {listed} FROM {schema}.{name}"),
             force_quote: options.force_quote.clone(),
@@ -113,7 +115,14 @@ impl Binder<'_> {
         let target =
             format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
         let relation = table.name.clone();
-        Ok(CopyIn { relation, target, columns, condition, format: options.format() })
+        Ok(CopyIn {
+            table: table.id,
+            relation,
+            target,
+            columns,
+            condition,
+            format: options.format(),
+        })
     }
 
     fn copied_relation(&mut self, name: &QualifiedName) -> SqlResult<Relation> {

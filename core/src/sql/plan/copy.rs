@@ -1,6 +1,6 @@
 //! `COPY`, as the session carries it out: with statements of its own.
 
-use crate::base::SqlType;
+use crate::base::{SqlType, TableId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Copy {
@@ -11,6 +11,7 @@ pub enum Copy {
 /// `COPY … FROM STDIN`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyIn {
+    pub table: TableId,
     /// As errors name the table.
     pub relation: String,
     /// The table in SQL text, with its schema.
@@ -36,6 +37,8 @@ pub struct CopyColumn {
 /// `COPY … TO STDOUT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyOut {
+    /// `None` for a query, and for a catalog.
+    pub table: Option<TableId>,
     /// The statement whose rows are sent.
     pub query: String,
     /// For a table that is too much for one result.

@@ -13,10 +13,10 @@ use crate::base::{Datum, TableId, TransactionId};
 use crate::topology::activity::{Activity, Backend, Wait, xid};
 use crate::topology::virtual_table::{
     CursorRow, DATABASE, PG_CURSORS, PG_LOCKS, PG_PREPARED_STATEMENTS, PG_STAT_ACTIVITY,
-    PG_STAT_GSSAPI, PreparedRow, View, VirtualTable, array, text,
+    PG_STAT_GSSAPI, PG_STAT_PROGRESS_COPY, PreparedRow, View, VirtualTable, array, text,
 };
 
-pub(super) static TABLES: [VirtualTable; 5] = [
+pub(super) static TABLES: [VirtualTable; 6] = [
     table(
         PG_STAT_ACTIVITY,
         "pg_stat_activity",
@@ -51,6 +51,23 @@ pub(super) static TABLES: [VirtualTable; 5] = [
         "pg_stat_gssapi",
         &[("pid", Int4), ("gss_authenticated", Bool), ("principal", Text), ("encrypted", Bool)],
         |view| view.activity.backends.iter().map(without_gssapi).collect(),
+    ),
+    table(
+        PG_STAT_PROGRESS_COPY,
+        "pg_stat_progress_copy",
+        &[
+            ("pid", Int4),
+            ("datid", Oid),
+            ("datname", Name),
+            ("relid", Oid),
+            ("command", Text),
+            ("type", Text),
+            ("bytes_processed", Int8),
+            ("bytes_total", Int8),
+            ("tuples_processed", Int8),
+            ("tuples_excluded", Int8),
+        ],
+        |view| view.activity.backends.iter().filter_map(|of| copy_progress(view, of)).collect(),
     ),
     table(
         PG_LOCKS,
@@ -149,6 +166,30 @@ fn sessions(view: &View<'_>) -> Vec<Vec<Datum>> {
     view.activity.backends.iter().map(|backend| session(view, backend, &others)).collect()
 }
 
+/// Whether the user who asks may know what a session does.
+fn may_see(view: &View<'_>, backend: &Backend) -> bool {
+    let catalog = &view.ring.catalog;
+    catalog.is_superuser(view.user) || catalog.users.is_member(view.user, backend.user)
+}
+
+fn copy_progress(view: &View<'_>, backend: &Backend) -> Option<Vec<Datum>> {
+    let copy = backend.copy?;
+    let mut row = vec![Datum::Int4(backend.pid), Datum::Oid(DATABASE_OID), text(DATABASE)];
+    if may_see(view, backend) {
+        let command = if copy.is_from { "COPY FROM" } else { "COPY TO" };
+        row.extend([
+            Datum::Oid(copy.table.map_or(0, |table| table.0)),
+            text(command),
+            text("PIPE"),
+        ]);
+        // The total is known of files only.
+        let counts = [copy.bytes, 0, copy.rows, copy.rows_excluded];
+        row.extend(counts.map(|count| Datum::Int8(count.cast_signed())));
+    }
+    row.resize(10, Datum::Null);
+    Some(row)
+}
+
 fn without_gssapi(backend: &Backend) -> Vec<Datum> {
     vec![Datum::Int4(backend.pid), Datum::Bool(false), Datum::Null, Datum::Bool(false)]
 }
@@ -172,9 +213,7 @@ fn session(view: &View<'_>, backend: &Backend, others: &Others<'_>) -> Vec<Datum
         user.unwrap_or(Datum::Null),
         text(backend.application_name.as_str()),
     ];
-    let may_see =
-        view.ring.catalog.is_superuser(view.user) || users.is_member(view.user, backend.user);
-    if !may_see {
+    if !may_see(view, backend) {
         row.resize(20, Datum::Null);
         row[17] = transaction.map_or(Datum::Null, xid_datum);
         row.extend([text("<insufficient privilege>"), Datum::Null]);
