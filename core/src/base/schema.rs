@@ -104,6 +104,8 @@ pub struct ViewDef {
     /// How its literals of dates and times are read: as whoever made it did.
     pub zone: String,
     pub date_order: DateOrder,
+    /// The one relation whose rows and columns it shows as they are: it can be changed if that can.
+    pub base: Option<TableId>,
 }
 
 impl ViewDef {

@@ -160,7 +160,7 @@ impl Wire for RelationKind {
     }
 }
 
-wire_struct!(ViewDef { query, sources, zone, date_order });
+wire_struct!(ViewDef { query, sources, zone, date_order, base });
 wire_struct!(TableDef {
     id,
     schema,

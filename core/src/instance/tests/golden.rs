@@ -408,6 +408,11 @@ fn undone_script() {
 }
 
 #[test]
+fn updatable_views_script() {
+    check("updatable_views.txt", include_str!("scripts/updatable_views.txt"));
+}
+
+#[test]
 fn functions_script() {
     check("functions.txt", include_str!("scripts/functions.txt"));
 }

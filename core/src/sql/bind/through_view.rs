@@ -7,6 +7,7 @@
 //!
 //! The user needs the right to change the view, and the view's owner that to change the table.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sqlparser::ast::{
@@ -19,9 +20,9 @@ use super::scope::Scope;
 use super::view::query_of;
 use super::{At, Binder};
 use crate::base::schema::{ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef};
-use crate::base::{SqlError, SqlResult, SqlState};
+use crate::base::{SqlError, SqlResult, SqlState, TableId};
 use crate::sql::catalog::Relation;
-use crate::sql::parse::{fold, object_name, parse_once};
+use crate::sql::parse::{Stmt, fold, object_name, parse_once};
 use crate::sql::plan::Logical;
 
 /// What a statement changes the rows of.
@@ -96,10 +97,7 @@ impl Binder<'_> {
         };
         let Some(def) = view.view() else { return Err(SqlError::internal("a view that is none")) };
         let parsed = parse_once(&def.query)?;
-        let mut query = query_of(view, parsed.as_deref())?;
-        while let Some(inner) = renamed(query) {
-            query = inner;
-        }
+        let query = innermost(query_of(view, parsed.as_deref())?);
         let select = plain_select(query).map_err(refused)?;
         let single = "that do not select from a single table or view";
         let [from] = select.from.as_slice() else { return Err(refused(single)) };
@@ -139,6 +137,29 @@ impl Binder<'_> {
         Ok(target)
     }
 
+    /// The relation that changes of a view with this text go to; see [`ViewDef::base`].
+    ///
+    /// [`ViewDef::base`]: crate::base::schema::ViewDef::base
+    pub(super) fn base_of(&self, text: &str) -> Option<TableId> {
+        let parsed = parse_once(text).ok()??;
+        let Stmt::Sql(statement) = &parsed.stmt else { return None };
+        let ast::Statement::Query(query) = &**statement else { return None };
+        let select = plain_select(innermost(query)).ok()?;
+        let [from] = select.from.as_slice() else { return None };
+        let TableFactor::Table { name, alias, args: None, sample: None, .. } = &from.relation
+        else {
+            return None;
+        };
+        let Relation::Table(base) = self.find_relation(&object_name(name).ok()?)? else {
+            return None;
+        };
+        let place = |item| base.column(&plain_column(item)?);
+        let places: BTreeSet<ColumnIndex> = select.projection.iter().filter_map(place).collect();
+        let keeps_names = alias.as_ref().is_none_or(|alias| alias.columns.is_empty());
+        let is_plain = places.len() == select.projection.len() && from.joins.is_empty();
+        (keeps_names && is_plain).then_some(base.id)
+    }
+
     /// The rows that a statement may change, and how it names their columns.
     pub(super) fn target_rows(
         &mut self,
@@ -172,6 +193,14 @@ impl Binder<'_> {
         target.put_in_order(&mut scope);
         Ok((plan, scope))
     }
+}
+
+/// A query without those around it that only rename its columns.
+fn innermost(mut query: &Query) -> &Query {
+    while let Some(inner) = renamed(query) {
+        query = inner;
+    }
+    query
 }
 
 /// The query within one that only gives its columns other names, as [`ViewDef::with_names`] writes it.

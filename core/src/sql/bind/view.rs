@@ -102,13 +102,14 @@ impl Binder<'_> {
             return Err(SqlError::unsupported("a view of a temporary table that is not temporary")
                 .with_hint("CREATE TEMPORARY VIEW makes one that is."));
         }
+        let view = ViewDef { base: self.base_of(&query), ..self.view_def(query) };
         let request = CreateViewRequest {
             schema,
             name: stmt.name.name.clone(),
             or_replace: stmt.or_replace,
             owner: self.context.user,
             columns,
-            view: self.view_def(query),
+            view,
         };
         Ok(Ddl { temporary, ..Ddl::new("CREATE VIEW", DdlRequest::CreateView(request)) })
     }
@@ -116,7 +117,7 @@ impl Binder<'_> {
     pub(super) fn view_def(&self, query: String) -> ViewDef {
         let TextStyle { zone, date_order, .. } = self.context.style;
         let (zone, date_order) = (zone.name().to_owned(), *date_order);
-        ViewDef { query, sources: self.sources(), zone, date_order }
+        ViewDef { query, sources: self.sources(), zone, date_order, base: None }
     }
 
     pub(super) fn alter_view(

@@ -81,6 +81,16 @@ impl Tables {
         self.iter().filter(names_it)
     }
 
+    /// Whether statements can change the rows of a relation: it is a table, or a view that leads to one.
+    pub fn is_updatable(&self, relation: &TableDef) -> bool {
+        /// Views may refer to each other in a circle.
+        const DEPTH_MAX: usize = 100;
+        let bases = std::iter::successors(Some(relation), |view| {
+            self.get(view.view()?.base?).map(|base| &**base)
+        });
+        bases.take(DEPTH_MAX).any(|base| base.kind == RelationKind::Table)
+    }
+
     /// Adds a table, or replaces its definition.
     pub(in crate::topology) fn put(&mut self, table: TableRef) {
         self.remove(table.id);

@@ -12,7 +12,7 @@ mod rights;
 use super::acl::default_acl;
 use super::definition::{constraint_definition, index_definition, view_definition};
 use super::{DATABASE_OWNER, DATABASE_OWNER_NAME, schema_oid, with_names};
-use crate::base::schema::{RelationKind, TableDef};
+use crate::base::schema::TableDef;
 use crate::base::sequence::SequenceDef;
 use crate::base::{Datum, SqlError, SqlResult, SqlState, TableId, UserId, quote_identifier};
 use crate::expr::CatalogFunctions;
@@ -207,7 +207,7 @@ impl RingFunctions<'_> {
     /// Whether rows can be changed by its name. Not yet told of views.
     fn has_changeable_rows(&self, oid: u32) -> bool {
         let relation = self.ring.catalog.by_id(TableId(oid));
-        relation.is_some_and(|relation| relation.kind == RelationKind::Table)
+        relation.is_some_and(|relation| self.ring.catalog.tables.is_updatable(relation))
     }
 
     /// What `COMMENT ON` said of an object, of the catalog with this name if there is one.

@@ -7,9 +7,7 @@ use super::relations::is_view;
 use super::with_names;
 use super::{ShownIndex, ShownSchema, schemas, shown_indexes};
 use crate::base::SqlType::{Int4, Name, Text, TimestampTz};
-use crate::base::schema::{
-    ColumnDef, ColumnIndex, Deferral, ForeignKeyDef, Identity, RelationKind, TableDef,
-};
+use crate::base::schema::{ColumnDef, ColumnIndex, Deferral, ForeignKeyDef, Identity, TableDef};
 use crate::base::sequence::SequenceDef;
 use crate::base::{Datum, SqlType, TableId, UserId};
 use crate::expr::deparse::Style;
@@ -342,7 +340,9 @@ fn tables(view: &View<'_>) -> Vec<Vec<Datum>> {
         row
     };
     let own = user_tables(view).map(|t| row(&t.schema, &t.name, false, true));
-    let views = user_views(view).map(|(t, _)| row(&t.schema, &t.name, true, false));
+    let tables = &view.ring.catalog.tables;
+    let views =
+        user_views(view).map(|(t, _)| row(&t.schema, &t.name, true, tables.is_updatable(t)));
     own.chain(views).chain(all().map(|t| row(t.schema, t.name, is_view(t), false))).collect()
 }
 
@@ -364,7 +364,7 @@ fn columns(view: &View<'_>) -> Vec<Vec<Datum>> {
                 default: shown_default(view, c),
                 identity: identity(view, table, k).map(|sequence| (c.identity, sequence)),
                 generation: index_text::generation(table, k as ColumnIndex, Style::Definition),
-                updatable: table.kind == RelationKind::Table,
+                updatable: view.ring.catalog.tables.is_updatable(table),
             })
         }));
     }
@@ -670,11 +670,16 @@ fn constraint_column_usage(view: &View<'_>) -> Vec<Vec<Datum>> {
 }
 
 fn views(view: &View<'_>) -> Vec<Vec<Datum>> {
-    let row = |schema: &str, name: &str, definition: Datum| {
+    let row = |schema: &str, name: &str, definition: Datum, is_updatable: bool| {
         let mut row = vec![text(DATABASE), text(schema), text(name), definition, text("NONE")];
-        row.resize_with(10, || text("NO"));
+        row.resize(7, yes_or_no(is_updatable));
+        row.resize(10, yes_or_no(false));
         row
     };
-    let own = user_views(view).map(|(t, v)| row(&t.schema, &t.name, text(view_definition(v))));
-    own.chain(all().filter(|t| is_view(t)).map(|t| row(t.schema, t.name, Datum::Null))).collect()
+    let own = user_views(view).map(|(t, v)| {
+        let is_updatable = view.ring.catalog.tables.is_updatable(t);
+        row(&t.schema, &t.name, text(view_definition(v)), is_updatable)
+    });
+    own.chain(all().filter(|t| is_view(t)).map(|t| row(t.schema, t.name, Datum::Null, false)))
+        .collect()
 }
