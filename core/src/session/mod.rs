@@ -48,6 +48,7 @@ mod execution;
 mod extended_query;
 pub mod functions;
 pub mod handle;
+mod inverse;
 mod named;
 pub mod output;
 pub mod pid;

@@ -6,7 +6,8 @@
 //! | `ADD COLUMN`, `ADD CONSTRAINT`, `CREATE INDEX` | a `DROP` |
 //! | `DROP CONSTRAINT`, `DROP INDEX` | the definition that the catalog had |
 //! | `ALTER COLUMN … TYPE`, where no value is lost | the old type |
-//! | `DROP COLUMN`, and whatever is not here | nothing |
+//! | `DROP COLUMN` | the column, which was only set aside, then its default, constraints and indexes |
+//! | whatever is not here | nothing |
 
 use crate::base::schema::{ColumnDef, TableDef};
 use crate::base::typmod::format_type;
@@ -14,6 +15,7 @@ use crate::base::{SqlType, quote_identifier, quote_literal};
 use crate::expr::Expr;
 use crate::topology::ddl::{
     AlterTableRequest, DdlRequest, DropRequest, NewType, ObjectKind, ObjectName, TableAlteration,
+    can_set_aside, parts_of_column,
 };
 
 /// One step of taking a change back.
@@ -42,14 +44,7 @@ pub(super) fn of(request: &DdlRequest, table: Option<&TableDef>) -> Option<Vec<R
             Some(vec![Reversal::Statement(back)])
         }
         DdlRequest::Drop(DropRequest { kind: ObjectKind::Index, names, .. }) => {
-            let definition = |ObjectName { schema, name }: &ObjectName| {
-                Reversal::Asked(format!(
-                    "SELECT indexdef FROM pg_catalog.pg_indexes \
-                     WHERE schemaname = {} AND indexname = {}",
-                    quote_literal(schema),
-                    quote_literal(name)
-                ))
-            };
+            let definition = |ObjectName { schema, name }: &ObjectName| index_of(schema, name);
             Some(names.iter().map(definition).collect())
         }
         _ => None,
@@ -117,18 +112,47 @@ fn of_alteration(
         TableAlteration::DropConstraint { name: constraint, .. }
             if table.constraints.referenced_by.is_empty() =>
         {
-            vec![Reversal::Asked(format!(
-                "SELECT 'ALTER TABLE ' || {} || ' ADD CONSTRAINT ' || quote_ident(conname) || ' ' \
-                 || pg_get_constraintdef(oid) FROM pg_catalog.pg_constraint \
-                 WHERE conrelid = {} AND conname = {}",
-                quote_literal(&qualified(schema, name)),
-                table.id,
-                quote_literal(constraint)
-            ))]
+            vec![constraint_of(table, constraint)]
+        }
+        TableAlteration::DropColumn { column, .. } => {
+            let at = table.column(column).filter(|at| can_set_aside(table, *at))?;
+            if request.views.iter().any(|view| view.reads.contains(column)) {
+                return None;
+            }
+            let old = &table.columns[usize::from(at)];
+            let not_null = format!("ALTER {} SET NOT NULL", quote_identifier(column));
+            let (constraints, indexes) = parts_of_column(table, at);
+            let mut steps = Vec::new();
+            steps.extend(old.default.is_some().then(|| alter(default_of(old))));
+            steps.extend((!old.nullable).then(|| alter(not_null)));
+            steps.extend(indexes.into_iter().map(|index| index_of(schema, index)));
+            steps.extend(constraints.into_iter().map(|name| constraint_of(table, name)));
+            steps
         }
         TableAlteration::ValidateConstraint(_) => Vec::new(),
         _ => return None,
     })
+}
+
+/// Makes an index again as it is now.
+fn index_of(schema: &str, name: &str) -> Reversal {
+    Reversal::Asked(format!(
+        "SELECT indexdef FROM pg_catalog.pg_indexes WHERE schemaname = {} AND indexname = {}",
+        quote_literal(schema),
+        quote_literal(name)
+    ))
+}
+
+/// Adds a constraint again as it is now.
+fn constraint_of(table: &TableDef, constraint: &str) -> Reversal {
+    Reversal::Asked(format!(
+        "SELECT 'ALTER TABLE ' || {} || ' ADD CONSTRAINT ' || quote_ident(conname) || ' ' \
+         || pg_get_constraintdef(oid) FROM pg_catalog.pg_constraint \
+         WHERE conrelid = {} AND conname = {}",
+        quote_literal(&qualified(&table.schema, &table.name)),
+        table.id,
+        quote_literal(constraint)
+    ))
 }
 
 fn default_of(column: &ColumnDef) -> String {

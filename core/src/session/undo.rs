@@ -8,7 +8,7 @@
 //!           made: t          a: 1          altered: u            drops c         drops t
 //! ```
 //!
-//! A table that a block drops is set aside until the block ends.
+//! A relation, a type or a column that a block drops is set aside until the block ends.
 //!
 //! A table whose rows the transaction has used stays until it ends: it could not commit without. What an instance leaves
 //! that ends in between stays, and so does what cannot be taken back ([`reversal`]), of which the client is warned.
@@ -17,32 +17,50 @@ use std::sync::Arc;
 
 use super::conversation::Conversation;
 use super::engine::{Engine, Notice};
+use super::inverse::{Inverse, may_have_inverse};
 use super::reversal::{self, Reversal, qualified};
 use super::temporary::drop_schema;
 use crate::base::schema::{IndexDef, TableDef, TableRef};
 use crate::base::{SqlError, SqlResult, SqlState, TableId, quote_identifier, quote_literal};
 use crate::sql::plan::{Plan, Prepared};
-use crate::topology::ddl::{DROPPED_PREFIX, DdlRequest, DropRequest, ObjectKind, ObjectName};
+use crate::topology::ddl::{
+    AlterTableRequest, DROPPED_PREFIX, DdlRequest, DropRequest, ObjectKind, ObjectName,
+    TableAlteration,
+};
 
 /// Something that a block has done for everybody to see.
 #[derive(Debug)]
 pub(super) enum Step {
     Made(Made),
-    /// Statements that alter the table back.
+    /// Columns to bring back, and then statements that alter the table back.
     Altered {
         table: TableId,
+        columns: Vec<ColumnAside>,
         back: Vec<String>,
     },
-    /// Tables that are in this schema until the block ends, as they were before. Noted before the statement runs: it may be
+    /// Relations and types that are in this schema until the block ends, as they were before. Noted before the statement runs: it may be
     /// interrupted, and the change go on.
     SetAside {
         schema: String,
         tables: Vec<TableRef>,
+        /// The oid of each, and the schema it comes from.
+        types: Vec<(TableId, String)>,
     },
+    /// A change of the object with this oid.
+    Changed(u32, Box<Inverse>),
     /// A schema that is to go with all that is in it.
     Ended(String),
+    /// Columns that are to go.
+    ColumnsEnded(TableId, Vec<ColumnAside>),
     /// A query that sets a sequence back.
     Restarted(String),
+}
+
+/// A column that is set aside.
+#[derive(Debug)]
+pub(super) struct ColumnAside {
+    column: String,
+    aside: String,
 }
 
 impl Step {
@@ -52,7 +70,11 @@ impl Step {
             Step::Made(Made { kind: Kind::Relation, oid }) => is_one(TableId(*oid)),
             Step::Altered { table, .. } => is_one(*table),
             Step::SetAside { tables, .. } => tables.iter().any(|table| is_one(table.id)),
-            Step::Made(_) | Step::Ended(_) | Step::Restarted(_) => false,
+            Step::Made(_)
+            | Step::Changed(..)
+            | Step::Ended(_)
+            | Step::ColumnsEnded(..)
+            | Step::Restarted(_) => false,
         }
     }
 
@@ -60,6 +82,7 @@ impl Step {
     pub fn committed(self) -> Option<Step> {
         match self {
             Step::SetAside { schema, .. } => Some(Step::Ended(schema)),
+            Step::Altered { table, columns, .. } => Some(Step::ColumnsEnded(table, columns)),
             _ => None,
         }
     }
@@ -87,8 +110,21 @@ pub(super) enum Kind {
 /// What is to be known of the tables that a statement is about to change, to take that back.
 #[derive(Debug)]
 pub(super) enum BeforeChange {
-    Alter { table: TableRef, back: Vec<String>, drops_new_parts: bool },
-    Drop { tables: Vec<TableRef> },
+    Alter {
+        table: TableRef,
+        columns: Vec<ColumnAside>,
+        back: Vec<String>,
+        drops_new_parts: bool,
+    },
+    /// Objects are to be set aside in this schema.
+    Drop {
+        schema: String,
+    },
+    /// `OR REPLACE` has nothing to replace.
+    New(Kind, ObjectName),
+    Inverse(Box<Inverse>),
+    /// The change cannot be taken back after all.
+    Lasting,
 }
 
 /// What a statement makes that a `DROP` undoes.
@@ -136,10 +172,11 @@ impl<E: Engine> Conversation<E> {
         Some((table, steps))
     }
 
-    /// Whether a `ROLLBACK` undoes a statement. One that drops tables tells by itself.
+    /// Whether a `ROLLBACK` undoes a statement. Where that depends on what the statement finds, it tells by itself.
     pub(super) fn can_undo(&self, prepared: &Prepared) -> bool {
         made_by(prepared).is_some()
-            || dropped_tables(prepared).is_some()
+            || dropped_objects(prepared).is_some()
+            || request_of(prepared).is_some_and(may_have_inverse)
             || self.reversal_of(prepared).is_some()
     }
 
@@ -149,22 +186,18 @@ impl<E: Engine> Conversation<E> {
         &mut self,
         prepared: &mut Arc<Prepared>,
     ) -> Option<BeforeChange> {
-        let block = self.block.as_mut()?;
-        if let Some(drop) = dropped_tables(prepared) {
-            let schema = format!(
-                "{DROPPED_PREFIX}{}_{}",
-                block.transaction().id().number,
-                block.steps.len()
-            );
-            let request = DdlRequest::SetAside { drop: drop.clone(), schema: schema.clone() };
-            let tables = prepared.touches.alters.iter();
-            let tables: Vec<TableRef> =
-                tables.filter_map(|table| self.engine.definition(*table)).collect();
-            *prepared = Arc::new(asking_for(prepared, request));
-            block.steps.push(Step::SetAside { schema, tables: tables.clone() });
-            return Some(BeforeChange::Drop { tables });
+        let block = self.block.as_ref()?;
+        let aside =
+            format!("{DROPPED_PREFIX}{}_{}", block.transaction().id().number, block.steps.len());
+        if let Some(drop) = dropped_objects(prepared).cloned() {
+            return self.before_drop(prepared, drop, aside).await;
+        }
+        if let Some(request) = request_of(prepared).filter(|request| may_have_inverse(request)) {
+            let inverse = self.inverse_of(request).await;
+            return Some(inverse.ok().flatten().unwrap_or(BeforeChange::Lasting));
         }
         let (table, steps) = self.reversal_of(prepared)?;
+        let columns = set_columns_aside(prepared, &aside);
         let (mut back, mut drops_new_parts) = (Vec::new(), false);
         for step in steps {
             match step {
@@ -176,32 +209,74 @@ impl<E: Engine> Conversation<E> {
                 Reversal::DropNewParts => drops_new_parts = true,
             }
         }
-        Some(BeforeChange::Alter { table, back, drops_new_parts })
+        // Two columns may share an index.
+        let back =
+            back.iter().enumerate().filter(|(at, statement)| !back[..*at].contains(statement));
+        let back = back.map(|(_, statement)| statement.clone()).collect();
+        Some(BeforeChange::Alter { table, columns, back, drops_new_parts })
+    }
+
+    /// Makes a `DROP` set its objects aside in a schema.
+    async fn before_drop(
+        &mut self,
+        prepared: &mut Arc<Prepared>,
+        drop: DropRequest,
+        schema: String,
+    ) -> Option<BeforeChange> {
+        let mut types = Vec::new();
+        for name in drop.names.iter().filter(|_| drop.kind == ObjectKind::Type) {
+            let Ok(Some(oid)) = self.oid_of(Kind::Type, name).await else {
+                return Some(BeforeChange::Lasting);
+            };
+            types.push((TableId(oid), name.schema.clone()));
+        }
+        let tables = prepared.touches.alters.iter();
+        let tables = tables.filter_map(|table| self.engine.definition(*table)).collect();
+        let request = DdlRequest::SetAside { drop, schema: schema.clone() };
+        *prepared = Arc::new(asking_for(prepared, request));
+        self.block.as_mut()?.steps.push(Step::SetAside { schema: schema.clone(), tables, types });
+        Some(BeforeChange::Drop { schema })
     }
 
     /// A statement has changed the schema.
     pub(super) async fn note_change(&mut self, prepared: &Prepared, before: Option<BeforeChange>) {
-        if self.block.is_none() || self.client.has_skipped {
+        let hides_columns =
+            matches!(&before, Some(BeforeChange::Alter { columns, .. }) if !columns.is_empty());
+        if self.block.is_none() || self.client.has_skipped && !hides_columns {
             return;
         }
+        let words = super::command::writing(&prepared.plan).unwrap_or_default();
         let step = match before {
-            Some(BeforeChange::Alter { table, back, drops_new_parts }) => {
+            Some(BeforeChange::Alter { table, columns, back, drops_new_parts }) => {
                 let now = self.engine.definition(table.id).filter(|_| drops_new_parts);
                 let new_parts = now.map_or(Vec::new(), |now| drops_of_new_parts(&table, &now));
                 let back: Vec<String> = back.into_iter().chain(new_parts).collect();
-                (!back.is_empty()).then_some(Step::Altered { table: table.id, back })
+                let has_changed = !back.is_empty() || !columns.is_empty();
+                has_changed.then_some(Step::Altered { table: table.id, columns, back })
             }
-            Some(BeforeChange::Drop { tables }) => {
-                let is_gone = |table: &TableRef| self.engine.definition(table.id).is_none();
-                if tables.iter().any(is_gone) {
+            Some(BeforeChange::Drop { schema }) => {
+                let schema = ObjectName { schema: String::new(), name: schema };
+                if let Ok(None) = self.oid_of(Kind::Schema, &schema).await {
                     if let Some(block) = &mut self.block {
                         block.steps.pop();
                     }
-                    self.warn_of_lasting("DROP TABLE");
+                    self.warn_of_lasting(words);
                 }
                 None
             }
-            None => self.made(prepared).await.map(Step::Made),
+            Some(BeforeChange::New(kind, name)) => self.made(kind, &name).await,
+            Some(BeforeChange::Inverse(inverse)) => {
+                let oid = self.oid_of(inverse.kind, &inverse.name).await;
+                oid.ok().flatten().map(|oid| Step::Changed(oid, inverse))
+            }
+            Some(BeforeChange::Lasting) => {
+                self.warn_of_lasting(words);
+                None
+            }
+            None => match made_by(prepared) {
+                Some((kind, name)) => self.made(kind, &name).await,
+                None => None,
+            },
         };
         if let (Some(step), Some(block)) = (step, &mut self.block) {
             block.steps.push(step);
@@ -239,9 +314,15 @@ impl<E: Engine> Conversation<E> {
         Ok(())
     }
 
-    async fn made(&self, prepared: &Prepared) -> Option<Made> {
-        let (kind, ObjectName { schema, name }) = made_by(prepared)?;
-        let (schema, name) = (quote_literal(&schema), quote_literal(&name));
+    async fn made(&self, kind: Kind, name: &ObjectName) -> Option<Step> {
+        // Somebody else may have dropped it in the meantime.
+        let oid = self.oid_of(kind, name).await.ok().flatten()?;
+        Some(Step::Made(Made { kind, oid }))
+    }
+
+    /// The oid of the object that has a name now.
+    pub(super) async fn oid_of(&self, kind: Kind, name: &ObjectName) -> SqlResult<Option<u32>> {
+        let (schema, name) = (quote_literal(&name.schema), quote_literal(&name.name));
         let found = match kind {
             Kind::Relation => format!(
                 "SELECT c.oid FROM pg_catalog.pg_class c \
@@ -263,9 +344,7 @@ impl<E: Engine> Conversation<E> {
                 format!("SELECT oid FROM pg_catalog.pg_namespace WHERE nspname = {name}")
             }
         };
-        // Somebody else may have dropped it in the meantime.
-        let oid = self.ask_apart(&found).await.ok().flatten()?.parse().ok()?;
-        Some(Made { kind, oid })
+        Ok(self.ask_apart(&found).await?.and_then(|oid| oid.parse().ok()))
     }
 
     /// Takes back what blocks have done that did not commit.
@@ -278,15 +357,22 @@ impl<E: Engine> Conversation<E> {
                         let _ = self.run_apart(&format!("DROP {what} CASCADE")).await;
                     }
                 }
-                Step::Altered { table, back } => {
+                Step::Altered { table, columns, back } => {
+                    let action = |ColumnAside { column, aside }| TableAlteration::BringColumnBack {
+                        aside,
+                        column,
+                    };
+                    let done =
+                        self.alter_apart(table, columns.into_iter().map(action).collect()).await;
+                    self.warn_of_remains(done);
                     for statement in back {
                         let done = self.alter_back(table, &statement).await;
                         self.warn_of_remains(done);
                     }
                 }
-                Step::SetAside { schema, tables } => {
+                Step::SetAside { schema, tables, types } => {
                     let origins = tables.iter().map(|table| (table.id, table.schema.clone()));
-                    let origins = origins.collect();
+                    let origins = origins.chain(types).collect();
                     let done = self.change_apart(DdlRequest::BringBack { schema, origins }).await;
                     self.warn_of_remains(done);
                     for table in &tables {
@@ -295,6 +381,17 @@ impl<E: Engine> Conversation<E> {
                 }
                 Step::Ended(schema) => {
                     let _ = self.run_apart(&drop_schema(&schema)).await;
+                }
+                Step::ColumnsEnded(table, columns) => {
+                    let action =
+                        |ColumnAside { aside, .. }| TableAlteration::DropColumnSetAside { aside };
+                    // If this fails, the columns stay hidden.
+                    let _ =
+                        self.alter_apart(table, columns.into_iter().map(action).collect()).await;
+                }
+                Step::Changed(oid, inverse) => {
+                    let done = self.change_back(oid, *inverse).await;
+                    self.warn_of_remains(done);
                 }
                 Step::Restarted(back) => {
                     let done = self.run_apart(&back).await.map(drop);
@@ -313,6 +410,35 @@ impl<E: Engine> Conversation<E> {
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
         }
         self.run_prepared_apart(&context, &prepared).await.map(drop)
+    }
+
+    /// Alters a table by the name that it has now, if it is still there.
+    async fn alter_apart(
+        &self,
+        table: TableId,
+        alterations: Vec<TableAlteration>,
+    ) -> SqlResult<()> {
+        let Some(now) = self.engine.definition(table).filter(|_| !alterations.is_empty()) else {
+            return Ok(());
+        };
+        self.change_apart(DdlRequest::AlterTable(AlterTableRequest {
+            schema: now.schema.clone(),
+            name: now.name.clone(),
+            if_exists: false,
+            planned_with: None,
+            alterations,
+            views: Vec::new(),
+        }))
+        .await
+    }
+
+    /// Takes a change of an object back, unless that is gone or another one has its name by now.
+    async fn change_back(&self, oid: u32, inverse: Inverse) -> SqlResult<()> {
+        if self.oid_of(inverse.kind, &inverse.name).await? != Some(oid) {
+            let message = format!("\"{}\" is no longer what was changed", inverse.name.name);
+            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
+        }
+        self.change_apart(inverse.request).await
     }
 
     /// Looks at the foreign keys of a table that was brought back: the rows that they refer to may be gone.
@@ -351,13 +477,31 @@ impl<E: Engine> Conversation<E> {
     }
 }
 
-/// The tables that a statement drops, and no more.
-fn dropped_tables(prepared: &Prepared) -> Option<&DropRequest> {
+fn request_of(prepared: &Prepared) -> Option<&DdlRequest> {
     let Plan::Ddl(change, _) = &prepared.plan else { return None };
-    match &change.request {
-        Some(DdlRequest::Drop(drop)) if drop.kind == ObjectKind::Table => Some(drop),
-        _ => None,
+    change.request.as_ref()
+}
+
+/// The relations or types that a statement drops.
+fn dropped_objects(prepared: &Prepared) -> Option<&DropRequest> {
+    let DdlRequest::Drop(drop) = request_of(prepared)? else { return None };
+    (!matches!(drop.kind, ObjectKind::Index | ObjectKind::Schema)).then_some(drop)
+}
+
+/// Makes an `ALTER TABLE` set the columns aside that it drops, under names with this prefix.
+fn set_columns_aside(prepared: &mut Arc<Prepared>, prefix: &str) -> Vec<ColumnAside> {
+    let Some(DdlRequest::AlterTable(request)) = request_of(prepared) else { return Vec::new() };
+    let (mut request, mut columns) = (request.clone(), Vec::new());
+    for alteration in &mut request.alterations {
+        let TableAlteration::DropColumn { column, .. } = alteration else { continue };
+        let (column, aside) = (column.clone(), format!("{prefix}_{}", columns.len()));
+        columns.push(ColumnAside { column: column.clone(), aside: aside.clone() });
+        *alteration = TableAlteration::SetColumnAside { column, aside };
     }
+    if !columns.is_empty() {
+        *prepared = Arc::new(asking_for(prepared, DdlRequest::AlterTable(request)));
+    }
+    columns
 }
 
 /// The same statement, but it asks for another change.

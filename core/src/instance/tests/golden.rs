@@ -413,6 +413,11 @@ fn updatable_views_script() {
 }
 
 #[test]
+fn undone_drops_script() {
+    check("undone_drops.txt", include_str!("scripts/undone_drops.txt"));
+}
+
+#[test]
 fn functions_script() {
     check("functions.txt", include_str!("scripts/functions.txt"));
 }

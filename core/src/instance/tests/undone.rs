@@ -33,6 +33,31 @@ fn foreign_keys_come_back_unvalidated_where_rows_are_missing() {
 }
 
 #[test]
+fn a_column_comes_back_beside_what_others_did() {
+    everywhere(
+        "a: begin => BEGIN
+         a: alter table t drop column v => ALTER TABLE
+         b: insert into t values (4) => INSERT 0 1
+         b: alter table t add column n serial => ALTER TABLE
+         a: rollback => ROLLBACK
+         b: select sum(v) + max(n) from t => 64",
+    );
+}
+
+#[test]
+fn a_view_does_not_come_back_without_its_table() {
+    everywhere(
+        "a: create view w as select v from t => CREATE VIEW
+         a: begin => BEGIN
+         a: drop view w => DROP VIEW
+         b: drop table t => DROP TABLE
+         a: rollback => ROLLBACK
+         b: select count(*) from pg_class where relname = 'w' => 0
+         b: select count(*) from pg_namespace where nspname like 'pg_dropped%' => 0",
+    );
+}
+
+#[test]
 fn a_table_that_took_the_name_is_left_alone() {
     everywhere(
         "a: begin => BEGIN

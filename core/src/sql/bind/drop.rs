@@ -1,9 +1,11 @@
 //! DROP: the objects that the names stand for. What depends on them is for the ring to find.
 
+use std::collections::BTreeSet;
+
 use sqlparser::ast::{self, ObjectType};
 
 use super::Binder;
-use crate::base::{SqlError, SqlResult, SqlState};
+use crate::base::{SqlError, SqlResult, SqlState, TableId};
 use crate::sql::catalog::Relation;
 use crate::sql::parse::names::QualifiedName;
 use crate::sql::parse::object_name;
@@ -54,8 +56,25 @@ impl Binder<'_> {
                 }
             }
         }
+        if cascade && kind != ObjectKind::Index {
+            self.alter_views_along();
+        }
         let request = (!request.names.is_empty()).then_some(DdlRequest::Drop(request));
         Ok(Ddl { request, ..Ddl::none(tag, notices) })
+    }
+
+    /// Counts the views that go with the dropped relations among those that the statement alters.
+    fn alter_views_along(&mut self) {
+        let mut known: BTreeSet<TableId> = self.touches.alters.iter().copied().collect();
+        let mut open = self.touches.alters.clone();
+        while let Some(relation) = open.pop() {
+            for view in self.context.catalog.views_of(relation) {
+                if known.insert(view.id) {
+                    self.touches.alters.push(view.id);
+                    open.push(view.id);
+                }
+            }
+        }
     }
 
     fn missing(&self, kind: ObjectKind, name: &QualifiedName) -> SqlError {

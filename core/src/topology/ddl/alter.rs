@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::constraints::{condition_of, generated_from, reads_column};
+use super::constraints::{condition_of, generated_from, indexes_of_column, reads_column};
 use super::draft::{Draft, Values, is_unique_over_sets};
 use super::drop::shown;
 use super::foreign_keys::key_class;
@@ -75,6 +75,16 @@ impl Resolver<'_> {
             TableAlteration::AddColumn(added) => return self.add_column(draft, added),
             TableAlteration::DropColumn { column, if_exists, cascade } => {
                 return self.drop_column(draft, column, *if_exists, *cascade);
+            }
+            TableAlteration::SetColumnAside { column, aside } => {
+                self.set_column_aside(draft, column, aside)?;
+            }
+            TableAlteration::BringColumnBack { aside, column } => {
+                self.bring_column_back(table, aside, column)?;
+            }
+            TableAlteration::DropColumnSetAside { aside } => {
+                let Some(at) = table.column(aside) else { return Ok(false) };
+                self.drop_values(draft, at);
             }
             TableAlteration::SetDefault { column, default } => {
                 let at = table.column(column).ok_or_else(|| no_column_of(column, table))?;
@@ -185,6 +195,29 @@ impl Resolver<'_> {
             self.skip(SqlState::SuccessfulCompletion, error.message);
             return Ok(false);
         };
+        self.drop_dependents(draft, at, cascade)?;
+        if draft.table.primary_key.contains(&at) {
+            self.drop_primary_key(draft)?;
+        }
+        self.drop_values(draft, at);
+        Ok(true)
+    }
+
+    /// Drops a column that nothing but its sequence depends on.
+    fn drop_values(&self, draft: &mut Draft, at: ColumnIndex) {
+        self.drop_sequence_of(draft, at);
+        draft.loses_values = true;
+        draft.drop_column(at);
+    }
+
+    /// Drops the views, generated columns, constraints and indexes that are about a column.
+    pub(super) fn drop_dependents(
+        &mut self,
+        draft: &mut Draft,
+        at: ColumnIndex,
+        cascade: bool,
+    ) -> SqlResult<()> {
+        let name = &draft.table.columns[usize::from(at)].name.clone();
         let gone = self.drop_readers(draft, name, cascade)?;
         draft.last.extend(gone);
         let generated = generated_from(&draft.table, at);
@@ -193,11 +226,7 @@ impl Resolver<'_> {
         let before = table.constraints.foreign_keys.clone();
         table.constraints.foreign_keys.retain(|key| !key.columns.contains(&at));
         let what = format!("column {name} of table {}", table.name);
-        let is_about = |index: &&IndexDef| {
-            let mut columns = index.columns.iter().map(|c| &c.column).chain(&index.include);
-            columns.any(|column| *column == at || generated.contains(column))
-        };
-        let mut gone: Vec<IndexId> = table.indexes.iter().filter(is_about).map(|i| i.id).collect();
+        let mut gone: Vec<IndexId> = indexes_of_column(table, at).iter().map(|i| i.id).collect();
         gone.extend(table.primary_key.contains(&at).then_some(table.primary_key_id));
         self.forget_references(draft, &before);
         for index in &gone {
@@ -211,13 +240,7 @@ impl Resolver<'_> {
         }
         checks.retain(|check| !reads_column(check, at));
         table.constraints.checks = checks;
-        if table.primary_key.contains(&at) {
-            self.drop_primary_key(draft)?;
-        }
-        self.drop_sequence_of(draft, at);
-        draft.loses_values = true;
-        draft.drop_column(at);
-        Ok(true)
+        Ok(())
     }
 
     /// Drops the columns that are computed from another one which goes.
@@ -521,6 +544,7 @@ fn may_concern_views(alteration: &TableAlteration) -> bool {
             | TableAlteration::RenameColumn { .. }
             | TableAlteration::SetSchema(_)
             | TableAlteration::DropColumn { .. }
+            | TableAlteration::SetColumnAside { .. }
             | TableAlteration::SetType(_)
     )
 }
@@ -569,7 +593,7 @@ fn validate(draft: &mut Draft, name: &str, has_several_sets: bool) -> SqlResult<
     Err(super::constraints::no_constraint(name, table))
 }
 
-fn duplicate_column(name: &str, table: &TableDef) -> SqlError {
+pub(super) fn duplicate_column(name: &str, table: &TableDef) -> SqlError {
     SqlError::new(
         SqlState::DuplicateColumn,
         format!("column \"{name}\" of relation \"{}\" already exists", table.name),

@@ -9,7 +9,7 @@ use super::draft::Draft;
 use super::names::{Names, choose_name};
 use super::resolve::check_index_count;
 use super::{CheckRequest, ConstraintRequest, Resolver, check_name};
-use crate::base::schema::{CheckDef, ColumnDef, ColumnIndex, TableDef};
+use crate::base::schema::{CheckDef, ColumnDef, ColumnIndex, IndexDef, TableDef};
 use crate::base::{ConstraintId, SqlError, SqlResult, SqlState};
 use crate::expr::Expr;
 
@@ -183,6 +183,30 @@ pub(super) fn forget_expressions(table: &mut TableDef) {
             column.calls.clear();
         }
     }
+}
+
+/// What goes with a column: the names of constraints, and those of the indexes that are none.
+pub fn parts_of_column(table: &TableDef, at: ColumnIndex) -> (Vec<&str>, Vec<&str>) {
+    let (mut constraints, mut indexes) = (Vec::new(), Vec::new());
+    for index in indexes_of_column(table, at) {
+        let names = if index.is_constraint { &mut constraints } else { &mut indexes };
+        names.push(index.name.as_str());
+    }
+    let checks = table.constraints.checks.iter().filter(|check| reads_column(check, at));
+    constraints.extend(checks.map(|check| check.name.as_str()));
+    let keys = table.constraints.foreign_keys.iter().filter(|key| key.columns.contains(&at));
+    constraints.extend(keys.map(|key| key.name.as_str()));
+    (constraints, indexes)
+}
+
+/// The indexes that have a column, or something that is computed from it.
+pub(super) fn indexes_of_column(table: &TableDef, at: ColumnIndex) -> Vec<&IndexDef> {
+    let generated = generated_from(table, at);
+    let is_about = |index: &&IndexDef| {
+        let mut columns = index.columns.iter().map(|c| &c.column).chain(&index.include);
+        columns.any(|column| *column == at || generated.contains(column))
+    };
+    table.indexes.iter().filter(is_about).collect()
 }
 
 /// A name the user chose for a constraint, or `42710`.

@@ -27,6 +27,7 @@ use bytes::Bytes;
 
 use super::constraints::{condition_of, generation_of, with_columns};
 use super::resolve::check_column_count;
+use super::set_aside::is_column_set_aside;
 use super::{Resolver, RowChange, RowCheck, SchemaOp, ViewAfter};
 use crate::base::schema::{ColumnDef, ColumnIndex, Distribution, IndexDef, TableDef};
 use crate::base::{ConstraintId, Datum, IndexId, SqlError, SqlResult, TableId, binary_format};
@@ -315,6 +316,7 @@ impl Draft {
         let table = &self.table;
         let is_used = |at: ColumnIndex| {
             table.primary_key.contains(&at)
+                || is_column_set_aside(&table.columns[usize::from(at)])
                 || table.distribution_columns().contains(&at)
                 || table.indexes.iter().any(|index| index.columns.iter().any(|c| c.column == at))
         };

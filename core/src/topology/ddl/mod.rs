@@ -74,7 +74,7 @@ pub use comments::{
     Comment, CommentRequest, Commented, Comments, PG_AUTHID, PG_CLASS, PG_CONSTRAINT, PG_DATABASE,
     PG_EXTENSION, PG_NAMESPACE, PG_PROC, PG_TYPE,
 };
-pub use constraints::{condition_of, generated_from, generation_of, with_columns};
+pub use constraints::{condition_of, generated_from, generation_of, parts_of_column, with_columns};
 pub use drop::needed_by_constraint;
 pub use foreign_keys::check_truncated;
 pub use functions::Functions;
@@ -88,7 +88,7 @@ pub use request::{
 };
 pub use resolve::Resolver;
 pub use row_check::RowCheck;
-pub use set_aside::DROPPED_PREFIX;
+pub use set_aside::{DROPPED_PREFIX, can_set_aside};
 pub use tables::{Relation, Tables};
 pub use types::Types;
 

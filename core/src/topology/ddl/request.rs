@@ -29,7 +29,7 @@ pub enum DdlRequest {
         restart_identity: bool,
     },
     Drop(DropRequest),
-    /// `DROP TABLE` in a transaction: until that ends, the tables are in this schema.
+    /// `DROP` of relations or types in a transaction: until that ends, they are in this schema.
     SetAside {
         drop: DropRequest,
         schema: String,
@@ -374,6 +374,20 @@ pub enum TableAlteration {
         column: String,
         if_exists: bool,
         cascade: bool,
+    },
+    /// `DROP COLUMN` in a transaction: until that ends, the column is hidden under the name `aside`.
+    SetColumnAside {
+        column: String,
+        aside: String,
+    },
+    /// The transaction was rolled back.
+    BringColumnBack {
+        aside: String,
+        column: String,
+    },
+    /// The transaction has committed.
+    DropColumnSetAside {
+        aside: String,
     },
     /// For rows inserted from now on; `None` drops it.
     SetDefault {
@@ -764,6 +778,9 @@ wire_enum!(TableAlteration {
     13 = AddConstraint(constraint),
     14 = DropConstraint { name, if_exists, cascade },
     15 = ValidateConstraint(name),
+    16 = SetColumnAside { column, aside },
+    17 = BringColumnBack { aside, column },
+    18 = DropColumnSetAside { aside },
 });
 wire_enum!(TypeAlteration {
     0 = AddValue { label, if_not_exists, next_to },

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::set_aside::is_set_aside;
 use crate::base::codec::{CodecResult, Reader, Writer};
 use crate::base::schema::{RelationKind, TableDef, TableRef};
 use crate::base::{IndexId, TableId, Wire};
@@ -73,10 +74,10 @@ impl Tables {
         names.find(|(name, _)| !own.insert(*name) || is_taken(name)).map(|(name, _)| name)
     }
 
-    /// The views whose queries name a relation.
+    /// The views whose queries name a relation, but for those that a transaction has dropped.
     pub fn views_of(&self, relation: TableId) -> impl Iterator<Item = &TableRef> {
         let names_it = move |view: &&TableRef| {
-            view.query().is_some_and(|view| view.sources.contains(&relation))
+            view.query().is_some_and(|view| view.sources.contains(&relation)) && !is_set_aside(view)
         };
         self.iter().filter(names_it)
     }

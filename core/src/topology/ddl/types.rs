@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::constraints::generation_of;
 use super::names::choose_name;
 use super::resolve::{check_column, check_column_count};
+use super::set_aside::is_column_set_aside;
 use super::{
     CheckRequest, CreateDomainRequest, ObjectName, Resolver, SchemaOp, TypeAlteration, check_name,
 };
@@ -183,7 +184,7 @@ impl Resolver<'_> {
     }
 
     /// `42710` for a name that is taken: each relation has a type of its name, too.
-    fn check_new_type(&self, schema: &str, name: &str) -> SqlResult<()> {
+    pub(super) fn check_new_type(&self, schema: &str, name: &str) -> SqlResult<()> {
         check_name(name)?;
         let is_taken = self.catalog.types.get(schema, name).is_some()
             || self.catalog.tables.by_name(schema, name).is_some();
@@ -320,7 +321,10 @@ impl Resolver<'_> {
     ) -> impl Iterator<Item = (&'t ColumnDef, &'t TableDef)> {
         let tables = self.catalog.tables.iter().filter(|table| !gone.contains(&table.id));
         tables.flat_map(move |table| {
-            let of_type = table.columns.iter().filter(move |column| is_over(column, def));
+            let of_type = table
+                .columns
+                .iter()
+                .filter(move |column| is_over(column, def) && !is_column_set_aside(column));
             of_type.map(move |column| (column, &**table))
         })
     }
