@@ -107,7 +107,9 @@ fn of_renaming(request: &DdlRequest) -> Option<Inverse> {
                 TypeAlteration::RenameValue { from, to } => {
                     TypeAlteration::RenameValue { from: to, to: from }
                 }
-                TypeAlteration::AddValue { .. } | TypeAlteration::OwnerTo(_) => return None,
+                TypeAlteration::AddValue { .. }
+                | TypeAlteration::OwnerTo(_)
+                | TypeAlteration::Domain(_) => return None,
             };
             let request = DdlRequest::AlterType { name: name.clone(), alteration };
             Some(Inverse { kind: Kind::Type, name, request })

@@ -418,6 +418,11 @@ fn undone_drops_script() {
 }
 
 #[test]
+fn alter_domains_script() {
+    check("alter_domains.txt", include_str!("scripts/alter_domains.txt"));
+}
+
+#[test]
 fn functions_script() {
     check("functions.txt", include_str!("scripts/functions.txt"));
 }

@@ -12,12 +12,12 @@ use crate::base::user_type::{DomainDef, TypeDef};
 use crate::base::{Datum, SqlError, SqlResult, SqlState, SqlType, quote_identifier};
 use crate::expr::{CaseArm, DOMAIN_CHECK, Expr};
 use crate::sql::parse::names::QualifiedName;
-use crate::sql::parse::{TypeChange, TypeStmt, fold, object_name};
+use crate::sql::parse::{DomainChange, TypeChange, TypeStmt, fold, object_name};
 use crate::sql::plan::{Check, Ddl};
 use crate::sql::rules::is_volatile;
 use crate::topology::ddl::{
-    CheckRequest, CreateDomainRequest, CreateTableRequest, DdlRequest, DropRequest, ObjectKind,
-    ObjectName, TypeAlteration,
+    CheckRequest, CreateDomainRequest, CreateTableRequest, DdlRequest, DomainAlteration,
+    DropRequest, ObjectKind, ObjectName, TypeAlteration,
 };
 
 /// What a type's name stands for.
@@ -140,6 +140,9 @@ impl Binder<'_> {
                     TypeChange::Rename(to) => TypeAlteration::RenameTo(to),
                     TypeChange::OwnerTo(owner) => TypeAlteration::OwnerTo(self.role(&owner)?),
                     TypeChange::SetSchema(to) => TypeAlteration::SetSchema(to),
+                    TypeChange::Domain(change) => {
+                        TypeAlteration::Domain(self.domain_alteration(&name, *change)?)
+                    }
                 };
                 let tag = if *is_domain { "ALTER DOMAIN" } else { "ALTER TYPE" };
                 Ok(Ddl::new(tag, DdlRequest::AlterType { name, alteration }))
@@ -219,6 +222,45 @@ impl Binder<'_> {
                 checks,
             }),
         ))
+    }
+
+    fn domain_alteration(
+        &mut self,
+        name: &ObjectName,
+        change: DomainChange,
+    ) -> SqlResult<DomainAlteration> {
+        let def = self.context.catalog.user_type(&name.schema, &name.name);
+        let Some((def, domain)) = def.as_ref().and_then(|def| Some((def, def.domain()?))) else {
+            let message = format!("{} is not a domain", name.name);
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        };
+        self.touches.definitions.push(def.version);
+        let value = ColumnDef::plain("value", domain.ty, domain.typmod);
+        Ok(match change {
+            DomainChange::SetDefault(default) => {
+                let text = default.map(|default| self.default_text(&default, &value));
+                DomainAlteration::SetDefault(text.transpose()?)
+            }
+            DomainChange::SetNullable(nullable) => DomainAlteration::SetNullable(nullable),
+            DomainChange::AddCheck { name: check, condition } => {
+                let mut like =
+                    CreateTableRequest::new(name.schema.clone(), name.name.clone(), def.owner);
+                like.columns.push(value);
+                let (condition, calls) =
+                    self.with_calls(|binder| binder.check_condition(&condition, &like))?;
+                DomainAlteration::AddCheck(CheckRequest {
+                    name: check,
+                    condition: condition.to_bytes(),
+                    calls,
+                })
+            }
+            DomainChange::DropConstraint { name, if_exists } => {
+                DomainAlteration::DropConstraint { name, if_exists }
+            }
+            DomainChange::RenameConstraint { from, to } => {
+                DomainAlteration::RenameConstraint { from, to }
+            }
+        })
     }
 
     fn drop_types(

@@ -232,6 +232,27 @@ pub enum TypeChange {
     Rename(String),
     OwnerTo(RoleName),
     SetSchema(String),
+    Domain(Box<DomainChange>),
+}
+
+/// An action that only `ALTER DOMAIN` has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DomainChange {
+    /// `None` drops it.
+    SetDefault(Option<ast::Expr>),
+    SetNullable(bool),
+    AddCheck {
+        name: Option<String>,
+        condition: ast::Expr,
+    },
+    DropConstraint {
+        name: String,
+        if_exists: bool,
+    },
+    RenameConstraint {
+        from: String,
+        to: String,
+    },
 }
 
 /// `CREATE VIEW`.

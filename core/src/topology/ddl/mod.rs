@@ -38,6 +38,7 @@
 mod alter;
 mod comments;
 mod constraints;
+mod domains;
 mod draft;
 mod drop;
 mod foreign_keys;
@@ -82,9 +83,9 @@ pub use namespaces::{Namespace, Namespaces};
 pub use request::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, CheckRequest, ColumnSequence,
     ConstraintRequest, CreateDomainRequest, CreateIndexRequest, CreateSequenceRequest,
-    CreateTableRequest, CreateViewRequest, DdlRequest, DistributionRequest, DropRequest,
-    ForeignKeyRequest, IndexExpression, IndexKeyRequest, NamespaceAlteration, NewType, ObjectKind,
-    ObjectName, OwnedBy, TableAlteration, TypeAlteration, UniqueRequest, ViewAfter,
+    CreateTableRequest, CreateViewRequest, DdlRequest, DistributionRequest, DomainAlteration,
+    DropRequest, ForeignKeyRequest, IndexExpression, IndexKeyRequest, NamespaceAlteration, NewType,
+    ObjectKind, ObjectName, OwnedBy, TableAlteration, TypeAlteration, UniqueRequest, ViewAfter,
 };
 pub use resolve::Resolver;
 pub use row_check::RowCheck;

@@ -175,6 +175,25 @@ pub enum TypeAlteration {
     RenameTo(String),
     OwnerTo(UserId),
     SetSchema(String),
+    Domain(DomainAlteration),
+}
+
+/// An action that only `ALTER DOMAIN` has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DomainAlteration {
+    /// `None` drops it.
+    SetDefault(Option<String>),
+    SetNullable(bool),
+    /// Over column 0, the value.
+    AddCheck(CheckRequest),
+    DropConstraint {
+        name: String,
+        if_exists: bool,
+    },
+    RenameConstraint {
+        from: String,
+        to: String,
+    },
 }
 
 /// `CREATE TABLE`.
@@ -788,6 +807,14 @@ wire_enum!(TypeAlteration {
     2 = RenameTo(to),
     3 = OwnerTo(owner),
     4 = SetSchema(schema),
+    5 = Domain(alteration),
+});
+wire_enum!(DomainAlteration {
+    0 = SetDefault(default),
+    1 = SetNullable(nullable),
+    2 = AddCheck(check),
+    3 = DropConstraint { name, if_exists },
+    4 = RenameConstraint { from, to },
 });
 wire_enum!(ConstraintRequest {
     0 = PrimaryKey { name, columns, is_deferrable },

@@ -7,20 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::constraints::generation_of;
-use super::names::choose_name;
 use super::resolve::{check_column, check_column_count};
 use super::set_aside::is_column_set_aside;
-use super::{
-    CheckRequest, CreateDomainRequest, ObjectName, Resolver, SchemaOp, TypeAlteration, check_name,
-};
+use super::{CreateDomainRequest, ObjectName, Resolver, SchemaOp, TypeAlteration, check_name};
 use crate::base::codec::{CodecResult, Reader, Writer};
 use crate::base::composite::{CompositeDef, Field};
 use crate::base::enum_type::{EnumDef, EnumLabel, EnumType, LABELS_MAX};
 use crate::base::schema::{CheckDef, ColumnDef, TableDef};
 use crate::base::user_type::{DomainDef, TypeDef, TypeKind};
-use crate::base::{
-    ConstraintId, Datum, SqlError, SqlResult, SqlState, SqlType, TableId, UserId, Wire,
-};
+use crate::base::{Datum, SqlError, SqlResult, SqlState, SqlType, TableId, UserId, Wire};
 use crate::expr::Expr;
 use crate::topology::catalog::Access;
 
@@ -121,22 +116,9 @@ impl Resolver<'_> {
         self.check_new_type(&name.schema, &name.name)?;
         let (oid, array_oid) = (self.draw_oid(), self.draw_oid());
         let mut known: Vec<CheckDef> = Vec::with_capacity(checks.len());
-        for CheckRequest { name: chosen, condition, calls } in checks {
-            let is_free = |name: &str| known.iter().all(|check| check.name != name);
-            let free = match chosen {
-                Some(chosen) if !is_free(chosen) => {
-                    let message =
-                        format!("constraint \"{chosen}\" for domain {} already exists", name.name);
-                    return Err(SqlError::new(SqlState::DuplicateObject, message));
-                }
-                Some(chosen) => chosen.clone(),
-                None => choose_name(&name.name, "", "check", is_free),
-            };
-            let (condition, calls) = (condition.clone(), calls.clone());
-            let id = ConstraintId(self.draw_oid());
-            known.push(CheckDef { id, name: free, condition, calls, is_validated: true });
+        for check in checks {
+            self.add_domain_check(&name.name, &mut known, check)?;
         }
-        known.sort_by(|a, b| a.name.cmp(&b.name));
         let def = DomainDef {
             oid,
             array_oid,
@@ -246,6 +228,7 @@ impl Resolver<'_> {
                     return Ok(None);
                 }
             }
+            TypeAlteration::Domain(alteration) => return self.alter_domain(def, alteration),
             TypeAlteration::RenameValue { from, to } => rename_value(&mut def, from, to)?,
             TypeAlteration::RenameTo(to) => {
                 self.check_new_type(&def.schema, to)?;
@@ -371,7 +354,7 @@ pub(super) fn is_over(column: &ColumnDef, def: &TypeDef) -> bool {
 }
 
 /// The definition of a table whose columns are of a type that has changed; `None` where none is.
-fn with_type(table: &TableDef, def: &TypeDef) -> Option<TableDef> {
+pub(super) fn with_type(table: &TableDef, def: &TypeDef) -> Option<TableDef> {
     if !table.columns.iter().any(|column| is_over(column, def)) {
         return None;
     }

@@ -7,7 +7,7 @@ use super::definition::role;
 use crate::base::{SqlError, SqlResult};
 use crate::sql::parse::cursor::Cursor;
 use crate::sql::parse::names::QualifiedName;
-use crate::sql::parse::statement::{Definition, TypeChange, TypeStmt};
+use crate::sql::parse::statement::{Definition, DomainChange, TypeChange, TypeStmt};
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     if cursor.words(&["CREATE", "TYPE"]) {
@@ -86,10 +86,8 @@ fn create_domain(cursor: &mut Cursor<'_>) -> SqlResult<TypeStmt> {
 }
 
 fn change(cursor: &mut Cursor<'_>, is_domain: bool) -> SqlResult<TypeChange> {
-    let changes_domain = ["ADD", "DROP", "SET NOT", "SET DEFAULT", "VALIDATE", "RENAME CONSTRAINT"];
-    let sees = |words: &&str| cursor.sees(&words.split(' ').collect::<Vec<&str>>());
-    if is_domain && let Some(words) = changes_domain.iter().find(|words| sees(words)) {
-        return Err(SqlError::unsupported(format_args!("ALTER DOMAIN … {words}")));
+    if is_domain && let Some(change) = domain_change(cursor)? {
+        return Ok(TypeChange::Domain(change.into()));
     }
     if cursor.words(&["ADD", "VALUE"]) {
         let if_not_exists = cursor.words(&["IF", "NOT", "EXISTS"]);
@@ -118,6 +116,46 @@ fn change(cursor: &mut Cursor<'_>, is_domain: bool) -> SqlResult<TypeChange> {
         return Ok(TypeChange::SetSchema(cursor.name()?));
     }
     Err(cursor.unexpected())
+}
+
+fn domain_change(cursor: &mut Cursor<'_>) -> SqlResult<Option<DomainChange>> {
+    Ok(Some(if cursor.words(&["SET", "DEFAULT"]) {
+        DomainChange::SetDefault(Some(cursor.foreign(|parser| parser.parse_expr())?))
+    } else if cursor.words(&["DROP", "DEFAULT"]) {
+        DomainChange::SetDefault(None)
+    } else if cursor.words(&["SET", "NOT", "NULL"]) {
+        DomainChange::SetNullable(false)
+    } else if cursor.words(&["DROP", "NOT", "NULL"]) {
+        DomainChange::SetNullable(true)
+    } else if cursor.word("ADD") {
+        added_check(cursor)?
+    } else if cursor.words(&["DROP", "CONSTRAINT"]) {
+        let (if_exists, name) = (cursor.words(&["IF", "EXISTS"]), cursor.name()?);
+        // Nothing depends on it.
+        let _ = cursor.word("CASCADE") || cursor.word("RESTRICT");
+        DomainChange::DropConstraint { name, if_exists }
+    } else if cursor.words(&["RENAME", "CONSTRAINT"]) {
+        let from = cursor.name()?;
+        cursor.expect_word("TO")?;
+        DomainChange::RenameConstraint { from, to: cursor.name()? }
+    } else if cursor.sees(&["VALIDATE"]) {
+        return Err(SqlError::unsupported("ALTER DOMAIN … VALIDATE CONSTRAINT"));
+    } else {
+        return Ok(None);
+    }))
+}
+
+/// `[CONSTRAINT name] CHECK (condition)`.
+fn added_check(cursor: &mut Cursor<'_>) -> SqlResult<DomainChange> {
+    let name = if cursor.word("CONSTRAINT") { Some(cursor.name()?) } else { None };
+    cursor.expect_word("CHECK")?;
+    cursor.expect_token(&Token::LParen)?;
+    let condition = cursor.foreign(|parser| parser.parse_expr())?;
+    cursor.expect_token(&Token::RParen)?;
+    if cursor.sees(&["NOT", "VALID"]) {
+        return Err(SqlError::unsupported("a constraint of a domain that is NOT VALID"));
+    }
+    Ok(DomainChange::AddCheck { name, condition })
 }
 
 /// The names behind `DROP`, and whether `CASCADE` follows.
