@@ -14,8 +14,8 @@ use crate::base::typmod::format_type;
 use crate::base::{SqlType, quote_identifier, quote_literal};
 use crate::expr::Expr;
 use crate::topology::ddl::{
-    AlterTableRequest, DdlRequest, DropRequest, NewType, ObjectKind, ObjectName, TableAlteration,
-    can_set_aside, parts_of_column,
+    AlterTableRequest, ConstraintRequest, DdlRequest, DropRequest, NewType, ObjectKind, ObjectName,
+    TableAlteration, can_set_aside, parts_of_column,
 };
 
 /// One step of taking a change back.
@@ -108,6 +108,16 @@ fn of_alteration(
         TableAlteration::AddIdentity { column, .. } => {
             vec![alter(format!("ALTER {} DROP IDENTITY", quote_identifier(column)))]
         }
+        TableAlteration::AddConstraint(ConstraintRequest::UsingIndex {
+            name,
+            index,
+            is_primary: false,
+            ..
+        }) => {
+            let drop = alter(format!("DROP CONSTRAINT {}", quote_identifier(name)));
+            vec![drop, index_of(schema, index)]
+        }
+        TableAlteration::AddConstraint(ConstraintRequest::UsingIndex { .. }) => return None,
         TableAlteration::AddConstraint(_) => vec![Reversal::DropNewParts],
         TableAlteration::DropConstraint { name: constraint, .. }
             if table.constraints.referenced_by.is_empty() =>

@@ -423,6 +423,11 @@ fn alter_domains_script() {
 }
 
 #[test]
+fn alter_keys_script() {
+    check("alter_keys.txt", include_str!("scripts/alter_keys.txt"));
+}
+
+#[test]
 fn functions_script() {
     check("functions.txt", include_str!("scripts/functions.txt"));
 }

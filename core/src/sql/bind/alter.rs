@@ -9,7 +9,7 @@ use sqlparser::ast::{
     GeneratedAs, Owner, RenameTableNameKind, TableConstraint,
 };
 
-use super::constraint::scope_of;
+use super::constraint::{is_deferrable, scope_of};
 use super::user_type::NamedType;
 use super::{At, Binder};
 use crate::base::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
@@ -245,11 +245,16 @@ impl Binder<'_> {
     ) -> SqlResult<()> {
         let had_key = !altering.draft.primary_key.is_empty();
         match constraint {
-            TableConstraint::PrimaryKeyUsingIndex(_) => {
-                return Err(SqlError::unsupported("ADD PRIMARY KEY USING INDEX"));
-            }
-            TableConstraint::UniqueUsingIndex(_) => {
-                return Err(SqlError::unsupported("ADD UNIQUE USING INDEX"));
+            TableConstraint::PrimaryKeyUsingIndex(key) | TableConstraint::UniqueUsingIndex(key) => {
+                let index = fold(&key.index_name);
+                let request = ConstraintRequest::UsingIndex {
+                    name: key.name.as_ref().map_or_else(|| index.clone(), fold),
+                    index,
+                    is_primary: matches!(constraint, TableConstraint::PrimaryKeyUsingIndex(_)),
+                    is_deferrable: is_deferrable(key.characteristics.as_ref())?,
+                };
+                altering.alterations.push(TableAlteration::AddConstraint(request));
+                return Ok(());
             }
             constraint => self.constraint(constraint, &mut altering.draft)?,
         }
@@ -308,7 +313,7 @@ impl Binder<'_> {
                 };
                 let options = sequence_options.as_deref().unwrap_or_default();
                 let options = super::sequence::identity_options(options)?;
-                TableAlteration::AddIdentity { column, identity, options }
+                TableAlteration::AddIdentity { column, identity, sequence: None, options }
             }
         }))
     }

@@ -201,7 +201,9 @@ pub(super) fn merge_keys(table: &mut CreateTableRequest) {
 }
 
 /// Whether a key is `DEFERRABLE`. No two rows have the same one at the end of a statement.
-fn is_deferrable(characteristics: Option<&ConstraintCharacteristics>) -> SqlResult<bool> {
+pub(super) fn is_deferrable(
+    characteristics: Option<&ConstraintCharacteristics>,
+) -> SqlResult<bool> {
     match deferral(characteristics)? {
         Deferral::NotDeferrable => Ok(false),
         Deferral::InitiallyImmediate => Ok(true),

@@ -15,15 +15,19 @@ impl Binder<'_> {
                 self.altered(name, *if_exists, TableAlteration::SetSchema(to.clone()))
             }
             Definition::AddIdentity { name, if_exists, column, identity, sequence, stmt } => {
-                let usual = format!("{}_{column}_seq", name.name);
-                if sequence.name != usual {
-                    let what = format!("an identity whose sequence is not called \"{usual}\"");
-                    return Err(SqlError::unsupported(what));
-                }
                 let (column, identity) = (column.clone(), *identity);
-                let options = stmt.options.clone();
-                let alteration = TableAlteration::AddIdentity { column, identity, options };
+                let (sequence, options) = (Some(sequence.name.clone()), stmt.options.clone());
+                let alteration =
+                    TableAlteration::AddIdentity { column, identity, sequence, options };
                 self.altered(name, *if_exists, alteration)
+            }
+            Definition::AlterIdentity { name, if_exists, column, identity, options } => {
+                let (column, identity, options) = (column.clone(), *identity, options.clone());
+                self.altered(
+                    name,
+                    *if_exists,
+                    TableAlteration::AlterIdentity { column, identity, options },
+                )
             }
             Definition::CreateView(stmt) => self.create_view(stmt),
             Definition::CreateTableAs(stmt) => self.create_table_as(stmt),

@@ -75,6 +75,14 @@ pub enum Definition {
         sequence: QualifiedName,
         stmt: SequenceStmt,
     },
+    /// `ALTER TABLE … ALTER column SET GENERATED …`, `SET` of an option of its sequence, and `RESTART`.
+    AlterIdentity {
+        name: QualifiedName,
+        if_exists: bool,
+        column: String,
+        identity: Option<Identity>,
+        options: SequenceOptions,
+    },
     CreateView(CreateViewStmt),
     CreateTableAs(CreateTableAsStmt),
     RefreshMaterializedView {

@@ -11,9 +11,10 @@ use super::resolve::{
     add_hidden_key, check_column, check_key, check_relation_name, hidden_key_value, no_column,
     no_column_of,
 };
+use super::sequences::named_in;
 use super::{
-    AddedColumn, AlterTableRequest, ColumnSequence, NewType, Resolver, SchemaOp, TableAlteration,
-    check_name,
+    AddedColumn, AlterSequenceRequest, AlterTableRequest, ColumnSequence, NewType, Resolver,
+    SchemaOp, TableAlteration, check_name,
 };
 use crate::base::schema::{
     ColumnIndex, Distribution, Identity, IndexDef, RelationKind, TableDef, TableRef, ViewDef,
@@ -98,8 +99,11 @@ impl Resolver<'_> {
             }
             TableAlteration::DropNotNull { column } => drop_not_null(table, column)?,
             TableAlteration::SetType(new) => self.set_type(draft, new)?,
-            TableAlteration::AddIdentity { column, identity, options } => {
-                self.add_identity(draft, column, *identity, options)?;
+            TableAlteration::AddIdentity { column, identity, sequence, options } => {
+                self.add_identity(draft, column, *identity, sequence.clone(), options)?;
+            }
+            TableAlteration::AlterIdentity { column, identity, options } => {
+                self.alter_identity(draft, column, *identity, options)?;
             }
             TableAlteration::DropIdentity { column, if_exists } => {
                 return self.drop_identity(draft, column, *if_exists);
@@ -420,6 +424,7 @@ impl Resolver<'_> {
         draft: &mut Draft,
         column: &str,
         identity: Identity,
+        sequence: Option<String>,
         options: &SequenceOptions,
     ) -> SqlResult<()> {
         let table = &mut draft.table;
@@ -447,9 +452,33 @@ impl Resolver<'_> {
         }
         def.identity = Some(identity);
         let options = SequenceOptions { ty: Some(def.ty), ..options.clone() };
-        let wanted = ColumnSequence { column: at, name: None, options };
+        let wanted = ColumnSequence { column: at, name: sequence, options };
         let sequence = self.sequence_of_column(table, &wanted)?;
         draft.others.push(SchemaOp::CreateTable(sequence.into()));
+        Ok(())
+    }
+
+    fn alter_identity(
+        &mut self,
+        draft: &mut Draft,
+        column: &str,
+        identity: Option<Identity>,
+        options: &SequenceOptions,
+    ) -> SqlResult<()> {
+        let table = &mut draft.table;
+        let at = table.column(column).ok_or_else(|| no_column_of(column, table))?;
+        let def = &mut table.columns[usize::from(at)];
+        let sequence = def.default.iter().flat_map(|default| named_in(default)).next();
+        let sequence = sequence.and_then(|id| self.catalog.tables.get(id));
+        let Some(sequence) = sequence.filter(|_| def.identity.is_some()) else {
+            return Err(no_identity(column, table));
+        };
+        def.identity = identity.or(def.identity);
+        let (schema, name) = (sequence.schema.clone(), sequence.name.clone());
+        let request =
+            AlterSequenceRequest { schema, name, options: options.clone(), owned_by: None };
+        let altered = self.alter_sequence(&request)?;
+        draft.others.extend(altered.iter().flat_map(SchemaOp::each).cloned());
         Ok(())
     }
 
@@ -463,13 +492,11 @@ impl Resolver<'_> {
         let at = table.column(column).ok_or_else(|| no_column_of(column, table))?;
         let def = &mut table.columns[usize::from(at)];
         if def.identity.is_none() {
-            let name = &table.name;
-            let message =
-                format!("column \"{column}\" of relation \"{name}\" is not an identity column");
+            let error = no_identity(column, table);
             if !if_exists {
-                return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
+                return Err(error);
             }
-            self.skip(SqlState::SuccessfulCompletion, message);
+            self.skip(SqlState::SuccessfulCompletion, error.message);
             return Ok(false);
         }
         (def.identity, def.default) = (None, None);
@@ -547,6 +574,12 @@ fn may_concern_views(alteration: &TableAlteration) -> bool {
             | TableAlteration::SetColumnAside { .. }
             | TableAlteration::SetType(_)
     )
+}
+
+fn no_identity(column: &str, table: &TableDef) -> SqlError {
+    let message =
+        format!("column \"{column}\" of relation \"{}\" is not an identity column", table.name);
+    SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
 }
 
 fn drop_not_null(table: &mut TableDef, column: &str) -> SqlResult<()> {

@@ -10,7 +10,7 @@ use super::names::{Names, choose_name};
 use super::resolve::check_index_count;
 use super::{CheckRequest, ConstraintRequest, Resolver, check_name};
 use crate::base::schema::{CheckDef, ColumnDef, ColumnIndex, IndexDef, TableDef};
-use crate::base::{ConstraintId, SqlError, SqlResult, SqlState};
+use crate::base::{ConstraintId, IndexId, SqlError, SqlResult, SqlState};
 use crate::expr::Expr;
 
 impl Resolver<'_> {
@@ -86,7 +86,40 @@ impl Resolver<'_> {
                 draft.change_other(parent);
                 Ok(())
             }
+            ConstraintRequest::UsingIndex { name, index, is_primary, is_deferrable } => {
+                let at = index_for_key(&draft.table, index)?;
+                if name != index {
+                    Names::new(&self.catalog.tables, &draft.table.schema).take(name)?;
+                    let message = format!(
+                        "ALTER TABLE / ADD CONSTRAINT USING INDEX will rename index \"{index}\" to \"{name}\""
+                    );
+                    self.notices.push(SqlError::new(SqlState::SuccessfulCompletion, message));
+                }
+                let name = free_name(&draft.table, name)?;
+                let key = match is_primary {
+                    true => self.make_primary(draft, at, name)?,
+                    false => {
+                        let index = &mut draft.table.indexes[at];
+                        (index.name, index.is_constraint) = (name, true);
+                        index.id
+                    }
+                };
+                draft.table.constraints.deferrable.extend(is_deferrable.then_some(key));
+                Ok(())
+            }
         }
+    }
+
+    /// Replaces an index by a primary key on its columns.
+    fn make_primary(&mut self, draft: &mut Draft, at: usize, name: String) -> SqlResult<IndexId> {
+        let index = draft.table.indexes[at].clone();
+        let what = format!("index {}", index.name);
+        self.free_index(draft, index.id, (&what, &what), false)?;
+        draft.table.indexes.remove(at);
+        let columns: Vec<ColumnIndex> = index.columns.iter().map(|key| key.column).collect();
+        self.set_primary_key(draft, &columns, None)?;
+        draft.table.primary_key_name = name;
+        Ok(draft.table.primary_key_id)
     }
 
     /// `false` if there is none, and that is no error.
@@ -183,6 +216,34 @@ pub(super) fn forget_expressions(table: &mut TableDef) {
             column.calls.clear();
         }
     }
+}
+
+/// The position of an index that can become that of a key.
+fn index_for_key(table: &TableDef, name: &str) -> SqlResult<usize> {
+    let Some(at) = table.indexes.iter().position(|index| index.name == name) else {
+        let message = format!("index \"{name}\" does not exist");
+        return Err(SqlError::new(SqlState::UndefinedObject, message));
+    };
+    let index = &table.indexes[at];
+    let mut columns = index.columns.iter();
+    let message = if index.is_constraint {
+        let message = format!("index \"{name}\" is already associated with a constraint");
+        return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
+    } else if !index.unique {
+        format!("\"{name}\" is not a unique index")
+    } else if index.is_partial {
+        format!("\"{name}\" is a partial index")
+    } else if columns.clone().any(|key| table.columns[usize::from(key.column)].hidden) {
+        format!("index \"{name}\" contains expressions")
+    } else if let Some(nth) = columns.position(|key| key.descending || key.nulls_first) {
+        format!("index \"{name}\" column number {} does not have default sorting behavior", nth + 1)
+    } else if !index.include.is_empty() {
+        return Err(SqlError::unsupported("INCLUDE in a key"));
+    } else {
+        return Ok(at);
+    };
+    Err(SqlError::new(SqlState::WrongObjectType, message)
+        .with_detail("Cannot create a primary key or unique constraint using such an index."))
 }
 
 /// What goes with a column: the names of constraints, and those of the indexes that are none.

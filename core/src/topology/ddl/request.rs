@@ -423,6 +423,14 @@ pub enum TableAlteration {
     AddIdentity {
         column: String,
         identity: Identity,
+        /// `None` gives `t_a_seq`.
+        sequence: Option<String>,
+        options: SequenceOptions,
+    },
+    AlterIdentity {
+        column: String,
+        /// `None` leaves it as it is.
+        identity: Option<Identity>,
         options: SequenceOptions,
     },
     DropIdentity {
@@ -497,6 +505,13 @@ pub enum ConstraintRequest {
     ForeignKey {
         key: ForeignKeyRequest,
         is_validated: bool,
+    },
+    /// A key that takes over a unique index of the table, which gets its name.
+    UsingIndex {
+        name: String,
+        index: String,
+        is_primary: bool,
+        is_deferrable: bool,
     },
 }
 
@@ -792,7 +807,7 @@ wire_enum!(TableAlteration {
     8 = SetNotNull { column },
     9 = DropNotNull { column },
     10 = SetType(new),
-    11 = AddIdentity { column, identity, options },
+    11 = AddIdentity { column, identity, sequence, options },
     12 = DropIdentity { column, if_exists },
     13 = AddConstraint(constraint),
     14 = DropConstraint { name, if_exists, cascade },
@@ -800,6 +815,7 @@ wire_enum!(TableAlteration {
     16 = SetColumnAside { column, aside },
     17 = BringColumnBack { aside, column },
     18 = DropColumnSetAside { aside },
+    19 = AlterIdentity { column, identity, options },
 });
 wire_enum!(TypeAlteration {
     0 = AddValue { label, if_not_exists, next_to },
@@ -821,6 +837,7 @@ wire_enum!(ConstraintRequest {
     1 = Unique(unique),
     2 = Check { check, is_validated },
     3 = ForeignKey { key, is_validated },
+    4 = UsingIndex { name, index, is_primary, is_deferrable },
 });
 wire_struct!(ForeignKeyRequest {
     name,

@@ -1,5 +1,5 @@
-//! `CREATE SEQUENCE` and `ALTER SEQUENCE`, whose options come in any order; and `ADD GENERATED … AS IDENTITY` where it
-//! names its sequence, which sqlparser does not know.
+//! `CREATE SEQUENCE` and `ALTER SEQUENCE`, whose options come in any order; and what sqlparser does not know of
+//! identity columns: the name of the sequence, and changes of an identity.
 
 use sqlparser::tokenizer::Token;
 
@@ -16,6 +16,9 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
             return Err(SqlError::unsupported("a temporary sequence"));
         }
     }
+    if cursor.sees(&["CREATE", "UNLOGGED", "SEQUENCE"]) {
+        return Err(SqlError::unsupported("an unlogged sequence"));
+    }
     if cursor.words(&["CREATE", "SEQUENCE"]) {
         let if_not_exists = cursor.words(&["IF", "NOT", "EXISTS"]);
         let name = cursor.qualified_name()?;
@@ -28,16 +31,51 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         let change = change(cursor)?;
         return Ok(Some(Definition::AlterSequence { name, if_exists, change }));
     }
-    if names_identity(cursor) { add_identity(cursor).map(Some) } else { Ok(None) }
+    match action_on_column(cursor) {
+        Some(at) if names_identity(cursor, at) => add_identity(cursor).map(Some),
+        Some(at) if alters_identity(cursor, at) => alter_identity(cursor).map(Some),
+        _ => Ok(None),
+    }
 }
 
-/// Whether `ALTER TABLE … ALTER column ADD GENERATED … AS IDENTITY (SEQUENCE NAME` comes next.
-fn names_identity(cursor: &Cursor<'_>) -> bool {
-    let Some(mut at) = altered_table_length(cursor) else { return false };
-    if !cursor.sees_behind(at, &["ALTER"]) {
-        return false;
+/// How many words `ALTER TABLE … ALTER [COLUMN] column` has here; `None` for another statement.
+fn action_on_column(cursor: &Cursor<'_>) -> Option<usize> {
+    let at = altered_table_length(cursor).filter(|at| cursor.sees_behind(*at, &["ALTER"]))?;
+    Some(at + if cursor.sees_behind(at + 1, &["COLUMN"]) { 3 } else { 2 })
+}
+
+/// Whether a change of an identity comes behind `at` words.
+fn alters_identity(cursor: &Cursor<'_>, at: usize) -> bool {
+    let set = ["GENERATED", "INCREMENT", "MINVALUE", "MAXVALUE", "NO", "START", "CACHE", "CYCLE"];
+    cursor.sees_behind(at, &["RESTART"])
+        || set.iter().any(|word| cursor.sees_behind(at, &["SET", word]))
+}
+
+fn alter_identity(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
+    let (name, if_exists) = altered_table(cursor)?;
+    cursor.word("ALTER");
+    cursor.word("COLUMN");
+    let column = cursor.name()?;
+    let (mut identity, mut stmt) = (None, SequenceStmt::default());
+    while alters_identity(cursor, 0) {
+        cursor.word("SET");
+        if cursor.words(&["GENERATED", "ALWAYS"]) {
+            once(&mut identity, Identity::Always)?;
+        } else if cursor.words(&["GENERATED", "BY", "DEFAULT"]) {
+            once(&mut identity, Identity::ByDefault)?;
+        } else if !option(cursor, &mut stmt)? {
+            return Err(cursor.unexpected());
+        }
     }
-    at += if cursor.sees_behind(at + 1, &["COLUMN"]) { 3 } else { 2 };
+    if cursor.token(&Token::Comma) {
+        return Err(SqlError::unsupported("a change of an identity beside other actions")
+            .with_hint("Use a statement for each."));
+    }
+    Ok(Definition::AlterIdentity { name, if_exists, column, identity, options: stmt.options })
+}
+
+/// Whether `ADD GENERATED … AS IDENTITY (SEQUENCE NAME` comes behind `at` words.
+fn names_identity(cursor: &Cursor<'_>, mut at: usize) -> bool {
     if !cursor.sees_behind(at, &["ADD", "GENERATED"]) {
         return false;
     }
@@ -94,46 +132,51 @@ fn once<T>(place: &mut Option<T>, value: T) -> SqlResult<()> {
 
 fn options(cursor: &mut Cursor<'_>) -> SqlResult<SequenceStmt> {
     let mut stmt = SequenceStmt::default();
-    let SequenceStmt { data_type, options, owned_by } = &mut stmt;
+    while option(cursor, &mut stmt)? {}
+    Ok(stmt)
+}
+
+/// Reads one option; `false` if none comes next.
+fn option(cursor: &mut Cursor<'_>, stmt: &mut SequenceStmt) -> SqlResult<bool> {
+    let SequenceStmt { data_type, options, owned_by } = stmt;
     let SequenceOptions { increment, min, max, start, restart, cache, cycle, .. } = options;
-    loop {
-        if cursor.word("AS") {
-            once(data_type, cursor.foreign(|parser| parser.parse_data_type())?)?;
-        } else if cursor.word("INCREMENT") {
-            cursor.word("BY");
-            once(increment, number(cursor)?)?;
-        } else if cursor.words(&["NO", "MINVALUE"]) {
-            once(min, None)?;
-        } else if cursor.word("MINVALUE") {
-            once(min, Some(number(cursor)?))?;
-        } else if cursor.words(&["NO", "MAXVALUE"]) {
-            once(max, None)?;
-        } else if cursor.word("MAXVALUE") {
-            once(max, Some(number(cursor)?))?;
-        } else if cursor.word("START") {
-            cursor.word("WITH");
-            once(start, number(cursor)?)?;
-        } else if cursor.word("RESTART") {
-            let is_followed = cursor.word("WITH") || cursor.sees_number();
-            once(restart, if is_followed { Some(number(cursor)?) } else { None })?;
-        } else if cursor.word("CACHE") {
-            once(cache, number(cursor)?)?;
-        } else if cursor.words(&["NO", "CYCLE"]) {
-            once(cycle, false)?;
-        } else if cursor.word("CYCLE") {
-            once(cycle, true)?;
-        } else if cursor.words(&["OWNED", "BY", "NONE"]) {
-            once(owned_by, None)?;
-        } else if cursor.words(&["OWNED", "BY"]) {
-            let column = column_name(cursor)?.ok_or_else(|| {
-                SqlError::new(SqlState::SyntaxError, "invalid OWNED BY option")
-                    .with_hint("Specify OWNED BY table.column or OWNED BY NONE.")
-            })?;
-            once(owned_by, Some(column))?;
-        } else {
-            return Ok(stmt);
-        }
+    if cursor.word("AS") {
+        once(data_type, cursor.foreign(|parser| parser.parse_data_type())?)?;
+    } else if cursor.word("INCREMENT") {
+        cursor.word("BY");
+        once(increment, number(cursor)?)?;
+    } else if cursor.words(&["NO", "MINVALUE"]) {
+        once(min, None)?;
+    } else if cursor.word("MINVALUE") {
+        once(min, Some(number(cursor)?))?;
+    } else if cursor.words(&["NO", "MAXVALUE"]) {
+        once(max, None)?;
+    } else if cursor.word("MAXVALUE") {
+        once(max, Some(number(cursor)?))?;
+    } else if cursor.word("START") {
+        cursor.word("WITH");
+        once(start, number(cursor)?)?;
+    } else if cursor.word("RESTART") {
+        let is_followed = cursor.word("WITH") || cursor.sees_number();
+        once(restart, if is_followed { Some(number(cursor)?) } else { None })?;
+    } else if cursor.word("CACHE") {
+        once(cache, number(cursor)?)?;
+    } else if cursor.words(&["NO", "CYCLE"]) {
+        once(cycle, false)?;
+    } else if cursor.word("CYCLE") {
+        once(cycle, true)?;
+    } else if cursor.words(&["OWNED", "BY", "NONE"]) {
+        once(owned_by, None)?;
+    } else if cursor.words(&["OWNED", "BY"]) {
+        let column = column_name(cursor)?.ok_or_else(|| {
+            SqlError::new(SqlState::SyntaxError, "invalid OWNED BY option")
+                .with_hint("Specify OWNED BY table.column or OWNED BY NONE.")
+        })?;
+        once(owned_by, Some(column))?;
+    } else {
+        return Ok(false);
     }
+    Ok(true)
 }
 
 /// `t.c` or `s.t.c`; nothing for a name alone.
