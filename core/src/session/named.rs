@@ -26,8 +26,15 @@ impl<E: Engine> Conversation<E> {
         prepared: &Prepared,
     ) -> SqlResult<(Option<Vec<ResultColumn>>, Vec<SqlType>)> {
         let columns = match stmt {
-            SessionStmt::Execute { name, .. } => {
-                self.statements.get(name)?.as_ref().and_then(|statement| statement.columns.clone())
+            SessionStmt::Execute { name, explain, .. } => {
+                match (self.statements.get(name)?, explain) {
+                    (None, _) => None,
+                    (Some(named), None) => named.columns.clone(),
+                    (Some(named), Some(explain)) => {
+                        let text = format!("{} {}", part(prepared, explain), named.text);
+                        self.engine.prepare(&self.context, &text, &named.params)?.columns.clone()
+                    }
+                }
             }
             SessionStmt::Fetch { name, moves: false, .. } => {
                 Some(self.cursors.shape(name)?.0.to_vec())
@@ -71,10 +78,11 @@ impl<E: Engine> Conversation<E> {
                 self.statements.insert(name, Some(planned), limit, self.engine.wall())?;
                 Ok(Tag { words: "PREPARE", rows: None })
             }
-            SessionStmt::Execute { name, arguments } => {
+            SessionStmt::Execute { name, arguments, explain } => {
                 let arguments: Vec<&str> =
                     arguments.iter().map(|argument| part(prepared, argument)).collect();
-                self.execute_named(name, &arguments, formats).await
+                let explain = explain.as_ref().map(|explain| part(prepared, explain));
+                self.execute_named(name, &arguments, explain, formats).await
             }
             SessionStmt::Declare { name, options, query } => {
                 if !options.is_held && self.block.is_none() {
@@ -140,6 +148,7 @@ impl<E: Engine> Conversation<E> {
         &mut self,
         name: &str,
         arguments: &[&str],
+        explain: Option<&str>,
         formats: &ResultFormats,
     ) -> SqlResult<Tag> {
         let Some(prepared) = self.current_plan(name).await? else {
@@ -159,6 +168,12 @@ impl<E: Engine> Conversation<E> {
             let value = self.value_of(text, *ty).await;
             params.push(value.map_err(|error| not_coerced(error, at + 1, *ty))?);
         }
+        let prepared = match explain {
+            Some(explain) => {
+                self.plan(&format!("{explain} {}", prepared.text), &prepared.params).await?
+            }
+            None => prepared,
+        };
         self.check_may_run(&prepared)?;
         let execution = execution(&self.context, &self.settings, &prepared, &params, formats);
         execution::run(&mut self.client, &*self.engine, execution, Rows::Reply).await

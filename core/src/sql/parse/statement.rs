@@ -439,6 +439,8 @@ pub enum SessionStmt {
     Execute {
         name: String,
         arguments: Vec<Range<usize>>,
+        /// `EXPLAIN` and its options, if they stand before it.
+        explain: Option<Range<usize>>,
     },
     Declare {
         name: String,

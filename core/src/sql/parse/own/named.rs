@@ -16,8 +16,8 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<SessionStmt>> {
     }
     Ok(Some(if cursor.word("PREPARE") {
         prepare(cursor)?
-    } else if cursor.word("EXECUTE") {
-        SessionStmt::Execute { name: cursor.name()?, arguments: arguments(cursor)? }
+    } else if let Some(before) = words_before_execute(cursor) {
+        execute(cursor, before)?
     } else if cursor.word("DECLARE") {
         declare(cursor)?
     } else if cursor.word("FETCH") {
@@ -44,6 +44,33 @@ fn prepare(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
     cursor.expect_word("AS")?;
     let statement = query_text(cursor, true)?;
     Ok(SessionStmt::Prepare { name, types, statement })
+}
+
+/// How many tokens `EXPLAIN` and its options have before an `EXECUTE`; `None` for another statement.
+fn words_before_execute(cursor: &Cursor<'_>) -> Option<usize> {
+    /// More than all options with their values have.
+    const OPTION_TOKENS_MAX: usize = 64;
+    if !cursor.sees(&["EXPLAIN"]) {
+        return cursor.sees(&["EXECUTE"]).then_some(0);
+    }
+    let mut at = 1;
+    if cursor.token_behind(at) == &Token::LParen {
+        at = 1 + (at..OPTION_TOKENS_MAX).find(|at| cursor.token_behind(*at) == &Token::RParen)?;
+    }
+    for option in ["ANALYZE", "VERBOSE"] {
+        at += usize::from(cursor.sees_behind(at, &[option]));
+    }
+    cursor.sees_behind(at, &["EXECUTE"]).then_some(at)
+}
+
+fn execute(cursor: &mut Cursor<'_>, tokens_before: usize) -> SqlResult<SessionStmt> {
+    let start = cursor.offset();
+    for _ in 0..tokens_before {
+        cursor.foreign(|parser| Ok(parser.next_token()))?;
+    }
+    let explain = (tokens_before > 0).then(|| start..cursor.offset());
+    cursor.expect_word("EXECUTE")?;
+    Ok(SessionStmt::Execute { name: cursor.name()?, arguments: arguments(cursor)?, explain })
 }
 
 fn arguments(cursor: &mut Cursor<'_>) -> SqlResult<Vec<Range<usize>>> {
