@@ -32,6 +32,8 @@ const INTEGER_DIGITS_MAX: i64 = 131_072;
 const SIGNIFICANT_DIGITS_MIN: i64 = 16;
 /// Largest scale an inexact result is given.
 const RESULT_SCALE_MAX: i64 = 1_000;
+const COMPLEX_POWER: &str =
+    "a negative number raised to a non-integer power yields a complex result";
 /// Decimal digits in one digit of PostgreSQL's representation.
 const GROUP_DIGITS: i64 = 4;
 
@@ -411,7 +413,7 @@ impl Numeric {
         let (weight, _) = value.leading_group();
         let root_weight = (weight + 1) * GROUP_DIGITS / 2 - 1;
         let scale = (SIGNIFICANT_DIGITS_MIN - root_weight).max(value.scale);
-        root(&value, scale.clamp(0, RESULT_SCALE_MAX.max(value.scale)))
+        root(&value, scale.clamp(0, RESULT_SCALE_MAX))
     }
 
     /// The root of a number that is not negative, with as many digits after the point as that has.
@@ -424,15 +426,19 @@ impl Numeric {
 
     /// `self ^ exponent`. 2201F for zero to a negative power and for a complex result.
     pub fn power(&self, exponent: &Numeric) -> SqlResult<Numeric> {
+        let undefined = |message| Err(SqlError::new(SqlState::InvalidArgumentForPower, message));
+        if self.is_zero() && !matches!(exponent, Numeric::NaN) && exponent.signum() < 0 {
+            return undefined("zero raised to a negative power is undefined");
+        }
+        let has_fraction = |exp: &Decimal| exp.truncated(0).digits_at(exp.scale) != exp.digits;
+        if matches!(self, Numeric::NegInfinity)
+            && exponent.decimal().is_some_and(|exp| has_fraction(&exp))
+        {
+            return undefined(COMPLEX_POWER);
+        }
         let (Some(base), Some(exp)) = (self.decimal(), exponent.decimal()) else {
             return Ok(self.power_special(exponent));
         };
-        if base.digits.is_zero() && exp.digits.is_negative() {
-            return Err(SqlError::new(
-                SqlState::InvalidArgumentForPower,
-                "zero raised to a negative power is undefined",
-            ));
-        }
         let whole = exp.truncated(0);
         let is_integral = whole.digits_at(exp.scale) == exp.digits;
         match whole.digits.to_i32() {
@@ -469,7 +475,7 @@ impl Numeric {
         if !grows {
             return Numeric::from(0);
         }
-        let odd = exponent.decimal().is_some_and(|e| e.scale == 0 && e.digits.bit(0));
+        let odd = exponent.decimal().is_some_and(|e| e.truncated(0).digits.bit(0));
         infinity(if self.signum() < 0 && odd { -1 } else { 1 })
     }
 
@@ -647,11 +653,9 @@ pub fn typmod_parts(typmod: i32) -> Option<(i32, i32)> {
 
 /// The root of a value that is not negative, at a scale.
 fn root(value: &Decimal, scale: i64) -> SqlResult<Numeric> {
-    let square = value.digits_at((2 * scale).max(value.scale));
-    let root = square.sqrt();
-    // (root + ½)² = root² + root + ¼: a remainder above root rounds up.
-    let up = square - &root * &root > root;
-    Decimal { digits: root + i32::from(up), scale }.finish()
+    // One more digit decides how it is rounded.
+    let root = value.truncated(2 * (scale + 1)).digits.sqrt();
+    Decimal { digits: (root + 5_i32) / 10_i32, scale }.finish()
 }
 
 fn quotient(dividend: &Decimal, divisor: &Decimal, scale: i64) -> Decimal {

@@ -744,8 +744,9 @@ impl Accumulator {
                 Datum::Numeric(sum) => sum.divide(&Numeric::from(self.count)).map(Datum::Numeric),
                 other => Err(self.broken(other)),
             },
+            // Its sum begins with 0, so that it is never -0.
             Kind::AverageFloat => match &self.value {
-                Datum::Float8(sum) => Ok(Datum::Float8(sum / self.count as f64)),
+                Datum::Float8(sum) => Ok(Datum::Float8((sum + 0.0) / self.count as f64)),
                 other => Err(self.broken(other)),
             },
             Kind::AverageInterval => match &self.value {
@@ -801,6 +802,10 @@ impl Accumulator {
             _ => None,
         };
         match (float(value), second.map(float)) {
+            // Only the rows count: sums could overflow.
+            _ if self.aggregate.kind == Kind::Spread(Statistic::RegrCount) => {
+                self.moments.get_or_insert_default().add(0.0, 0.0)
+            }
             (Some(value), None) => self.moments.get_or_insert_default().add(value, 0.0),
             (Some(y), Some(Some(x))) => self.moments.get_or_insert_default().add(x, y),
             _ => {

@@ -136,6 +136,10 @@ impl ExprBuilder {
     /// `left name right`, for every operator that is spelled with symbols, and for `~~`, `!~~`,
     /// `~~*`, `!~~*` (LIKE, NOT LIKE, ILIKE, NOT ILIKE).
     pub fn binary(&mut self, name: &str, left: Expr, right: Expr) -> SqlResult<Expr> {
+        // Two literals are texts, for which this is a text search.
+        if (name, left.ty(), right.ty()) == ("@@", SqlType::Unknown, SqlType::Unknown) {
+            return Err(SqlError::unsupported("operator text @@ text"));
+        }
         let (left, right) = match self.array_operator(name, left, right)? {
             Ok(call) => return Ok(call),
             Err(sides) => sides,
@@ -235,6 +239,13 @@ impl ExprBuilder {
             let info = arg.ty().info();
             let value = Datum::Object { oid: info.oid, name: info.sql_name.into() };
             return Ok(Expr::constant(value, SqlType::Regtype));
+        }
+        if let ("enum_range", [from, to]) = (name, &mut args[..]) {
+            // A literal has the type of the other bound.
+            let ty = if from.ty().is_enum() { from.ty() } else { to.ty() };
+            for bound in [from, to].into_iter().filter(|_| ty.is_enum()) {
+                *bound = self.coerce(bound.clone(), ty, -1, CastContext::Implicit)?;
+            }
         }
         if let Some(SqlType::Enum(ty)) = args.first().map(Expr::ty)
             && let Some(values) = enums::call(name, ty, &args)?

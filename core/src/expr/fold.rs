@@ -4,7 +4,7 @@ use super::cast;
 use super::context::{NoRow, detached};
 use super::function::{Body, Volatility};
 use super::tree::Expr;
-use crate::base::{Datum, SqlType};
+use crate::base::{Datum, SqlState, SqlType};
 
 /// A value replaces an expression if it is at most so many bytes longer than the constants in it.
 const GROWTH_BYTES_MAX: usize = 256;
@@ -30,7 +30,7 @@ impl Expr {
     }
 }
 
-/// Whether a NULL among the operands makes it NULL, whatever the others are, and even if these fail.
+/// Whether a NULL among the operands makes it NULL, whatever the others are.
 fn is_strict(expr: &Expr) -> bool {
     match expr {
         Expr::Call { function, .. } => function.strict,
@@ -40,22 +40,14 @@ fn is_strict(expr: &Expr) -> bool {
 }
 
 fn fold_node(expr: &mut Expr) {
-    if is_strict(expr) && expr.children().iter().any(|c| c.as_constant() == Some(&Datum::Null)) {
+    if is_strict(expr) && is_null_by_operand(&expr.children()) {
         *expr = Expr::null(expr.ty());
         return;
     }
+    if !is_immutable_operation(expr) {
+        return;
+    }
     match expr {
-        Expr::Constant { .. }
-        | Expr::Column { .. }
-        | Expr::Param { .. }
-        | Expr::CaseOperand { .. } => return,
-        Expr::Call { function, .. } => {
-            let is_native = matches!(function.body, Body::Native(_));
-            if !is_native || function.volatility != Volatility::Immutable {
-                return;
-            }
-        }
-        Expr::Cast { input, ty, .. } if cast::depends_on_session(input.ty(), *ty) => return,
         Expr::And(operands) => fold_junction(operands, false),
         Expr::Or(operands) => fold_junction(operands, true),
         _ => {}
@@ -74,6 +66,32 @@ fn fold_node(expr: &mut Expr) {
         && may_replace(&value, expr)
     {
         *expr = Expr::Constant { value, ty };
+    }
+}
+
+/// Whether one operand is NULL. The error of an operation on constants beside it is not hidden, as in PostgreSQL.
+fn is_null_by_operand(operands: &[&Expr]) -> bool {
+    let fails = |operand: &&Expr| {
+        is_immutable_operation(operand)
+            && operand.children().iter().all(|c| c.as_constant().is_some())
+            && detached(STEPS_MAX, |context| operand.eval(&NoRow, context))
+                .is_err_and(|error| error.state != SqlState::ProgramLimitExceeded)
+    };
+    operands.iter().any(|c| c.as_constant() == Some(&Datum::Null)) && !operands.iter().any(fails)
+}
+
+/// Whether an expression computes its value from its operands alone.
+fn is_immutable_operation(expr: &Expr) -> bool {
+    match expr {
+        Expr::Constant { .. }
+        | Expr::Column { .. }
+        | Expr::Param { .. }
+        | Expr::CaseOperand { .. } => false,
+        Expr::Call { function, .. } => {
+            matches!(function.body, Body::Native(_)) && function.volatility == Volatility::Immutable
+        }
+        Expr::Cast { input, ty, .. } => !cast::depends_on_session(input.ty(), *ty),
+        _ => true,
     }
 }
 
@@ -146,7 +164,10 @@ mod tests {
     #[test]
     fn null_decides_about_strict_functions() {
         let mut b = ExprBuilder::default();
-        let bad = b.binary("/", int(1), int(0)).unwrap();
+        let constant = b.binary("/", int(1), int(0)).unwrap();
+        let failing = b.binary("+", constant, Expr::null(SqlType::Int4)).unwrap();
+        assert_eq!(failing.clone().fold(), failing);
+        let bad = b.binary("/", Expr::column(0, SqlType::Int4), int(0)).unwrap();
         let sum = b.binary("+", bad.clone(), Expr::null(SqlType::Int4)).unwrap();
         assert_eq!(sum.fold(), Expr::null(SqlType::Int4));
         let comparison = b.binary("<", bad, Expr::null(SqlType::Int4)).unwrap();

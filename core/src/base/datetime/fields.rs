@@ -10,6 +10,9 @@ use super::{
 };
 use crate::base::{Numeric, SqlError, SqlResult, SqlState};
 
+const SPECIAL_VALUES: [&str; 7] =
+    ["infinity", "-infinity", "now", "today", "tomorrow", "yesterday", "allballs"];
+
 /// What `extract` looks at.
 #[derive(Clone, Copy, Debug)]
 pub enum Moment<'z> {
@@ -126,7 +129,11 @@ pub fn extract(name: &str, moment: Moment<'_>) -> SqlResult<Option<Numeric>> {
     let field = Field::named(name);
     let Some(field) = field.filter(|field| moment.has(*field)) else {
         let name = name.to_ascii_lowercase();
-        return Err(unit_error(&name, field.is_some(), moment.type_name()));
+        // PostgreSQL looks the units of dates up among their special values.
+        let has_date =
+            matches!(moment, Moment::Date(_) | Moment::Timestamp(_) | Moment::TimestampTz(..));
+        let is_known = field.is_some() || has_date && SPECIAL_VALUES.contains(&name.as_str());
+        return Err(unit_error(&name, is_known, moment.type_name()));
     };
     if let Some(sign) = moment.infinite_sign() {
         let infinity = if sign > 0 { Numeric::Infinity } else { Numeric::NegInfinity };

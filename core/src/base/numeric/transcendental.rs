@@ -96,10 +96,7 @@ pub(super) fn general_power(base: &Decimal, exponent: &Decimal) -> SqlResult<Dec
     if base.digits.is_negative() {
         let whole = exponent.truncated(0);
         if whole.digits_at(exponent.scale) != exponent.digits {
-            return Err(SqlError::new(
-                SqlState::InvalidArgumentForPower,
-                "a negative number raised to a non-integer power yields a complex result",
-            ));
+            return Err(SqlError::new(SqlState::InvalidArgumentForPower, super::COMPLEX_POWER));
         }
         negative = whole.digits.bit(0);
     }

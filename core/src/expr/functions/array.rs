@@ -193,7 +193,10 @@ fn filled(args: &[Datum]) -> SqlResult<Datum> {
         };
         elements(args, at)?.iter().map(number).collect()
     };
-    let lengths = numbers(1)?;
+    let length = |length: i64| usize::try_from(length).unwrap_or(usize::MAX);
+    let lengths: Vec<usize> = numbers(1)?.into_iter().map(length).collect();
+    // Their number is refused before the bounds are looked at.
+    Lengths::new(&vec![1; lengths.len()])?;
     if args.len() > 2 {
         let first = numbers(2)?;
         if first.len() != lengths.len() {
@@ -203,8 +206,7 @@ fn filled(args: &[Datum]) -> SqlResult<Datum> {
             return Err(SqlError::unsupported("an array whose subscripts do not begin at 1"));
         }
     }
-    let length = |length: i64| usize::try_from(length).unwrap_or(usize::MAX);
-    let lengths = Lengths::new(&lengths.into_iter().map(length).collect::<Vec<usize>>())?;
+    let lengths = Lengths::new(&lengths)?;
     let value = elements(args, 0)?.first().cloned().unwrap_or(Datum::Null);
     check_length(value.memory_bytes().saturating_mul(lengths.elements()))?;
     Ok(Datum::Array(Array::new(lengths, vec![value; lengths.elements()])))
@@ -280,12 +282,12 @@ fn places(args: &[Datum]) -> SqlResult<impl Iterator<Item = SqlResult<Datum>>> {
 fn position(args: &[Datum]) -> SqlResult<Datum> {
     let first = match args.get(2) {
         _ if args[0].is_null() || elements(args, 0)?.is_empty() => return Ok(Datum::Null),
-        Some(Datum::Null) => {
+        Some(Datum::Null) if !array(args, 0)?.is_nested() => {
             let message = "initial position must not be null";
             return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
         }
+        Some(Datum::Null) | None => 1,
         Some(_) => integer(args, 2)?,
-        None => 1,
     };
     let behind = |place: &SqlResult<Datum>| match place {
         Ok(Datum::Int4(place)) => i64::from(*place) >= first,

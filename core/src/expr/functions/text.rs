@@ -229,7 +229,10 @@ fn left(args: &[Datum]) -> SqlResult<Datum> {
 fn right(args: &[Datum]) -> SqlResult<Datum> {
     let s = text(args, 0)?;
     let total = s.chars().count();
-    let part: String = s.chars().skip(total - kept(s, integer(args, 1)?)).collect();
+    // The least integer has no negation, and PostgreSQL leaves nothing out for it.
+    let count = integer(args, 1)?;
+    let kept = if count == i64::from(i32::MIN) { total } else { kept(s, count) };
+    let part: String = s.chars().skip(total - kept).collect();
     Ok(Datum::text(part))
 }
 

@@ -49,6 +49,10 @@ pub(super) static ROWS: &[Function] = &[
     row(1717, "convert_to", &[TEXT, SqlType::Name], BYTEA, |a, _| {
         convert_to(text(a, 0)?, text(a, 1)?)
     }),
+    row(1813, "convert", &[BYTEA, SqlType::Name, SqlType::Name], BYTEA, |a, _| {
+        let decoded = [convert_from(bytes(a, 0)?, text(a, 1)?)?];
+        convert_to(text(&decoded, 0)?, text(a, 2)?)
+    }),
     row(2311, "md5", &[TEXT], TEXT, |a, _| Ok(md5(text(a, 0)?.as_bytes()))),
     row(2321, "md5", &[BYTEA], TEXT, |a, _| Ok(md5(bytes(a, 0)?))),
     row(3419, "sha224", &[BYTEA], BYTEA, |a, _| Ok(digest::<Sha224>(bytes(a, 0)?))),
