@@ -151,6 +151,7 @@ fn a_session_that_keeps_others_waiting_is_shown_without_what_it_says() {
         query_started: Some(0),
         transaction: Some(transaction(1)),
         transaction_started: Some(0),
+        copy: None,
     };
     let (own, table, blockers) = (transaction(2), TableId(16_384), vec![transaction(1)]);
     let lock = Some(WantedLock { transaction: own, table, blockers });

@@ -161,6 +161,9 @@ fn queries_over_replica_sets_script() {
         ("generated.txt", include_str!("scripts/generated.txt")),
         ("indexes.txt", include_str!("scripts/indexes.txt")),
         ("undone.txt", include_str!("scripts/undone.txt")),
+        ("undone_drops.txt", include_str!("scripts/undone_drops.txt")),
+        ("alter_keys.txt", include_str!("scripts/alter_keys.txt")),
+        ("alter_domains.txt", include_str!("scripts/alter_domains.txt")),
         ("functions.txt", include_str!("scripts/functions.txt")),
         ("composites.txt", include_str!("scripts/composites.txt")),
         ("first_rows.txt", include_str!("scripts/first_rows.txt")),
@@ -408,13 +411,13 @@ fn undone_script() {
 }
 
 #[test]
-fn updatable_views_script() {
-    check("updatable_views.txt", include_str!("scripts/updatable_views.txt"));
+fn undone_drops_script() {
+    check("undone_drops.txt", include_str!("scripts/undone_drops.txt"));
 }
 
 #[test]
-fn undone_drops_script() {
-    check("undone_drops.txt", include_str!("scripts/undone_drops.txt"));
+fn alter_keys_script() {
+    check("alter_keys.txt", include_str!("scripts/alter_keys.txt"));
 }
 
 #[test]
@@ -423,8 +426,13 @@ fn alter_domains_script() {
 }
 
 #[test]
-fn alter_keys_script() {
-    check("alter_keys.txt", include_str!("scripts/alter_keys.txt"));
+fn updatable_views_script() {
+    check("updatable_views.txt", include_str!("scripts/updatable_views.txt"));
+}
+
+#[test]
+fn idioms_script() {
+    check("idioms.txt", include_str!("scripts/idioms.txt"));
 }
 
 #[test]

@@ -577,7 +577,15 @@ fn duplicate_column(table: &TableRef, column: &str) -> SqlError {
     SqlError::new(SqlState::DuplicateColumn, message)
 }
 
-/// The first two words of a clause.
+/// The keywords with which a clause begins.
 fn words(clause: &impl std::fmt::Display) -> String {
-    clause.to_string().split_whitespace().take(2).collect::<Vec<_>>().join(" ")
+    let text = clause.to_string();
+    let words =
+        text.split_whitespace().take_while(|word| word.bytes().all(|b| b.is_ascii_uppercase()));
+    let words = words.collect::<Vec<_>>().join(" ");
+    if text.get(words.len()..).is_some_and(|rest| rest.starts_with(" (")) {
+        words + " (…)"
+    } else {
+        words
+    }
 }

@@ -2,6 +2,7 @@
 
 use sqlparser::ast::{self, UnaryOperator, Value};
 
+use super::types;
 use crate::base::{Datum, SqlType, text_format, typmod};
 use crate::expr::Expr;
 
@@ -16,6 +17,19 @@ pub(super) fn literal(expr: &ast::Expr, value: &Expr) -> Option<String> {
             Value::SingleQuotedString(_) | Value::EscapedStringLiteral(_) => constant(value),
             _ => None,
         },
+        // As dumps write it. The name of an object is kept as its oid.
+        ast::Expr::Cast { expr, data_type, .. }
+            if matches!(&**expr, ast::Expr::Value(written) if matches!(written.value, Value::SingleQuotedString(_)))
+                && value.ty() != SqlType::Regclass
+                && types::resolve(data_type)
+                    .is_ok_and(|cast| cast == (value.ty(), types::NO_TYPMOD)) =>
+        {
+            constant(value)
+        }
+        // `CURRENT_DATE` and its like.
+        ast::Expr::Function(call) if call.args == ast::FunctionArguments::None => {
+            Some(call.name.to_string().to_ascii_uppercase())
+        }
         ast::Expr::UnaryOp { op: UnaryOperator::Minus, expr } => match &**expr {
             ast::Expr::Value(written) => match &written.value {
                 Value::Number(digits, _) => Some(negative(digits)),

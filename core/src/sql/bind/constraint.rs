@@ -36,7 +36,7 @@ impl Binder<'_> {
             }
             TableConstraint::Check(_) => Ok(()),
             TableConstraint::Exclude(_) => Err(SqlError::unsupported("EXCLUDE")),
-            _ => Err(SqlError::unsupported("this table constraint")),
+            other => Err(SqlError::unsupported(format_args!("the table constraint {other}"))),
         }
     }
 

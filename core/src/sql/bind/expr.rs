@@ -15,7 +15,7 @@ use crate::expr::build::{LikeForm, SLICE};
 use crate::expr::cast::CastContext;
 use crate::expr::tree::{CaseArm, Truth};
 use crate::expr::{CompareOp, Expr};
-use crate::sql::parse::{fold, object_name};
+use crate::sql::parse::{elements_of_list, fold, object_name};
 use crate::topology::pg_catalog;
 
 impl Binder<'_> {
@@ -83,7 +83,9 @@ impl Binder<'_> {
             E::IsNotUnknown(e) => self.is_truth(e, Truth::Unknown, true, at),
             E::IsDistinctFrom(a, b) => self.is_distinct(a, b, false, at),
             E::IsNotDistinctFrom(a, b) => self.is_distinct(a, b, true, at),
-            E::InList { expr, list, negated } => self.in_list(expr, list, *negated, at),
+            E::InList { expr, list, negated } => {
+                self.in_list(expr, elements_of_list(list), *negated, at)
+            }
             E::Between { expr, negated, low, high } => self.between(expr, low, high, *negated, at),
             // Before ANY they are operators.
             E::Like { negated, expr, pattern, escape_char, .. } => {
@@ -316,6 +318,9 @@ impl Binder<'_> {
         right: &ast::Expr,
         at: &mut At<'_>,
     ) -> SqlResult<Expr> {
+        if row_parts(left).is_some() && matches!(right, ast::Expr::Subquery(_)) {
+            return Err(SqlError::unsupported("a row compared with a subquery"));
+        }
         if let (Some(left), Some(right)) = (row_parts(left), row_parts(right)) {
             return self.compare_rows(left, op, right, at);
         }
@@ -384,12 +389,7 @@ impl Binder<'_> {
         right: &[ast::Expr],
         at: &mut At<'_>,
     ) -> SqlResult<Expr> {
-        if left.len() != right.len() {
-            return Err(SqlError::new(
-                SqlState::SyntaxError,
-                "unequal number of entries in row expressions",
-            ));
-        }
+        check_same_width(left, right)?;
         let negated = match op {
             BinaryOperator::Eq => false,
             BinaryOperator::NotEq => true,
@@ -569,8 +569,17 @@ impl Binder<'_> {
         negated: bool,
         at: &mut At<'_>,
     ) -> SqlResult<Expr> {
-        let (left, right) = (self.expr(left, at)?, self.expr(right, at)?);
-        self.exprs.is_distinct(left, right, negated)
+        let (Some(left), Some(right)) = (row_parts(left), row_parts(right)) else {
+            let (left, right) = (self.expr(left, at)?, self.expr(right, at)?);
+            return self.exprs.is_distinct(left, right, negated);
+        };
+        check_same_width(left, right)?;
+        let mut pairs = Vec::with_capacity(left.len());
+        for (left, right) in left.iter().zip(right) {
+            let (left, right) = (self.expr(left, at)?, self.expr(right, at)?);
+            pairs.push(self.exprs.is_distinct(left, right, negated)?);
+        }
+        Ok(if negated { Expr::and(pairs) } else { Expr::or(pairs) })
     }
 
     fn in_list(
@@ -893,4 +902,11 @@ fn operator_name(op: &BinaryOperator) -> SqlResult<String> {
         other => return Err(SqlError::unsupported(format_args!("operator {other}"))),
     };
     Ok(name.to_owned())
+}
+
+fn check_same_width(left: &[ast::Expr], right: &[ast::Expr]) -> SqlResult<()> {
+    if left.len() == right.len() {
+        return Ok(());
+    }
+    Err(SqlError::new(SqlState::SyntaxError, "unequal number of entries in row expressions"))
 }

@@ -275,7 +275,9 @@ impl Binder<'_> {
         let is_known =
             matches!(sample.name, Some(TableSampleMethod::Bernoulli | TableSampleMethod::System));
         let Some(quantity) = sample.quantity.as_ref().filter(|_| is_known) else {
-            return Err(SqlError::unsupported("this method of TABLESAMPLE"));
+            return Err(SqlError::unsupported(
+                "TABLESAMPLE by another method than BERNOULLI or SYSTEM",
+            ));
         };
         if sample.seed.is_some() {
             return Err(SqlError::unsupported("TABLESAMPLE … REPEATABLE"));

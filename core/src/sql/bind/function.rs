@@ -100,6 +100,7 @@ impl Binder<'_> {
         }
         let args = Arguments::without_result(args);
         if name.name == "row" && name.schema.is_none() {
+            super::record::fields_of(call)?;
             return self.exprs.record(args);
         }
         let known = self.sql_functions(name);

@@ -48,6 +48,19 @@ pub(super) fn makes_record(name: &str) -> bool {
     matches!(name, Some("to_record" | "to_recordset" | "populate_record" | "populate_recordset"))
 }
 
+/// The fields of `ROW(…)`.
+pub(super) fn fields_of(call: &ast::Function) -> SqlResult<Vec<Cow<'_, ast::Expr>>> {
+    let fields = Arguments::of(&call.args)?.exprs;
+    let ast::FunctionArguments::List(list) = &call.args else { return Ok(fields) };
+    let is_star = |arg: &ast::FunctionArg| {
+        matches!(arg, ast::FunctionArg::Unnamed(ast::FunctionArgExpr::QualifiedWildcard(_)))
+    };
+    if list.args.iter().any(is_star) {
+        return Err(SqlError::unsupported("ROW(table.*)").with_hint("Name the table alone."));
+    }
+    Ok(fields)
+}
+
 /// A column of a row that is made of JSON.
 struct Field {
     name: String,
@@ -64,13 +77,19 @@ impl Binder<'_> {
         at: &mut At<'_>,
     ) -> SqlResult<Expr> {
         if !TAKE_ROWS.contains(&function) {
-            return self.expr(arg, at);
+            let value = self.expr(arg, at)?;
+            if function == "array_agg"
+                && matches!(value.ty(), SqlType::Record | SqlType::Composite(_))
+            {
+                return Err(SqlError::unsupported("an array of rows").with_hint("Use json_agg()."));
+            }
+            return Ok(value);
         }
         match arg {
             ast::Expr::Tuple(parts) => self.row_of(&parts.iter().collect::<Vec<_>>(), at),
             ast::Expr::Function(call) if object_name(&call.name).is_ok_and(|n| n.name == "row") => {
-                let parts = Arguments::of(&call.args)?;
-                self.row_of(&parts.exprs.iter().map(AsRef::as_ref).collect::<Vec<_>>(), at)
+                let parts = fields_of(call)?;
+                self.row_of(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>(), at)
             }
             ast::Expr::Identifier(name) if at.scope.column(&fold(name)) == Found::Nothing => {
                 match at.scope.table(None, &fold(name)) {
@@ -109,7 +128,7 @@ impl Binder<'_> {
         let parts: Vec<Cow<'_, ast::Expr>> = match bare(expr) {
             ast::Expr::Tuple(parts) => parts.iter().map(Cow::Borrowed).collect(),
             ast::Expr::Function(call) if object_name(&call.name).is_ok_and(|n| n.name == "row") => {
-                Arguments::of(&call.args)?.exprs
+                fields_of(call)?
             }
             _ => return Ok(None),
         };

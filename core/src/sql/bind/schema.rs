@@ -505,7 +505,7 @@ fn refuse_table_extras(create: &ast::CreateTable) -> SqlResult<()> {
     }
     match &create.table_options {
         CreateTableOptions::None | CreateTableOptions::With(_) => Ok(()),
-        _ => Err(SqlError::unsupported("this clause of CREATE TABLE")),
+        other => Err(SqlError::unsupported(format_args!("CREATE TABLE … {other}"))),
     }
 }
 
@@ -519,6 +519,6 @@ fn check_index_options(create: &CreateIndex) -> SqlResult<bool> {
         None | Some(IndexType::BTree | IndexType::Hash | IndexType::BRIN) => Ok(false),
         Some(IndexType::Custom(name)) if name.value.eq_ignore_ascii_case("tree") => Ok(false),
         Some(IndexType::GIN) => gin::refuse_extras(create).map(|()| true),
-        Some(_) => Err(SqlError::unsupported("an index that is no tree")),
+        Some(other) => Err(SqlError::unsupported(format_args!("index method {other}"))),
     }
 }

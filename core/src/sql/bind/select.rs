@@ -763,6 +763,7 @@ fn named(expr: &ast::Expr) -> Option<(String, bool)> {
         E::AtTimeZone { .. } => good("timezone"),
         E::Interval(_) => Some(("interval".to_owned(), false)),
         E::Tuple(_) => good("row"),
+        E::BinaryOp { op: ast::BinaryOperator::Overlaps, .. } => good("overlaps"),
         _ => None,
     }
 }

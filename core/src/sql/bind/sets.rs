@@ -154,7 +154,9 @@ impl Binder<'_> {
         }
         let rows = self.rows_of(name, args)?;
         if rows.array.columns().any(|index| (SET_COLUMN..AGGREGATE_COLUMN).contains(&index)) {
-            return Err(SqlError::unsupported("such an argument of a set-returning function"));
+            return Err(SqlError::unsupported(
+                "a set-returning function in the arguments of another",
+            ));
         }
         let ty = rows.ty;
         // The other clauses may name one of the list.

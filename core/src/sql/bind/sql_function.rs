@@ -294,7 +294,7 @@ impl Binder<'_> {
                     "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.",
                 ));
             }
-            _ => return Err(SqlError::unsupported("such a statement in a function")),
+            _ => return Err(SqlError::unsupported("a function whose statement is no query")),
         };
         self.calls.push(def.oid);
         let ctes = std::mem::take(&mut self.ctes);

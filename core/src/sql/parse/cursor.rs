@@ -49,6 +49,12 @@ impl<'a> Cursor<'a> {
         error::unexpected(self.source, self.next())
     }
 
+    /// `0A000` for the clause of a statement that the next word begins.
+    pub fn unsupported_clause(&self, statement: &str) -> SqlError {
+        let Token::Word(word) = &self.next().token else { return self.unexpected() };
+        SqlError::unsupported(format_args!("{statement} … {}", word.value.to_ascii_uppercase()))
+    }
+
     /// Runs one of sqlparser's own functions here.
     pub fn foreign<T>(
         &mut self,

@@ -43,7 +43,7 @@ pub use like::{Including, LikeClause};
 pub use names::{fold, object_name};
 pub use pieces::{Piece, Pieces};
 pub use source::Source;
-pub use spelling::{Dropped, dropped, excluded_from_frame, with_ties};
+pub use spelling::{Dropped, dropped, elements_of_list, excluded_from_frame, with_ties};
 pub use statement::*;
 
 use sqlparser::keywords::Keyword;

@@ -12,6 +12,8 @@
 //! | `for no key update`, `for key share` | `for update`, `for share` |
 //! | `for update of a, b` | `for update of a for update of b` |
 //! | `delete from t *`, `update only t` | without the star and ONLY: no table has children |
+//! | `drop index concurrently i` | `drop index i`: it keeps nobody waiting anyway |
+//! | `x between a = b and c` | `x between (a = b) and c` |
 //! | `select` without anything | `select from (select 1) as "?"` |
 //! | `current_schema`, `current_role` | `current_schema()`, `current_role()` |
 //! | `operator(pg_catalog.=) any` | `= any` |
@@ -22,7 +24,7 @@
 //! | `tablespace pg_default`, `using index tablespace pg_default` | nothing: there is no other |
 //! | `create table … with (oids = false)`, `… without oids` | without it: that is all there is |
 //! | `f(a, variadic b)` | `f(a, variadic => b)` |
-//! | `x in ((select …), 2)`, `x not in (…)` | `x = any (array[(select …), 2])`, `x <> all (…)` |
+//! | `x in ((select …), 2)` | `x in ("$list", (select …), 2)`, see [`elements_of_list`] |
 //! | `(order by a rows 1 preceding exclude ties)` | `(order by a, $exclude ties rows 1 preceding)`, see [`excluded_from_frame`] |
 //!
 //! `TABLE t` has a module of its own, [`super::table_query`].
@@ -40,6 +42,17 @@ const DEFAULT_TABLESPACE: &str = "pg_default";
 const KNOWN_COLLATIONS: [&str; 4] = ["default", "C", "POSIX", "ucs_basic"];
 /// Arguments that are exchanged may have others in them; so deep they are read.
 const PASSES_MAX: usize = 8;
+
+/// Stands first in a list behind IN that would be taken for a subquery.
+const LIST_MARK: &str = "$list";
+
+/// The elements that were written in a list behind IN.
+pub fn elements_of_list(list: &[Expr]) -> &[Expr] {
+    match list {
+        [Expr::Identifier(mark), rest @ ..] if mark.value == LIST_MARK && !rest.is_empty() => rest,
+        all => all,
+    }
+}
 
 /// The tokens of a statement as sqlparser reads them.
 pub fn known_to_parser(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
@@ -239,8 +252,10 @@ impl<'a> Text<'a> {
             Keyword::DELETE if self.keyword(at + 1) == Keyword::FROM => self.star(at + 2),
             Keyword::UPDATE if at == 0 || self.is(at - 1, &Token::RParen) => self.star(at + 1),
             Keyword::ONLY if at > 0 && self.names_table(at - 1) => self.remove(at),
+            Keyword::CONCURRENTLY if at == 2 && self.keyword(0) == Keyword::DROP => self.remove(at),
             Keyword::SELECT => self.select(at),
             Keyword::CURRENT_SCHEMA | Keyword::CURRENT_ROLE => self.call_without_list(at),
+            Keyword::BETWEEN => self.between(at),
             Keyword::OPERATOR => self.operator(at),
             Keyword::EXCLUDE => self.exclude(at),
             Keyword::ROW if self.is(at + 1, &Token::LParen) => self.row(at),
@@ -359,15 +374,46 @@ impl<'a> Text<'a> {
         if end + 1 == close || goes_on {
             return;
         }
-        let is_negated = self.keyword(at - 1) == Keyword::NOT;
-        if is_negated {
-            self.remove(at - 1);
+        self.put(open + 1, vec![name(LIST_MARK), Token::Comma]);
+    }
+
+    /// A lower bound that is a comparison: sqlparser ends it at the operator.
+    fn between(&mut self, at: usize) {
+        /// Operands and operators of a bound that are looked at.
+        const PARTS_MAX: usize = 32;
+        let (mut end, mut compares) = (at + 1, false);
+        for _ in 0..PARTS_MAX {
+            match (self.tokens.get(end), self.keyword(end)) {
+                (_, Keyword::AND) if compares => {
+                    self.put(at + 1, vec![Token::LParen]);
+                    return self.put(end, vec![Token::RParen]);
+                }
+                (None | Some(Token::RParen), _)
+                | (
+                    _,
+                    Keyword::AND
+                    | Keyword::OR
+                    | Keyword::NOT
+                    | Keyword::IS
+                    | Keyword::IN
+                    | Keyword::LIKE
+                    | Keyword::ILIKE
+                    | Keyword::BETWEEN
+                    | Keyword::CASE
+                    | Keyword::SYMMETRIC
+                    | Keyword::ASYMMETRIC,
+                ) => return,
+                (Some(Token::LParen), _) => end = self.closing(end).unwrap_or(self.tokens.len()),
+                (
+                    Some(
+                        Token::Eq | Token::Neq | Token::Lt | Token::Gt | Token::LtEq | Token::GtEq,
+                    ),
+                    _,
+                ) => compares = true,
+                _ => {}
+            }
+            end += 1;
         }
-        let (comparison, quantifier) =
-            if is_negated { (Token::Neq, "ALL") } else { (Token::Eq, "ANY") };
-        self.replace(at, vec![comparison, word(quantifier)]);
-        self.put(open + 1, vec![word("ARRAY"), Token::LBracket]);
-        self.put(close, vec![Token::RBracket]);
     }
 
     fn trim(&mut self, at: usize) {
@@ -566,6 +612,7 @@ impl<'a> Text<'a> {
     fn names_table(&self, at: usize) -> bool {
         let before = self.keyword(at);
         matches!(before, Keyword::FROM | Keyword::UPDATE | Keyword::JOIN | Keyword::TRUNCATE)
+            || (self.keyword(0), before) == (Keyword::CREATE, Keyword::ON)
     }
 
     fn star(&mut self, name: usize) {

@@ -7,7 +7,7 @@
 //! Behind the name the query must end, but for a set operation, ORDER BY, LIMIT and the like: it is
 //! no FROM clause.
 //!
-//! Left out: `INSERT INTO t TABLE u` and `WITH … TABLE u`, which are syntax errors.
+//! Left out: `INSERT INTO t TABLE u` and `WITH … TABLE u`, which are refused.
 
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan};

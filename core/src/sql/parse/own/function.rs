@@ -31,7 +31,8 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     if cursor.words(&["ALTER", "FUNCTION"]) {
         let function = signature(cursor)?;
         if !cursor.words(&["OWNER", "TO"]) {
-            return Err(SqlError::unsupported("this form of ALTER FUNCTION")
+            return Err(cursor
+                .unsupported_clause("ALTER FUNCTION")
                 .with_hint("CREATE OR REPLACE FUNCTION defines it anew."));
         }
         let stmt = FunctionStmt::OwnerTo { function, owner: role(cursor)? };
@@ -185,7 +186,7 @@ fn option(
     } else if cursor.sees(&["SECURITY"]) || cursor.sees(&["EXTERNAL"]) {
         return Err(SqlError::unsupported("SECURITY DEFINER"));
     } else if cursor.sees(&["SET"]) || cursor.sees(&["WINDOW"]) || cursor.sees(&["SUPPORT"]) {
-        return Err(SqlError::unsupported("such an option of a function"));
+        return Err(cursor.unsupported_clause("CREATE FUNCTION"));
     } else {
         create.text = Some(text(cursor)?);
     }

@@ -57,7 +57,7 @@ const OBJECTS: &[&str] = &[
 
 /// Clauses: the words with which a statement begins, those at which the parser stops, and what that is. `_` is any word.
 const CLAUSES: &[(&str, &str, &str)] = &[
-    ("ALTER TABLE", "COLLATE _", "this collation"),
+    ("ALTER TABLE", "COLLATE _", "ALTER COLUMN … COLLATE"),
     ("ALTER TABLE", "SET STATISTICS", "SET STATISTICS"),
     ("ALTER TABLE", "SET STORAGE", "SET STORAGE"),
     ("ALTER TABLE", "SET COMPRESSION", "COMPRESSION"),
@@ -75,6 +75,14 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("ALTER TABLE", "DETACH PARTITION", "partitioning"),
     ("ALTER TABLE", "DROP EXPRESSION", "DROP EXPRESSION"),
     ("ALTER TABLE", "ALTER CONSTRAINT _", "ALTER CONSTRAINT"),
+    ("ALTER TABLE", "ALL IN TABLESPACE", "ALTER TABLE ALL IN TABLESPACE"),
+    ("ALTER SEQUENCE", "SET LOGGED", "SET LOGGED"),
+    ("ALTER SEQUENCE", "SET UNLOGGED", "SET UNLOGGED"),
+    ("CREATE TABLE", ") USING _", "a table access method"),
+    ("INSERT", "TABLE _", "INSERT … TABLE"),
+    ("DECLARE", "FOR TABLE _", "DECLARE … FOR TABLE"),
+    ("", "IS DOCUMENT", "IS DOCUMENT"),
+    ("ALTER INDEX", "IF EXISTS _", "ALTER INDEX IF EXISTS"),
     ("ALTER INDEX", "SET (", "ALTER INDEX … SET (…)"),
     ("ALTER INDEX", "RESET (", "ALTER INDEX … RESET (…)"),
     ("ALTER TYPE", "ADD ATTRIBUTE", "ALTER TYPE … ATTRIBUTE"),
@@ -98,6 +106,17 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("", "XMLFOREST (", "XMLFOREST"),
     ("", "XMLPI ( NAME _", "XMLPI"),
     ("", ") . * _", "the fields of a row"),
+    ("", "_ ) . *", "the fields of a row"),
+    ("", ". * IS _", "a test of table.*"),
+    ("", "DELETE SET NULL (", "ON DELETE SET NULL of some columns"),
+    ("", "DELETE SET DEFAULT (", "ON DELETE SET DEFAULT of some columns"),
+    ("", "COLLATION FOR (", "COLLATION FOR"),
+    ("", "USING ( _ ) AS", "an alias of JOIN … USING"),
+    ("CREATE", "AS EXECUTE", "CREATE TABLE AS EXECUTE"),
+    ("CREATE TABLE", ") WITH (", "a storage parameter of a key"),
+    ("ALTER TABLE", ") WITH (", "a storage parameter of a key"),
+    ("INSERT", "( _ [", "INSERT into a part of a column"),
+    ("INSERT", ", _ [", "INSERT into a part of a column"),
 ];
 
 /// The name of a whole statement that Basalt does not have.
@@ -132,7 +151,8 @@ pub fn clause(error: SqlError, tokens: &[TokenWithSpan], source: &Source<'_>) ->
     let tokens: Vec<&TokenWithSpan> =
         tokens.iter().filter(|token| !matches!(token.token, Token::Whitespace(_))).collect();
     let is_it = |token: &&TokenWithSpan| source.position(token.span.start) == error.fields.position;
-    let Some(place) = tokens.iter().position(is_it) else { return error };
+    // Or it is at the end of the text.
+    let place = tokens.iter().position(is_it).unwrap_or(tokens.len().saturating_sub(1));
     let is_at = |start: usize, words: &str| {
         words.split(' ').enumerate().all(|(nth, word)| {
             let token = tokens.get(start + nth);

@@ -40,7 +40,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     let (or_replace, is_temporary) = (*or_replace, *is_temporary);
     let (name, columns) = name_with_columns(cursor)?;
     if cursor.sees(&["WITH"]) {
-        return Err(SqlError::unsupported("an option of a view"));
+        return Err(SqlError::unsupported("CREATE VIEW … WITH (options)"));
     }
     cursor.expect_word("AS")?;
     let start = cursor.offset();
@@ -73,7 +73,7 @@ fn altered(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     } else if cursor.words(&["SET", "SCHEMA"]) {
         ViewChange::SetSchema(cursor.name()?)
     } else {
-        return Err(SqlError::unsupported("this form of ALTER VIEW"));
+        return Err(cursor.unsupported_clause("ALTER VIEW"));
     };
     Ok(Some(Definition::AlterView { name, if_exists, is_materialized, change }))
 }
@@ -94,7 +94,7 @@ fn materialized(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
     let if_not_exists = cursor.words(&["IF", "NOT", "EXISTS"]);
     let (name, columns) = name_with_columns(cursor)?;
     if cursor.sees(&["USING"]) || cursor.sees(&["WITH"]) || cursor.sees(&["TABLESPACE"]) {
-        return Err(SqlError::unsupported("an option of a view"));
+        return Err(cursor.unsupported_clause("CREATE MATERIALIZED VIEW"));
     }
     cursor.expect_word("AS")?;
     let start = cursor.offset();
