@@ -8,7 +8,8 @@ use crate::connection::{Answer, Column, Failure};
 const FIRST_USER_OID: u32 = 16384;
 /// The server was told to stop: it took longer than it may.
 const CANCELED: &str = "57014";
-const UNSUPPORTED: &str = "0A000";
+pub const UNSUPPORTED: &str = "0A000";
+const BPCHAR: u32 = 1042;
 const INT4_ARRAY: u32 = 1007;
 const ENDS: [&str; 3] =
     ["interval out of range", "timestamp out of range", "date out of range for timestamp"];
@@ -109,7 +110,9 @@ struct ExplainedByText {
 static EXPLAINED_BY_TEXT: &[ExplainedByText] = &[
     ExplainedByText {
         reason: "PostgreSQL looks min() and max() up by a query that takes over WITH TIES, and finds several",
-        is_such: |text| text.ends_with("with ties"),
+        is_such: |text| {
+            text.contains("with ties") && (text.contains("min(") || text.contains("max("))
+        },
         postgres: Some("21000"),
         basalt: None,
     },
@@ -119,7 +122,37 @@ static EXPLAINED_BY_TEXT: &[ExplainedByText] = &[
         postgres: Some("23505"),
         basalt: None,
     },
+    ExplainedByText {
+        reason: MERGE_ORDER,
+        is_such: frees_and_inserts,
+        postgres: Some("23505"),
+        basalt: None,
+    },
+    ExplainedByText {
+        reason: MERGE_ORDER,
+        is_such: frees_and_inserts,
+        postgres: None,
+        basalt: Some("23505"),
+    },
+    ExplainedByText {
+        reason: "whether the escape of substring() is looked at where the text is NULL is open",
+        is_such: |text| text.contains("\"substring\"(") && text.contains(" from edge "),
+        postgres: Some("22025"),
+        basalt: None,
+    },
+    ExplainedByText {
+        reason: "PostgreSQL's avg() of floats also adds up squares, which overflow where the average does not",
+        is_such: |text| text.contains("avg(") && text.contains("'1e308'::float8"),
+        postgres: Some("22003"),
+        basalt: None,
+    },
 ];
+
+const MERGE_ORDER: &str = "whether MERGE frees a unique value before it inserts it depends on the order of its rows, which is open";
+
+fn frees_and_inserts(text: &str) -> bool {
+    text.contains("then insert") && (text.contains("then delete") || text.contains("then update"))
+}
 
 static EXPLAINED: &[Explained] = &[
     Explained {
@@ -180,7 +213,7 @@ static EXPLAINED: &[Explained] = &[
         },
     },
     Explained {
-        reason: "which of several equal values stands for them is open: 1.5 or 1.50, 0 or -0; and the last digit of a float is the mathematical library's",
+        reason: "which of several equal values stands for them is open: 1.5 or 1.50, 0 or -0, 'a' or 'a '; and the last digit of a float is the mathematical library's",
         applies: |postgres, basalt, difference| {
             matches!(difference, Difference::Rows | Difference::Order)
                 && normal_rows(postgres) == normal_rows(basalt)
@@ -188,12 +221,14 @@ static EXPLAINED: &[Explained] = &[
     },
 ];
 
-/// The errors about values (SQLSTATE 22xxx), if both refuse some or one does: PostgreSQL computes constants while it
+/// The errors about values (SQLSTATE 22xxx, too large, a bad template, or of a kind that a function does not take), if both refuse some or one does: PostgreSQL computes constants while it
 /// plans, also those that are not reached, and leaves out what NULL makes of no account.
 pub fn may_be_order_of_errors(difference: &Difference) -> Vec<&str> {
     let Difference::Failure { postgres, basalt } = difference else { return Vec::new() };
     let states: Vec<&str> = postgres.iter().chain(basalt).map(String::as_str).collect();
-    if states.iter().all(|state| state.starts_with("22")) { states } else { Vec::new() }
+    let is_about_value =
+        |state: &&str| state.starts_with("22") || ["54000", "42601", UNSUPPORTED].contains(state);
+    if states.iter().all(is_about_value) { states } else { Vec::new() }
 }
 
 /// Why a difference is none, if there is a reason.
@@ -206,10 +241,29 @@ pub fn explanation(
     let by_text = EXPLAINED_BY_TEXT
         .iter()
         .find(|row| (row.postgres, row.basalt) == states && (row.is_such)(statement));
+    let in_last_digits = *difference == Difference::Rows
+        && (statement.contains("cbrt") || statement.contains("||/"))
+        && without_last_digits(postgres) == without_last_digits(basalt);
+    if in_last_digits {
+        return Some(
+            "the last digit of a cube root is the mathematical library's, also within a text",
+        );
+    }
     by_text.map(|row| row.reason).or_else(|| {
         let mut rows = EXPLAINED.iter();
         rows.find(|row| (row.applies)(postgres, basalt, difference)).map(|row| row.reason)
     })
+}
+
+/// All values as one text, in which no number has more than twelve digits in a row.
+fn without_last_digits(answer: &Answer) -> String {
+    let text: String = answer.rows.iter().flat_map(|row| Answer::values(row)).flatten().collect();
+    let mut digits = 0;
+    let is_kept = |c: &char| {
+        digits = if c.is_ascii_digit() { digits + 1 } else { 0 };
+        digits <= 12
+    };
+    text.chars().filter(is_kept).collect()
 }
 
 /// The rows, sorted, with one form for equal numbers.
@@ -217,6 +271,10 @@ fn normal_rows(answer: &Answer) -> Vec<Vec<Option<String>>> {
     const FLOATS: [u32; 2] = [700, 701];
     let normal = |(value, column): (Option<String>, &Column)| {
         let value = value?;
+        // Values of several lengths come together only where the column has none.
+        if (column.type_oid, column.type_modifier) == (BPCHAR, -1) {
+            return Some(value.trim_end_matches(' ').into());
+        }
         if FLOATS.contains(&column.type_oid)
             && let Ok(float) = value.parse::<f64>()
         {

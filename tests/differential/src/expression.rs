@@ -39,6 +39,8 @@ pub struct Level {
     pub sources: Vec<Source>,
     /// With GROUP BY: what it names.
     pub grouped: Option<Vec<Column>>,
+    /// There are several grouping sets, so that two groups may have the same keys.
+    pub has_sets: bool,
     /// Within the arguments of an aggregate, where all columns are in sight again.
     pub is_aggregating: bool,
 }
@@ -67,7 +69,11 @@ impl Level {
         };
         let columns: Vec<String> = match &self.grouped {
             Some(grouped) if !self.is_aggregating => {
-                grouped.iter().map(|column| column.text.clone()).collect()
+                let mut keys: Vec<String> =
+                    grouped.iter().map(|column| column.text.clone()).collect();
+                let set = self.has_sets.then(|| format!("grouping({})", keys.join(", ")));
+                keys.extend(set);
+                keys
             }
             _ => self.sources.iter().flat_map(of_sources).collect(),
         };
@@ -187,6 +193,7 @@ impl<'a> Writer<'a> {
         let call = self.within_aggregate(|writer| writer.fill(rule, depth));
         let takes_filter = !call.to_string().ends_with(")[1]")
             && !call.to_string().contains("::int4")
+            && !call.to_string().starts_with("round(")
             && self.dice.percent(15);
         let filter = if takes_filter {
             let condition = self.within_aggregate(|writer| writer.value("bool", 1));

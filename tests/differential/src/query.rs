@@ -151,6 +151,7 @@ impl Writer<'_> {
             _ => format!(" group by {keys}"),
         };
         if let Some(level) = self.levels.last_mut() {
+            level.has_sets = !columns.is_empty() && group != format!(" group by {keys}");
             level.grouped = Some(columns);
         }
         (group.into(), self.clause(" having ", 25))

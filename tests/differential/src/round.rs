@@ -252,7 +252,8 @@ fn note(
     Ok(())
 }
 
-/// Whether each error is that of a part of the statement on which both servers agree.
+/// Whether each error is that of a part of the statement on which both servers agree. Where both fail, one of the errors may
+/// be that of the whole, once a part that fails otherwise is taken out of it.
 fn is_order_of_errors(servers: &mut Servers, case: &Case, difference: &Difference) -> Result<bool> {
     let states = compare::may_be_order_of_errors(difference);
     if states.is_empty() {
@@ -263,10 +264,26 @@ fn is_order_of_errors(servers: &mut Servers, case: &Case, difference: &Differenc
     let behind: String = behind.iter().map(Tree::to_string).collect();
     let parts = value.values().into_iter().skip(1).map(|part| format!("{select}{part}{behind}"));
     let answers = servers.run(&parts.collect::<Vec<String>>())?;
-    let has = |state: &str| {
-        answers.iter().any(|both| both.iter().all(|one| one.sqlstate() == Some(state)))
-    };
-    Ok(states.into_iter().all(has))
+    let mut missing: Vec<&str> =
+        states.iter().copied().filter(|state| !is_shared(&answers, state)).collect();
+    if states.len() == 2 && missing.len() == 1 {
+        let smaller = (0..ATTEMPTS_MAX).map_while(|at| value.smaller(&mut at.clone()));
+        let smaller: Vec<String> =
+            smaller.map(|value| format!("{select}{value}{behind}")).collect();
+        for batch in smaller.chunks(SMALLER_BATCH) {
+            let answers = servers.run(batch)?;
+            missing.retain(|state| !is_shared(&answers, state));
+        }
+    }
+    Ok(missing.is_empty())
+}
+
+/// Whether PostgreSQL refuses a statement with this SQLSTATE, and Basalt does so too, or refuses a feature of it.
+fn is_shared(answers: &[[Answer; 2]], state: &str) -> bool {
+    answers.iter().any(|[postgres, basalt]| {
+        postgres.sqlstate() == Some(state)
+            && [Some(state), Some(compare::UNSUPPORTED)].contains(&basalt.sqlstate())
+    })
 }
 
 /// Whether a text has this word, or a table that refers to it.
