@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Real clients against real servers: psql, pgbench, pg_dump, psycopg, asyncpg, ADBC, PgJDBC, node-postgres, ORMs, sqlx.
+"""Real clients against real servers: psql, pgbench, pg_dump and pg_restore, drivers of four languages, ORMs.
 
     cargo build --release -p basalt-server && python3 tests/clients/run.py [client …] [--require client,…]
 
@@ -20,6 +20,7 @@ import subprocess
 import sys
 import urllib.parse
 
+import restore
 import suites
 from cluster import ROOT, Cluster
 from fetch import CACHE, HERE, PYTHON, SECONDS, SetupFailed, pip, setup
@@ -105,6 +106,11 @@ def pg_dump(url, _options):
     return [*lines, "ok same dump" if is_same else "FAIL the second dump differs from the first"]
 
 
+def pg_restore(url, _options):
+    need("psql", "pg_dump", "pg_restore", "initdb", "pg_ctl")
+    return restore.check(url)
+
+
 def psycopg(url, _options):
     pip("install", "psycopg[binary]>=3.2,<4")
     return cases([PYTHON, HERE / "psycopg_client.py"], url)
@@ -113,6 +119,14 @@ def psycopg(url, _options):
 def asyncpg(url, _options):
     pip("install", "asyncpg>=0.30,<1")
     return cases([PYTHON, HERE / "asyncpg_client.py"], url)
+
+
+def picopyn(url, _options):
+    """It pins the versions of psycopg and asyncpg, so it has a folder of packages of its own."""
+    folder = CACHE / "picopyn"
+    if not folder.exists():
+        pip("install", "--target", folder, "picopyn==3.2.0")
+    return cases([PYTHON, HERE / "picopyn_client.py"], url, PYTHONPATH=str(folder))
 
 
 def adbc(url, _options):
@@ -177,7 +191,7 @@ def cases(command, url, **environment):
 
 
 CLIENTS = {"psql": psql, "pgbench": pgbench, "pg_dump": pg_dump, "psycopg": psycopg, "asyncpg": asyncpg, "adbc": adbc,
-           "jdbc": jdbc, "node": node, "orm": orm, "sqlx": sqlx}
+           "jdbc": jdbc, "node": node, "orm": orm, "sqlx": sqlx, "picopyn": picopyn, "pg_restore": pg_restore}
 SUITES = {name: lambda url, _options, name=name: suites.check(name, url) for name in suites.SUITES}
 ALL = {**CLIENTS, **SUITES}
 
