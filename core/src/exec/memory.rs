@@ -101,7 +101,7 @@ pub fn row_bytes(row: &[Datum]) -> usize {
 }
 
 impl Memory {
-    /// Of a statement that may keep `limit` bytes, as long as the pool has them.
+    /// The memory of a statement that may keep `limit` bytes, as long as the pool has them.
     pub fn new(limit: usize, pool: &Rc<Pool>) -> Memory {
         Memory {
             used: Cell::new(0),

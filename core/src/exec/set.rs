@@ -12,7 +12,7 @@ use crate::base::{Datum, SqlResult, SqlType};
 use crate::expr::context::ColumnSource;
 use crate::sql::plan::logical::SetKind;
 
-/// By which rows are the same.
+/// The key by which rows are the same.
 pub fn row_key(types: &[SqlType], row: &Row) -> SqlResult<Vec<u8>> {
     let mut key = Vec::new();
     for (ty, value) in types.iter().zip(row) {

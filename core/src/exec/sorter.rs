@@ -56,7 +56,7 @@ impl Order {
         self
     }
 
-    /// By values of these types, ascending.
+    /// The order by values of these types, ascending.
     pub fn of<const N: usize>(types: [SqlType; N]) -> Order {
         Order::default().then(types.into_iter())
     }
@@ -154,7 +154,7 @@ impl Sorter {
         }
     }
 
-    /// By keys that are no columns, of these types, ascending.
+    /// Sorts by keys that are no columns, of these types, ascending.
     pub fn by_keys<const N: usize>(types: [SqlType; N]) -> Sorter {
         Sorter::new(SortedBy::new(Order::of(types), vec![None; N]), None)
     }

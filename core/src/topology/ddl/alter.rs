@@ -558,7 +558,7 @@ fn rename_column(table: &mut TableDef, from: &str, to: &str) -> SqlResult<()> {
     Ok(())
 }
 
-/// Of the columns that a relation was declared with.
+/// The names of the columns that a relation was declared with.
 fn names_of(table: &TableDef) -> impl Iterator<Item = &str> {
     table.columns.iter().filter(|column| !column.hidden).map(|column| column.name.as_str())
 }

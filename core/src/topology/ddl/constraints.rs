@@ -162,7 +162,7 @@ impl Resolver<'_> {
         Ok(false)
     }
 
-    /// With its index, if it has one.
+    /// Renames a constraint, and its index if it has one.
     pub(super) fn rename_constraint(
         &self,
         table: &mut TableDef,

@@ -49,7 +49,7 @@ pub(super) enum Values {
 }
 
 impl Values {
-    /// Those of an encoded expression.
+    /// The values of an encoded expression.
     ///
     /// # Errors
     /// Those of reading it, and of a value that no row can have.

@@ -26,7 +26,7 @@ impl Functions {
         self.0.values()
     }
 
-    /// Those that share a name.
+    /// The functions that share a name.
     pub fn named(&self, schema: &str, name: &str) -> impl Iterator<Item = &Arc<FunctionDef>> {
         self.iter().filter(move |def| def.schema == schema && def.name == name)
     }

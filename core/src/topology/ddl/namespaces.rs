@@ -52,7 +52,7 @@ impl Namespaces {
         self.0.values().find(|namespace| namespace.id == id)
     }
 
-    /// In the order of their names.
+    /// All schemas, in the order of their names.
     pub fn iter(&self) -> impl Iterator<Item = &Namespace> {
         self.0.values()
     }

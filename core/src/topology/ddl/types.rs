@@ -38,7 +38,7 @@ impl Types {
         self.0.values().find(is_it)
     }
 
-    /// In the order of their schemas and names.
+    /// All types, in the order of their schemas and names.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<TypeDef>> {
         self.0.values()
     }
