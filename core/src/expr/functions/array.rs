@@ -282,6 +282,8 @@ fn places(args: &[Datum]) -> SqlResult<impl Iterator<Item = SqlResult<Datum>>> {
 fn position(args: &[Datum]) -> SqlResult<Datum> {
     let first = match args.get(2) {
         _ if args[0].is_null() || elements(args, 0)?.is_empty() => return Ok(Datum::Null),
+        // A NULL is not looked for where there is none.
+        Some(Datum::Null) if args[1].is_null() && places(args)?.next().is_none() => 1,
         Some(Datum::Null) if !array(args, 0)?.is_nested() => {
             let message = "initial position must not be null";
             return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
