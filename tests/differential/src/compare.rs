@@ -184,6 +184,13 @@ static EXPLAINED: &[Explained] = &[
         },
     },
     Explained {
+        reason: "which of several mistakes is reported is open, where one is a misplaced aggregate",
+        applies: |postgres, basalt, _| {
+            postgres.sqlstate() == Some("42803")
+                && matches!(basalt.sqlstate(), Some("42P20" | "42725"))
+        },
+    },
+    Explained {
         reason: "which of several rows is refused first is open",
         applies: |postgres, basalt, _| {
             let is_refusal = |answer: &Answer| {
