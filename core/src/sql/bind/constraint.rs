@@ -36,7 +36,7 @@ impl Binder<'_> {
             }
             TableConstraint::Check(_) => Ok(()),
             TableConstraint::Exclude(_) => Err(SqlError::unsupported("EXCLUDE")),
-            _ => Err(SqlError::unsupported("this table constraint")),
+            other => Err(SqlError::unsupported(format_args!("the table constraint {other}"))),
         }
     }
 
@@ -201,7 +201,9 @@ pub(super) fn merge_keys(table: &mut CreateTableRequest) {
 }
 
 /// Whether a key is `DEFERRABLE`. No two rows have the same one at the end of a statement.
-fn is_deferrable(characteristics: Option<&ConstraintCharacteristics>) -> SqlResult<bool> {
+pub(super) fn is_deferrable(
+    characteristics: Option<&ConstraintCharacteristics>,
+) -> SqlResult<bool> {
     match deferral(characteristics)? {
         Deferral::NotDeferrable => Ok(false),
         Deferral::InitiallyImmediate => Ok(true),

@@ -75,6 +75,14 @@ pub enum Definition {
         sequence: QualifiedName,
         stmt: SequenceStmt,
     },
+    /// `ALTER TABLE … ALTER column SET GENERATED …`, `SET` of an option of its sequence, and `RESTART`.
+    AlterIdentity {
+        name: QualifiedName,
+        if_exists: bool,
+        column: String,
+        identity: Option<Identity>,
+        options: SequenceOptions,
+    },
     CreateView(CreateViewStmt),
     CreateTableAs(CreateTableAsStmt),
     RefreshMaterializedView {
@@ -232,6 +240,27 @@ pub enum TypeChange {
     Rename(String),
     OwnerTo(RoleName),
     SetSchema(String),
+    Domain(Box<DomainChange>),
+}
+
+/// An action that only `ALTER DOMAIN` has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DomainChange {
+    /// `None` drops it.
+    SetDefault(Option<ast::Expr>),
+    SetNullable(bool),
+    AddCheck {
+        name: Option<String>,
+        condition: ast::Expr,
+    },
+    DropConstraint {
+        name: String,
+        if_exists: bool,
+    },
+    RenameConstraint {
+        from: String,
+        to: String,
+    },
 }
 
 /// `CREATE VIEW`.
@@ -410,6 +439,8 @@ pub enum SessionStmt {
     Execute {
         name: String,
         arguments: Vec<Range<usize>>,
+        /// `EXPLAIN` and its options, if they stand before it.
+        explain: Option<Range<usize>>,
     },
     Declare {
         name: String,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::constraints::{condition_of, generated_from, reads_column};
+use super::constraints::{condition_of, generated_from, indexes_of_column, reads_column};
 use super::draft::{Draft, Values, is_unique_over_sets};
 use super::drop::shown;
 use super::foreign_keys::key_class;
@@ -11,9 +11,10 @@ use super::resolve::{
     add_hidden_key, check_column, check_key, check_relation_name, hidden_key_value, no_column,
     no_column_of,
 };
+use super::sequences::named_in;
 use super::{
-    AddedColumn, AlterTableRequest, ColumnSequence, NewType, Resolver, SchemaOp, TableAlteration,
-    check_name,
+    AddedColumn, AlterSequenceRequest, AlterTableRequest, ColumnSequence, NewType, Resolver,
+    SchemaOp, TableAlteration, check_name,
 };
 use crate::base::schema::{
     ColumnIndex, Distribution, Identity, IndexDef, RelationKind, TableDef, TableRef, ViewDef,
@@ -76,6 +77,16 @@ impl Resolver<'_> {
             TableAlteration::DropColumn { column, if_exists, cascade } => {
                 return self.drop_column(draft, column, *if_exists, *cascade);
             }
+            TableAlteration::SetColumnAside { column, aside } => {
+                self.set_column_aside(draft, column, aside)?;
+            }
+            TableAlteration::BringColumnBack { aside, column } => {
+                self.bring_column_back(table, aside, column)?;
+            }
+            TableAlteration::DropColumnSetAside { aside } => {
+                let Some(at) = table.column(aside) else { return Ok(false) };
+                self.drop_values(draft, at);
+            }
             TableAlteration::SetDefault { column, default } => {
                 let at = table.column(column).ok_or_else(|| no_column_of(column, table))?;
                 table.columns[usize::from(at)].default.clone_from(default);
@@ -88,8 +99,11 @@ impl Resolver<'_> {
             }
             TableAlteration::DropNotNull { column } => drop_not_null(table, column)?,
             TableAlteration::SetType(new) => self.set_type(draft, new)?,
-            TableAlteration::AddIdentity { column, identity, options } => {
-                self.add_identity(draft, column, *identity, options)?;
+            TableAlteration::AddIdentity { column, identity, sequence, options } => {
+                self.add_identity(draft, column, *identity, sequence.clone(), options)?;
+            }
+            TableAlteration::AlterIdentity { column, identity, options } => {
+                self.alter_identity(draft, column, *identity, options)?;
             }
             TableAlteration::DropIdentity { column, if_exists } => {
                 return self.drop_identity(draft, column, *if_exists);
@@ -185,6 +199,29 @@ impl Resolver<'_> {
             self.skip(SqlState::SuccessfulCompletion, error.message);
             return Ok(false);
         };
+        self.drop_dependents(draft, at, cascade)?;
+        if draft.table.primary_key.contains(&at) {
+            self.drop_primary_key(draft)?;
+        }
+        self.drop_values(draft, at);
+        Ok(true)
+    }
+
+    /// Drops a column that nothing but its sequence depends on.
+    fn drop_values(&self, draft: &mut Draft, at: ColumnIndex) {
+        self.drop_sequence_of(draft, at);
+        draft.loses_values = true;
+        draft.drop_column(at);
+    }
+
+    /// Drops the views, generated columns, constraints and indexes that are about a column.
+    pub(super) fn drop_dependents(
+        &mut self,
+        draft: &mut Draft,
+        at: ColumnIndex,
+        cascade: bool,
+    ) -> SqlResult<()> {
+        let name = &draft.table.columns[usize::from(at)].name.clone();
         let gone = self.drop_readers(draft, name, cascade)?;
         draft.last.extend(gone);
         let generated = generated_from(&draft.table, at);
@@ -193,11 +230,7 @@ impl Resolver<'_> {
         let before = table.constraints.foreign_keys.clone();
         table.constraints.foreign_keys.retain(|key| !key.columns.contains(&at));
         let what = format!("column {name} of table {}", table.name);
-        let is_about = |index: &&IndexDef| {
-            let mut columns = index.columns.iter().map(|c| &c.column).chain(&index.include);
-            columns.any(|column| *column == at || generated.contains(column))
-        };
-        let mut gone: Vec<IndexId> = table.indexes.iter().filter(is_about).map(|i| i.id).collect();
+        let mut gone: Vec<IndexId> = indexes_of_column(table, at).iter().map(|i| i.id).collect();
         gone.extend(table.primary_key.contains(&at).then_some(table.primary_key_id));
         self.forget_references(draft, &before);
         for index in &gone {
@@ -211,13 +244,7 @@ impl Resolver<'_> {
         }
         checks.retain(|check| !reads_column(check, at));
         table.constraints.checks = checks;
-        if table.primary_key.contains(&at) {
-            self.drop_primary_key(draft)?;
-        }
-        self.drop_sequence_of(draft, at);
-        draft.loses_values = true;
-        draft.drop_column(at);
-        Ok(true)
+        Ok(())
     }
 
     /// Drops the columns that are computed from another one which goes.
@@ -397,6 +424,7 @@ impl Resolver<'_> {
         draft: &mut Draft,
         column: &str,
         identity: Identity,
+        sequence: Option<String>,
         options: &SequenceOptions,
     ) -> SqlResult<()> {
         let table = &mut draft.table;
@@ -424,9 +452,33 @@ impl Resolver<'_> {
         }
         def.identity = Some(identity);
         let options = SequenceOptions { ty: Some(def.ty), ..options.clone() };
-        let wanted = ColumnSequence { column: at, name: None, options };
+        let wanted = ColumnSequence { column: at, name: sequence, options };
         let sequence = self.sequence_of_column(table, &wanted)?;
         draft.others.push(SchemaOp::CreateTable(sequence.into()));
+        Ok(())
+    }
+
+    fn alter_identity(
+        &mut self,
+        draft: &mut Draft,
+        column: &str,
+        identity: Option<Identity>,
+        options: &SequenceOptions,
+    ) -> SqlResult<()> {
+        let table = &mut draft.table;
+        let at = table.column(column).ok_or_else(|| no_column_of(column, table))?;
+        let def = &mut table.columns[usize::from(at)];
+        let sequence = def.default.iter().flat_map(|default| named_in(default)).next();
+        let sequence = sequence.and_then(|id| self.catalog.tables.get(id));
+        let Some(sequence) = sequence.filter(|_| def.identity.is_some()) else {
+            return Err(no_identity(column, table));
+        };
+        def.identity = identity.or(def.identity);
+        let (schema, name) = (sequence.schema.clone(), sequence.name.clone());
+        let request =
+            AlterSequenceRequest { schema, name, options: options.clone(), owned_by: None };
+        let altered = self.alter_sequence(&request)?;
+        draft.others.extend(altered.iter().flat_map(SchemaOp::each).cloned());
         Ok(())
     }
 
@@ -440,13 +492,11 @@ impl Resolver<'_> {
         let at = table.column(column).ok_or_else(|| no_column_of(column, table))?;
         let def = &mut table.columns[usize::from(at)];
         if def.identity.is_none() {
-            let name = &table.name;
-            let message =
-                format!("column \"{column}\" of relation \"{name}\" is not an identity column");
+            let error = no_identity(column, table);
             if !if_exists {
-                return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
+                return Err(error);
             }
-            self.skip(SqlState::SuccessfulCompletion, message);
+            self.skip(SqlState::SuccessfulCompletion, error.message);
             return Ok(false);
         }
         (def.identity, def.default) = (None, None);
@@ -508,7 +558,7 @@ fn rename_column(table: &mut TableDef, from: &str, to: &str) -> SqlResult<()> {
     Ok(())
 }
 
-/// Of the columns that a relation was declared with.
+/// The names of the columns that a relation was declared with.
 fn names_of(table: &TableDef) -> impl Iterator<Item = &str> {
     table.columns.iter().filter(|column| !column.hidden).map(|column| column.name.as_str())
 }
@@ -521,8 +571,15 @@ fn may_concern_views(alteration: &TableAlteration) -> bool {
             | TableAlteration::RenameColumn { .. }
             | TableAlteration::SetSchema(_)
             | TableAlteration::DropColumn { .. }
+            | TableAlteration::SetColumnAside { .. }
             | TableAlteration::SetType(_)
     )
+}
+
+fn no_identity(column: &str, table: &TableDef) -> SqlError {
+    let message =
+        format!("column \"{column}\" of relation \"{}\" is not an identity column", table.name);
+    SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
 }
 
 fn drop_not_null(table: &mut TableDef, column: &str) -> SqlResult<()> {
@@ -569,7 +626,7 @@ fn validate(draft: &mut Draft, name: &str, has_several_sets: bool) -> SqlResult<
     Err(super::constraints::no_constraint(name, table))
 }
 
-fn duplicate_column(name: &str, table: &TableDef) -> SqlError {
+pub(super) fn duplicate_column(name: &str, table: &TableDef) -> SqlError {
     SqlError::new(
         SqlState::DuplicateColumn,
         format!("column \"{name}\" of relation \"{}\" already exists", table.name),

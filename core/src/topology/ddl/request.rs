@@ -29,7 +29,7 @@ pub enum DdlRequest {
         restart_identity: bool,
     },
     Drop(DropRequest),
-    /// `DROP TABLE` in a transaction: until that ends, the tables are in this schema.
+    /// `DROP` of relations or types in a transaction: until that ends, they are in this schema.
     SetAside {
         drop: DropRequest,
         schema: String,
@@ -175,6 +175,25 @@ pub enum TypeAlteration {
     RenameTo(String),
     OwnerTo(UserId),
     SetSchema(String),
+    Domain(DomainAlteration),
+}
+
+/// An action that only `ALTER DOMAIN` has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DomainAlteration {
+    /// `None` drops it.
+    SetDefault(Option<String>),
+    SetNullable(bool),
+    /// Over column 0, the value.
+    AddCheck(CheckRequest),
+    DropConstraint {
+        name: String,
+        if_exists: bool,
+    },
+    RenameConstraint {
+        from: String,
+        to: String,
+    },
 }
 
 /// `CREATE TABLE`.
@@ -375,6 +394,20 @@ pub enum TableAlteration {
         if_exists: bool,
         cascade: bool,
     },
+    /// `DROP COLUMN` in a transaction: until that ends, the column is hidden under the name `aside`.
+    SetColumnAside {
+        column: String,
+        aside: String,
+    },
+    /// The transaction was rolled back.
+    BringColumnBack {
+        aside: String,
+        column: String,
+    },
+    /// The transaction has committed.
+    DropColumnSetAside {
+        aside: String,
+    },
     /// For rows inserted from now on; `None` drops it.
     SetDefault {
         column: String,
@@ -390,6 +423,14 @@ pub enum TableAlteration {
     AddIdentity {
         column: String,
         identity: Identity,
+        /// `None` gives `t_a_seq`.
+        sequence: Option<String>,
+        options: SequenceOptions,
+    },
+    AlterIdentity {
+        column: String,
+        /// `None` leaves it as it is.
+        identity: Option<Identity>,
         options: SequenceOptions,
     },
     DropIdentity {
@@ -464,6 +505,13 @@ pub enum ConstraintRequest {
     ForeignKey {
         key: ForeignKeyRequest,
         is_validated: bool,
+    },
+    /// A key that takes over a unique index of the table, which gets its name.
+    UsingIndex {
+        name: String,
+        index: String,
+        is_primary: bool,
+        is_deferrable: bool,
     },
 }
 
@@ -759,11 +807,15 @@ wire_enum!(TableAlteration {
     8 = SetNotNull { column },
     9 = DropNotNull { column },
     10 = SetType(new),
-    11 = AddIdentity { column, identity, options },
+    11 = AddIdentity { column, identity, sequence, options },
     12 = DropIdentity { column, if_exists },
     13 = AddConstraint(constraint),
     14 = DropConstraint { name, if_exists, cascade },
     15 = ValidateConstraint(name),
+    16 = SetColumnAside { column, aside },
+    17 = BringColumnBack { aside, column },
+    18 = DropColumnSetAside { aside },
+    19 = AlterIdentity { column, identity, options },
 });
 wire_enum!(TypeAlteration {
     0 = AddValue { label, if_not_exists, next_to },
@@ -771,12 +823,21 @@ wire_enum!(TypeAlteration {
     2 = RenameTo(to),
     3 = OwnerTo(owner),
     4 = SetSchema(schema),
+    5 = Domain(alteration),
+});
+wire_enum!(DomainAlteration {
+    0 = SetDefault(default),
+    1 = SetNullable(nullable),
+    2 = AddCheck(check),
+    3 = DropConstraint { name, if_exists },
+    4 = RenameConstraint { from, to },
 });
 wire_enum!(ConstraintRequest {
     0 = PrimaryKey { name, columns, is_deferrable },
     1 = Unique(unique),
     2 = Check { check, is_validated },
     3 = ForeignKey { key, is_validated },
+    4 = UsingIndex { name, index, is_primary, is_deferrable },
 });
 wire_struct!(ForeignKeyRequest {
     name,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::set_aside::is_set_aside;
 use crate::base::codec::{CodecResult, Reader, Writer};
 use crate::base::schema::{RelationKind, TableDef, TableRef};
 use crate::base::{IndexId, TableId, Wire};
@@ -73,12 +74,22 @@ impl Tables {
         names.find(|(name, _)| !own.insert(*name) || is_taken(name)).map(|(name, _)| name)
     }
 
-    /// The views whose queries name a relation.
+    /// The views whose queries name a relation, but for those that a transaction has dropped.
     pub fn views_of(&self, relation: TableId) -> impl Iterator<Item = &TableRef> {
         let names_it = move |view: &&TableRef| {
-            view.query().is_some_and(|view| view.sources.contains(&relation))
+            view.query().is_some_and(|view| view.sources.contains(&relation)) && !is_set_aside(view)
         };
         self.iter().filter(names_it)
+    }
+
+    /// Whether statements can change the rows of a relation: it is a table, or a view that leads to one.
+    pub fn is_updatable(&self, relation: &TableDef) -> bool {
+        /// Views may refer to each other in a circle.
+        const DEPTH_MAX: usize = 100;
+        let bases = std::iter::successors(Some(relation), |view| {
+            self.get(view.view()?.base?).map(|base| &**base)
+        });
+        bases.take(DEPTH_MAX).any(|base| base.kind == RelationKind::Table)
     }
 
     /// Adds a table, or replaces its definition.
