@@ -111,13 +111,13 @@ impl Executor {
         let Some(id) = next else { return false };
         self.adopt_spawned();
         // A task woken twice, or finished meanwhile, is simply not there.
-        let Some(mut task) = self.tasks.remove(&id) else { return true };
+        let Some(task) = self.tasks.get_mut(&id) else { return true };
         self.spawner.shared.current.set(Some(id));
         let mut context = Context::from_waker(Waker::noop());
         let outcome = task.future.as_mut().poll(&mut context);
         self.spawner.shared.current.set(None);
-        if outcome.is_pending() {
-            self.tasks.insert(id, task);
+        if outcome.is_ready() {
+            self.tasks.remove(&id);
         }
         true
     }
