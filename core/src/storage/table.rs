@@ -1,6 +1,6 @@
 //! One table on this shard: a primary tree a bucket, and its secondary indexes.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -70,8 +70,8 @@ impl Building {
 #[derive(Debug)]
 pub struct Table {
     def: TableRef,
-    /// Of the definition.
-    def_digest: u64,
+    /// The digest of the definition, once it was asked for: each transaction makes tables of its own for its writes.
+    def_digest: OnceCell<u64>,
     layout: RowLayout,
     /// Made when first written to.
     buckets: Buckets<BucketTree>,
@@ -124,7 +124,7 @@ impl Table {
             layout,
             indexes,
             building: None,
-            def_digest: digest_of(&def),
+            def_digest: OnceCell::new(),
             def,
             buckets: Buckets::default(),
             row_bytes: 0,
@@ -180,7 +180,7 @@ impl Table {
                 }
             }
         }
-        self.def_digest = digest_of(&def);
+        self.def_digest.take();
         self.def = def;
         gone
     }
@@ -193,7 +193,7 @@ impl Table {
             "columns of renamed table {}",
             def.id
         );
-        self.def_digest = digest_of(&def);
+        self.def_digest.take();
         self.def = def;
     }
 
@@ -468,7 +468,7 @@ impl Table {
 
     fn digest_with(&self, rows: u64) -> u64 {
         let mut hash = Xxh3::new();
-        hash.update(&self.def_digest.to_le_bytes());
+        hash.update(&self.def_digest.get_or_init(|| digest_of(&self.def)).to_le_bytes());
         hash.update(&rows.to_le_bytes());
         hash.digest()
     }
