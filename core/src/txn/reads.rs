@@ -122,9 +122,9 @@ impl ReadSet {
     }
 
     /// Takes over what another one has.
-    pub fn absorb(&mut self, mut other: ReadSet) {
-        self.buckets.append(&mut other.buckets);
-        self.presences.append(&mut other.presences);
+    pub fn absorb(&mut self, other: ReadSet) {
+        unite(&mut self.buckets, other.buckets);
+        unite(&mut self.presences, other.presences);
         self.has_read_all_buckets |= other.has_read_all_buckets;
         if self.of.is_empty() {
             self.of = other.of;
@@ -208,6 +208,14 @@ impl ReadSet {
     }
 }
 
+/// Adds the smaller set to the larger one. `BTreeSet::append` would rebuild both, for each statement of a transaction.
+fn unite<T: Ord>(set: &mut BTreeSet<T>, mut other: BTreeSet<T>) {
+    if other.len() > set.len() {
+        std::mem::swap(set, &mut other);
+    }
+    set.extend(other);
+}
+
 impl Ranges {
     /// The range that begins last of those that begin at `key` or before.
     fn at_or_before(&self, key: &[u8]) -> Option<(&Key, &End)> {
@@ -227,6 +235,10 @@ impl Ranges {
             }
             start = before.clone();
         }
+        if end == End::AtStart {
+            // No range holds the key, and it swallows none.
+            return self.insert(start, end);
+        }
         let next =
             self.ends.range::<[u8], _>((Bound::Included(start.as_slice()), Bound::Unbounded));
         let swallowed =
@@ -238,6 +250,11 @@ impl Ranges {
                 end = end.max(its_end);
             }
         }
+        self.insert(start, end);
+    }
+
+    /// Adds a range that overlaps no other.
+    fn insert(&mut self, start: Key, end: End) {
         self.key_bytes += start.heap_bytes() + end.key_bytes();
         self.ends.insert(start, end);
         if self.ends.len() > RANGES_MAX {
