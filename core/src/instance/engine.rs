@@ -25,8 +25,7 @@ use super::{advisory_locks, everyone};
 use crate::base::advisory::AdvisoryLock;
 use crate::base::schema::TableRef;
 use crate::base::{
-    CatalogVersion, Datum, GroupId, SqlError, SqlResult, SqlState, SqlType, TableId, Timestamp,
-    UserId,
+    CatalogVersion, Datum, GroupId, SqlError, SqlResult, SqlState, SqlType, TableId, UserId,
 };
 use crate::exec::{CommandTag, RowSink};
 use crate::pgwire::{CancelKey, scram};
@@ -35,7 +34,6 @@ use crate::session::{
     Attempt, Call, Credentials, Done, Engine, Interrupt, LockWait, LocksEnd, Notice, Notification,
     Outcome, Role, RowWriter, SessionContext, Transaction,
 };
-use crate::shard::reader::StoreReader;
 use crate::sql::plan::{Plan, Prepared};
 
 /// What sessions of this instance run statements with.
@@ -118,12 +116,9 @@ impl Engine for InstanceEngine {
         if state.route(&call.statement(&access)) != Route::One(state.own_group()) {
             return Attempt::MustWait;
         }
-        let has_prepared = state.shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared());
-        let ran = match &call.prepared.plan {
-            Plan::Point(plan) if call.context.transaction.is_none() && !has_prepared => {
-                state.run_point(plan, call.params, rows)
-            }
-            _ => match running::try_run(state, call.statement(&access), rows) {
+        let ran = match state.try_point(call, rows) {
+            Some(ran) => ran,
+            None => match running::try_run(state, call.statement(&access), rows) {
                 Poll::Ready(ran) => ran,
                 Poll::Pending => return Attempt::MustWait,
             },
@@ -263,22 +258,6 @@ impl State {
         let warning = SqlError::new(SqlState::Warning, message)
             .with_detail("What it knows of users, tables and instances may be old.");
         (!self.caught_up).then(|| Notice::warning(warning))
-    }
-
-    /// The point path: no operators, no copy of the row.
-    fn run_point(
-        &mut self,
-        plan: &crate::sql::plan::PointPlan,
-        params: &[Datum],
-        sink: &mut dyn RowSink,
-    ) -> Ran {
-        let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else {
-            return (Err(starting()), None);
-        };
-        let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], Timestamp::MAX);
-        let sent = reader.point(plan, params, &mut self.workbench.key, sink);
-        let observed = reader.observed();
-        (sent.map(CommandTag::Select), self.unsettled(observed))
     }
 
     fn outcome(&mut self, (result, wait): Ran, call: &Call<'_>, began: Mono) -> Outcome {

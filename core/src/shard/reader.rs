@@ -170,7 +170,14 @@ impl<'a> StoreReader<'a> {
         let count = || self.bucket_count(&plan.table);
         let Some(bucket) = point::locate(plan, params, count, buffer)? else { return Ok(0) };
         let store = &self.owner_of(&plan.table, bucket)?.store;
-        let seen = store.get(plan.table.id, bucket, buffer.key(), self.at);
+        let (table, key) = (plan.table.id, buffer.key());
+        if let Some(own) = self.own {
+            own.reads.borrow_mut().add_key(table, bucket, key);
+            if let Some(seen) = own.writes.get(table, bucket, key, Timestamp::MAX) {
+                return point::send(plan, seen.row, sink);
+            }
+        }
+        let seen = store.get(table, bucket, key, self.at);
         point::send(plan, seen.and_then(|seen| self.note(&seen)), sink)
     }
 

@@ -376,6 +376,12 @@ impl Transactions {
         open.flat_map(|open| [&open.reads, &open.latest.reads].map(|reads| (reads, open.at)))
     }
 
+    /// Lends out the read set of a transaction, so that a statement adds to it in place. [`Transactions::record`] must
+    /// take it back in the same turn.
+    pub fn take_reads(&mut self, id: TransactionId) -> ReadSet {
+        self.open.get_mut(&id).map(|open| std::mem::take(&mut open.reads)).unwrap_or_default()
+    }
+
     /// Whether others wait for a transaction.
     pub fn is_blocking(&self, id: TransactionId) -> bool {
         self.locks.blocking().contains(&id)

@@ -13,6 +13,7 @@ pub mod forwarding;
 pub mod gathered;
 pub mod placement;
 pub mod planning;
+pub mod point;
 pub mod questions;
 pub mod route;
 pub mod run;

@@ -122,6 +122,25 @@ fn write_skew_is_refused() {
     );
 }
 
+/// Reads by the primary key have a path of their own, and follow the same rules.
+#[test]
+fn point_reads_are_part_of_their_transaction() {
+    everywhere(
+        "a: begin => BEGIN
+         a: select v from t where id = 1 => 10
+         b: update t set v = v + 5 where id <= 2 => UPDATE 2
+         a: select v from t where id = 2 => 20
+         a: commit => COMMIT
+         a: begin => BEGIN
+         a: select v from t where id = 4 => SELECT 0
+         a: select v from t where id = 1 => 15
+         a: delete from t where id = 3 => DELETE 1
+         a: select v from t where id = 3 => SELECT 0
+         b: insert into t values (4, 40) => INSERT 0 1
+         a: commit => 40001",
+    );
+}
+
 /// What a transaction has seen that there is nothing cannot appear, by primary key or by index.
 #[test]
 fn phantoms_are_noticed() {
