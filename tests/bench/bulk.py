@@ -29,7 +29,7 @@ import psycopg
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE.parent / "clients")]
 
-from pair import Postgres  # noqa: E402
+from servers import Postgres  # noqa: E402
 from cluster import Cluster  # noqa: E402
 
 STEP = 100_000

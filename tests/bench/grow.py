@@ -23,7 +23,7 @@ import psycopg
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE.parent / "clients")]
 
-from pair import BINARY  # noqa: E402
+from servers import BINARY  # noqa: E402
 from cluster import Cluster, Node  # noqa: E402
 
 BUCKETS = 3_000

@@ -1,45 +1,47 @@
 #!/usr/bin/env python3
-"""Pairs basalt with PostgreSQL, and with Redis where it is installed, in one run and prints the ratios.
+"""Basalt beside PostgreSQL in one run, and beside Redis, etcd and DuckDB where they are installed.
 
-The servers run on this machine and take turns (A B C A B C ...), each alone while it is measured. A row gives
-statements a second (of tpcb: transactions) and server CPU microseconds each (user + system, as the kernel accounts them
-to the server's processes): min / median / max over the rounds.
+    cargo build --profile dist -p basalt-server && python3 tests/bench/pair.py [--rounds 3] [--seconds 2] [--only select]
 
-    cargo build --profile dist -p basalt-server && python3 tests/bench/pair.py [--rounds 3] [--seconds 5] [--only select]
+| part       | what it measures                                            | peers              |
+|------------|-------------------------------------------------------------|--------------------|
+| memory     | bytes a row, at 4,000,000 rows                              | PostgreSQL         |
+| scans      | the queries of scans.py, over 500,000 rows                  | PostgreSQL, DuckDB |
+| bulk       | one durable INSERT ... SELECT of 1,000,000 rows             | PostgreSQL         |
+| point      | reads and durable writes by key, and pgbench's TPC-B        | PostgreSQL, Redis  |
+| replicated | durable writes by key on three instances, CPU of all three  | etcd               |
+| growth     | CPU an operation in tables of 10,000 to 10,000,000 rows     | the smaller tables |
+| tpch       | the 22 queries of tpch.py, at scale factor 0.1              | PostgreSQL, DuckDB |
 
-Needs pgbench, postgres, initdb and psql on PATH. Redis, which keeps values without SQL, takes part in what it can do: its
-writes are synced to disk before they are answered, like those of the others. pgbench and redis-benchmark use a thread
-each, on the same cores as the servers. PostgreSQL runs tpcb as READ COMMITTED, Basalt strictly serializable, with retries
-by pgbench. Everything runs on loopback in a temporary folder.
+The servers run on this machine and take turns (A B C A B C ...), each alone while it is measured. A line has minimum,
+median and maximum over the rounds. "basalt / peer" is the ratio of the figures of each round: Basalt is ahead where that
+of rates is above 1, and any other below 1. CPU is user + system time, as the kernel accounts it to the server's processes.
+
+Needs pgbench, postgres, initdb and psql on PATH. Redis and etcd keep values without SQL and take part in what they can do;
+like the others they sync a write to disk before they answer. Each load generator uses one thread, on the same cores as
+the servers, and may be what limits a rate; that of etcd is in Python. PostgreSQL runs TPC-B as READ COMMITTED, Basalt
+strictly serializable, with retries by pgbench. Everything runs on loopback in a temporary folder.
 """
 
 import argparse
-import os
-import pathlib
-import pwd
 import re
-import shutil
-import signal
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "tests/clients"))
-# The build that users run: read by `cluster`, so imported first by whoever measures.
-os.environ.setdefault("BASALT", str(ROOT / "target/dist/basalt"))
-
-from cluster import BINARY, free_ports  # noqa: E402
+import etcd_load
+import scans
+import tpch
+from servers import QUIET, Basalt, DuckDb, Etcd, Postgres, Redis, Replicated, running
 
 ROWS = 100_000
 DEPTH = 16
 SCALE = 10
-QUIET = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+LOGINS_A_SECOND = 80
 
-SELECT = "\\set id random(1, %d)\nSELECT abalance FROM bench WHERE aid = :id;\n" % ROWS
-UPDATE = "\\set id random(1, %d)\nUPDATE bench SET abalance = abalance + 1 WHERE aid = :id;\n" % ROWS
+SELECT = "\\set id random(1, :rows)\nSELECT abalance FROM {table} WHERE aid = :id;\n"
+UPDATE = "\\set id random(1, :rows)\nUPDATE {table} SET abalance = abalance + 1 WHERE aid = :id;\n"
 
 CASES = {
     # name: (clients, statements at once, pgbench's script; None for its TPC-B)
@@ -49,163 +51,43 @@ CASES = {
     "insert": (32, 1, "INSERT INTO sink (id, note) VALUES (gen_random_uuid(), 'a note of some length');\n"),
     "update": (64, 1, UPDATE),
     "tpcb": (32, 1, None),
+    "update256": (256, 1, UPDATE),
+    "update1": (1, 1, UPDATE),
 }
+POINT = ["select", "select64", "pipelined", "insert", "update", "tpcb"]
+REPLICATED = ["update256", "update1"]
+GROWTH = ["select64", "pipelined", "update"]
 # What redis-benchmark calls the same.
 REDIS = {"select": "get", "select64": "get", "pipelined": "get", "insert": "set", "update": "incr"}
 
-SCHEMA = """
-CREATE TABLE bench (aid INTEGER PRIMARY KEY, bid INTEGER, abalance INTEGER, filler TEXT);
-CREATE TABLE sink (id UUID PRIMARY KEY, note TEXT);
-"""
+
+def create(server, table, rows):
+    server.psql(f"CREATE TABLE {table} (aid INTEGER PRIMARY KEY, bid INTEGER, abalance INTEGER, filler TEXT);")
+    scans.load(server, table, rows, "i, 1, 0, repeat('x', 60)")
 
 
-def children(pid):
-    out = subprocess.run(["ps", "-o", "pid=", "--ppid", str(pid)], capture_output=True, text=True)
-    found = [int(x) for x in out.stdout.split()]
-    return found + [c for f in found for c in children(f)]
-
-
-def cpu_seconds(pid):
-    """User + system time of a process, its living children, and the dead ones it waited for."""
-    tick = os.sysconf("SC_CLK_TCK")
-    total = 0
-    for p in [pid, *children(pid)]:
-        try:
-            fields = pathlib.Path(f"/proc/{p}/stat").read_text().rsplit(")", 1)[1].split()
-        except FileNotFoundError:
-            continue
-        total += sum(int(fields[k]) for k in (11, 12, 13, 14))
-    return total / tick
-
-
-class Server:
-    """One running server: where it is and which process to account."""
-
-    cases = CASES
-
-    def __init__(self, name, folder):
-        self.name, self.folder, (self.port,) = name, folder, free_ports(1)
-        self.process = None
-
-    def psql(self, sql):
-        return subprocess.run(
-            ["psql", "-X", "-q", "-v", "ON_ERROR_STOP=1", self.url(), "-f", "-"],
-            input=sql, text=True, check=True, capture_output=True,
-        )
-
-    def wait(self):
-        for _ in range(150):
-            try:
-                self.psql("SELECT 1;")
-                return
-            except subprocess.CalledProcessError:
-                time.sleep(0.2)
-        sys.exit(f"{self.name} does not answer on port {self.port}")
-
-    def stop(self):
-        if self.process and self.process.poll() is None:
-            self.process.send_signal(signal.SIGTERM)
-            try:
-                self.process.wait(20)
-            except subprocess.TimeoutExpired:
-                self.process.kill()
-
-
-class Postgres(Server):
-    def start(self):
-        data = self.folder / "pg"
-        user = None
-        if os.getuid() == 0:
-            user = "postgres"
-            entry = pwd.getpwnam(user)
-            data.mkdir()
-            os.chown(data, entry.pw_uid, entry.pw_gid)
-            os.chmod(self.folder, 0o755)
-        self.user = user or pwd.getpwuid(os.getuid()).pw_name
-        subprocess.run(["initdb", "-D", str(data), "-A", "trust"], user=user, check=True, cwd="/", **QUIET)
-        self.resume()
-        self.wait()
-
-    def resume(self):
-        """Starts it on the data it has, and does not wait until it answers."""
-        self.process = subprocess.Popen(
-            ["postgres", "-D", str(self.folder / "pg"), "-p", str(self.port), "-c", "listen_addresses=127.0.0.1",
-             "-c", "unix_socket_directories=", "-c", "synchronous_commit=on", "-c", "max_connections=200",
-             "-c", "shared_buffers=512MB"],
-            user=self.user if os.getuid() == 0 else None, cwd="/", **QUIET)
-
-    def url(self):
-        return f"postgresql://{self.user}@127.0.0.1:{self.port}/postgres"
-
-
-class Basalt(Server):
-    def __init__(self, name, folder, binary=BINARY):
-        super().__init__(name, folder)
-        self.binary = binary
-
-    def start(self):
-        data, binary = self.folder / self.name, self.binary
-        if not binary.exists():
-            sys.exit("build it first: cargo build --profile dist -p basalt-server")
-        self.process = subprocess.Popen(
-            [str(binary), "run", "--data-dir", str(data), "--listen", f"127.0.0.1:{free_ports(1)[0]}",
-             "--pg-listen", f"127.0.0.1:{self.port}", "--http-listen", f"127.0.0.1:{free_ports(1)[0]}"],
-            stdout=open(self.folder / f"{self.name}.log", "w"), stderr=subprocess.STDOUT)
-        socket_path = data / "admin.sock"
-        script = "CREATE USER bench WITH PASSWORD 'Bench-pass1';\nGRANT CREATE TABLE TO bench;\n"
-        for _ in range(100):
-            done = subprocess.run([str(binary), "admin", str(socket_path)], input=script,
-                                  text=True, capture_output=True)
-            if done.returncode == 0:
-                break
-            time.sleep(0.2)
-        else:
-            sys.exit(f"basalt admin: {done.stdout}{done.stderr}")
-        self.wait()
-
-    def url(self):
-        return f"postgresql://bench:Bench-pass1@127.0.0.1:{self.port}/basalt"
-
-
-class Redis(Server):
-    cases = REDIS
-
-    def start(self):
-        self.process = subprocess.Popen(
-            ["redis-server", "--port", str(self.port), "--dir", str(self.folder), "--save", "", "--appendonly", "yes",
-             "--appendfsync", "always"], **QUIET)
-        for _ in range(100):
-            if subprocess.run(["redis-cli", "-p", str(self.port), "ping"], **QUIET).returncode == 0:
-                return
-            time.sleep(0.1)
-        sys.exit(f"redis does not answer on port {self.port}")
-
-
-def fill(server, cases):
+def fill(server, cases, scale=SCALE):
     if isinstance(server, Redis):
         subprocess.run(
             ["redis-benchmark", "-p", str(server.port), "-t", "set", "-P", "100", "-r", str(ROWS), "-d", "60",
              "-n", str(5 * ROWS)], check=True, **QUIET)
-        return
-    server.psql(SCHEMA)
-    step = 1000
-    rows = []
-    for first in range(1, ROWS + 1, step):
-        values = ",".join(f"({k},1,0,'{'x' * 60}')" for k in range(first, first + step))
-        rows.append(f"INSERT INTO bench VALUES {values};")
-    server.psql("\n".join(rows))
-    if "tpcb" in cases:
-        subprocess.run(["pgbench", "-i", "-q", "-s", str(SCALE), server.url()], check=True, **QUIET)
+    elif not isinstance(server, Etcd):
+        create(server, "bench", ROWS)
+        server.psql("CREATE TABLE sink (id UUID PRIMARY KEY, note TEXT);")
+        if "tpcb" in cases:
+            subprocess.run(["pgbench", "-i", "-q", "-s", str(scale), server.url()], check=True, **QUIET)
 
 
-def run_pgbench(server, case, seconds):
+def run_pgbench(server, url, case, seconds, table, rows):
     """Statements a second, and how many there were."""
     clients, depth, script = CASES[case]
+    # pgbench's time limit includes the logins, though its rate does not.
+    seconds += clients // LOGINS_A_SECOND
     path = server.folder / f"{case}.sql"
-    path.write_text(script or "")
-    what = ["-f", str(path)] if script else ["-b", "tpcb-like", "--max-tries", "1000"]
+    path.write_text((script or "").format(table=table))
+    what = ["-f", str(path), "-D", f"rows={rows}"] if script else ["-b", "tpcb-like", "--max-tries", "1000"]
     done = subprocess.run(
-        ["pgbench", "-n", "-M", "prepared", *what, "-c", str(clients), "-j", "1", "-T", str(seconds), server.url()],
+        ["pgbench", "-n", "-M", "prepared", *what, "-c", str(clients), "-j", "1", "-T", str(seconds), url],
         capture_output=True, text=True)
     rate = re.search(r"^tps = ([\d.]+)", done.stdout, re.M)
     if done.returncode != 0 or not rate:
@@ -229,51 +111,147 @@ def run_redis_benchmark(server, case, seconds):
     return run(count), first + count
 
 
-def measure(server, case, seconds):
-    run = run_redis_benchmark if isinstance(server, Redis) else run_pgbench
-    before = cpu_seconds(server.process.pid)
-    rate, count = run(server, case, seconds)
-    return rate, (cpu_seconds(server.process.pid) - before) * 1e6 / max(1, count)
+def measure(server, case, seconds, table="bench", rows=ROWS):
+    """Operations a second, and the server's CPU microseconds for each."""
+    # Finding a leader takes CPU time, too.
+    address = server.leader_port() if isinstance(server, Etcd) else server.url()
+    before = server.cpu_seconds()
+    if isinstance(server, Etcd):
+        rate, count = etcd_load.run(address, CASES[case][0], rows, seconds)
+    elif isinstance(server, Redis):
+        rate, count = run_redis_benchmark(server, case, seconds)
+    else:
+        rate, count = run_pgbench(server, address, case, seconds, table, rows)
+    return rate, (server.cpu_seconds() - before) * 1e6 / max(1, count)
 
 
-def spread(values, digits=1):
-    return " ".join(f"{value:10.{digits}f}" for value in (min(values), statistics.median(values), max(values)))
+def show(work, unit, figures, base="basalt"):
+    """Prints each server's figures, one a round, and the ratios of those of `base` to the others."""
+
+    def line(who, values):
+        spread = (min(values), statistics.median(values), max(values))
+        columns = " ".join(f"{value:10.{0 if value >= 1000 else 2}f}" for value in spread)
+        print(f"{work:26} {unit:9} {who:22} {columns}", flush=True)
+
+    for name, values in figures.items():
+        line(name, values)
+    for name, values in figures.items():
+        if name != base:
+            line(f"{base} / {name}", [ours / max(theirs, 1e-9) for ours, theirs in zip(figures[base], values)])
+
+
+def alternate(rounds, servers, take):
+    """Calls `take` for each server in turn, round after round; returns the figures by the server's name."""
+    taken = [[take(server) for server in servers] for _ in range(rounds)]
+    return {server.name: figures for server, figures in zip(servers, zip(*taken))}
+
+
+def compare_rates(args, servers, cases):
+    for server in servers:
+        fill(server, cases, args.sized(SCALE))
+    for case in cases:
+        able = [server for server in servers if case in REDIS or not isinstance(server, Redis)]
+        results = alternate(args.rounds, able, lambda server: measure(server, case, args.seconds))
+        figures = {"a second": lambda rate, _: rate, "CPU us": lambda _, cpu: cpu}
+        if CASES[case][0] == 1:
+            figures["wait us"] = lambda rate, _: 1e6 / rate
+        for unit, figure in figures.items():
+            show(case, unit, {name: [figure(*result) for result in rounds] for name, rounds in results.items()})
+
+
+def memory(args):
+    with running(Basalt, Postgres) as servers:
+        sizes = scans.bytes_a_row(*servers, args.sized(4_000_000))
+        show("memory a row", "bytes", {name: [size] for name, size in sizes.items()})
+
+
+def scan(args):
+    with running(Basalt, Postgres, DuckDb) as servers:
+        for server in servers:
+            scans.fill(server, args.sized(500_000))
+        for name, query in scans.QUERIES.items():
+            show(name, "ms", alternate(args.rounds, servers, lambda server: server.milliseconds(query)))
+
+
+def bulk(args):
+    rows = args.sized(1_000_000)
+
+    def insert(server):
+        server.psql("CREATE TABLE target (k bigint PRIMARY KEY, v text);")
+        took = server.milliseconds("INSERT INTO target SELECT * FROM source")
+        server.psql("DROP TABLE target;")
+        return took
+
+    with running(Basalt, Postgres) as servers:
+        for server in servers:
+            server.psql("CREATE TABLE source (k bigint PRIMARY KEY, v text);")
+            scans.load(server, "source", rows, "i, repeat('x', 100)")
+        show("INSERT ... SELECT", "ms", alternate(args.rounds, servers, insert))
+
+
+def point(args):
+    with running(Basalt, Postgres, Redis) as servers:
+        compare_rates(args, servers, args.cases(POINT))
+
+
+def decision_support(args):
+    with running(Postgres, Basalt, DuckDb) as servers:
+        # Below a scale factor of 0.01 there are too few suppliers for each part to have four.
+        times, wrong = tpch.measure(servers, max(0.01, 0.1 * args.size), tpch.queries(), args.rounds)
+    if wrong:
+        sys.exit("\n".join(wrong))
+    for work, summary in {"TPC-H, sum": sum, "TPC-H, geometric mean": statistics.geometric_mean}.items():
+        show(work, "ms", {name: [summary(took)] for name, took in times.items()})
+
+
+def replicated(args):
+    with running(Replicated, Etcd) as servers:
+        compare_rates(args, servers, args.cases(REPLICATED))
+
+
+def growth(args):
+    sizes = {f"bench{power}": args.sized(10 ** power) for power in range(4, 8)}
+    with running(Basalt) as (server,):
+        for table, rows in sizes.items():
+            create(server, table, rows)
+        for case in GROWTH:
+            cpu = {f"{rows:.0e} rows": [] for rows in sizes.values()}
+            for _ in range(args.rounds):
+                for (table, rows), figures in zip(sizes.items(), cpu.values()):
+                    figures.append(measure(server, case, max(1, args.seconds // 2), table, rows)[1])
+            show(f"growth, {case}", "CPU us", cpu, base=list(cpu)[-1])
+
+
+PARTS = {"memory": memory, "scans": scan, "bulk": bulk, "point": point, "replicated": replicated, "growth": growth,
+         "tpch": decision_support}
+
+
+class Arguments(argparse.Namespace):
+    def sized(self, count):
+        return max(1, round(count * self.size))
+
+    def cases(self, of_part):
+        """The cases of a part that were asked for by name, or all of them."""
+        return [case for case in of_part if case in self.only] or of_part
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=int, default=5)
-    parser.add_argument("--only", choices=CASES, action="append")
-    args = parser.parse_args()
-    cases = args.only or list(CASES)
-    folder = pathlib.Path(tempfile.mkdtemp(prefix="basalt-pair-"))
-    servers = [Basalt("basalt", folder), Postgres("postgres", folder)]
-    if shutil.which("redis-server") and shutil.which("redis-benchmark"):
-        servers.append(Redis("redis", folder))
-    try:
-        for server in servers:
-            server.start()
-            fill(server, cases)
-        print(f"{'case':10} {'server':10} {'a second':>10} {'median':>10} {'max':>10}   {'cpu us':>10} {'median':>10} {'max':>10}")
-        for case in cases:
-            results = {server.name: ([], []) for server in servers if case in server.cases}
-            for _ in range(args.rounds):
-                for server in servers:
-                    if case in server.cases:
-                        for figures, figure in zip(results[server.name], measure(server, case, args.seconds)):
-                            figures.append(figure)
-            for name, (rates, cpu) in results.items():
-                print(f"{case:10} {name:10} {spread(rates)}   {spread(cpu)}")
-            rates, cpu = results.pop("basalt")
-            for name, others in results.items():
-                faster = [ours / theirs for ours, theirs in zip(rates, others[0])]
-                saved = [theirs / ours for ours, theirs in zip(cpu, others[1])]
-                print(f"{case:10} {'x ' + name:10} {spread(faster, 2)}   {spread(saved, 2)}", flush=True)
-    finally:
-        for server in servers:
-            server.stop()
-        shutil.rmtree(folder, ignore_errors=True)
+    parser.add_argument("--seconds", type=int, default=2)
+    parser.add_argument("--size", type=float, default=1, help="multiplies the numbers of rows; 0.01 tries the script")
+    parser.add_argument("--only", choices=[*PARTS, *CASES], action="append", default=[], help="a part, or a case of one")
+    args = parser.parse_args(namespace=Arguments())
+    asked = {"point" if name in POINT else "replicated" if name in REPLICATED else name for name in args.only}
+    begun = time.monotonic()
+    for kind in (Redis, Etcd, DuckDb):
+        if not kind.is_installed():
+            print(f"{kind.__name__} is not installed, and is left out")
+    print(f"{'work':26} {'unit':9} {'server':22} {'min':>10} {'median':>10} {'max':>10}")
+    for name, part in PARTS.items():
+        if name in asked or not asked:
+            part(args)
+    print(f"the run took {time.monotonic() - begun:.0f} s")
 
 
 if __name__ == "__main__":

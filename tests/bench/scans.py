@@ -12,12 +12,9 @@ postgres, initdb and psql on PATH. Everything runs on loopback in a temporary fo
 import argparse
 import pathlib
 import re
-import shutil
 import statistics
-import sys
-import tempfile
 
-from pair import Basalt, Postgres
+from servers import Basalt, Postgres, metric, running
 
 STEP = 100_000
 QUERIES = {
@@ -35,14 +32,7 @@ def load(server, table, rows, select):
     """Rows by statements of some each."""
     for first in range(1, rows + 1, STEP):
         last = min(rows, first + STEP - 1)
-        server.psql(f"INSERT INTO {table} SELECT {select} FROM generate_series({first}::bigint, {last}) i;")
-
-
-def milliseconds(server, query):
-    found = re.search(r"Time: ([0-9.]+) ms", server.psql(f"\\timing on\n{query};").stdout)
-    if not found:
-        sys.exit(f"no time for {query}")
-    return float(found.group(1))
+        server.psql(f"INSERT INTO {table} SELECT {select} FROM generate_series({first}::bigint, {last}) AS s(i);")
 
 
 def held_bytes(server):
@@ -51,36 +41,46 @@ def held_bytes(server):
     return int(re.search(r"VmRSS:\s+(\d+) kB", status).group(1)) * 1024
 
 
+def bytes_a_row(basalt, postgres, rows):
+    """What a row takes: in Basalt's process, by Basalt's own count for `--memory`, and in PostgreSQL's files."""
+
+    def sizes():
+        in_files = int(re.search(r"\d+", postgres.psql("SELECT pg_total_relation_size('kv');").stdout).group())
+        counted = metric(basalt.http_port, "basalt_memory_counted_bytes")
+        return {"basalt": held_bytes(basalt), "counted": counted, "postgres": in_files}
+
+    for server in (basalt, postgres):
+        server.psql("CREATE TABLE kv (k bigint PRIMARY KEY, v text);")
+    before = sizes()
+    for server in (basalt, postgres):
+        load(server, "kv", rows, "i, repeat('x', 100)")
+    return {name: (size - before[name]) / rows for name, size in sizes().items()}
+
+
+def fill(server, rows):
+    """Makes the tables that QUERIES read."""
+    server.psql("""CREATE TABLE t (id bigint PRIMARY KEY, g int, v int, n numeric(12,2), c text, pad text);
+                   CREATE TABLE u (id bigint PRIMARY KEY, t bigint);""")
+    load(server, "t", rows, "i, i % 100, i * 7919 % 1000, i % 1000 / 100.0, 'c' || i % 5, repeat('x', 60)")
+    load(server, "u", 2 * rows, "i, i / 2")
+    if isinstance(server, Postgres):
+        server.psql("VACUUM ANALYZE;")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--rows", type=int, default=500_000)
     parser.add_argument("--rounds", type=int, default=5)
     args = parser.parse_args()
-    folder = pathlib.Path(tempfile.mkdtemp(prefix="basalt-scans-"))
-    basalt, postgres = Basalt("basalt", folder), Postgres("postgres", folder)
-    try:
-        for server in (basalt, postgres):
-            server.start()
-            server.psql("CREATE TABLE kv (k bigint PRIMARY KEY, v text);")
-        before = held_bytes(basalt)
-        for server in (basalt, postgres):
-            load(server, "kv", args.rows, "i, repeat('x', 100)")
-        size = int(re.search(r"\d+", postgres.psql("SELECT pg_total_relation_size('kv');").stdout).group())
-        print(f"bytes a row: basalt {(held_bytes(basalt) - before) / args.rows:.0f}, postgres {size / args.rows:.0f}")
-        for server in (basalt, postgres):
-            server.psql("""CREATE TABLE t (id bigint PRIMARY KEY, g int, v int, n numeric(12,2), c text, pad text);
-                           CREATE TABLE u (id bigint PRIMARY KEY, t bigint);""")
-            load(server, "t", args.rows, "i, i % 100, i * 7919 % 1000, i % 1000 / 100.0, 'c' || i % 5, repeat('x', 60)")
-            load(server, "u", 2 * args.rows, "i, i / 2")
-        postgres.psql("VACUUM ANALYZE;")
+    with running(Basalt, Postgres) as servers:
+        sizes = bytes_a_row(*servers, args.rows)
+        print("bytes a row:", ", ".join(f"{name} {size:.0f}" for name, size in sizes.items()))
+        for server in servers:
+            fill(server, args.rows)
         for name, query in QUERIES.items():
-            times = [(milliseconds(basalt, query), milliseconds(postgres, query)) for _ in range(args.rounds)]
+            times = [[server.milliseconds(query) for server in servers] for _ in range(args.rounds)]
             ours, theirs = (statistics.median(column) for column in zip(*times))
             print(f"{name:26} basalt {ours:7.1f} ms  postgres {theirs:7.1f} ms  ratio {ours / theirs:.2f}", flush=True)
-    finally:
-        for server in (basalt, postgres):
-            server.stop()
-        shutil.rmtree(folder, ignore_errors=True)
 
 
 if __name__ == "__main__":

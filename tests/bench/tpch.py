@@ -14,17 +14,13 @@ import datetime
 import pathlib
 import random
 import re
-import shutil
 import subprocess
 import sys
-import tempfile
 import time
 
+from servers import Basalt, DuckDb, Postgres, running
+
 HERE = pathlib.Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE), str(HERE.parent / "clients")]
-
-from pair import Basalt, Postgres  # noqa: E402
-
 SLOWEST = 20
 TIMEOUT = "120s"
 PATIENCE_MS = 5_000
@@ -179,7 +175,10 @@ class Rows:
 
 def load(server, folder):
     begun = time.perf_counter()
-    copies = [f"\\copy {name} from '{folder / name}.tsv'" for name in re.findall(r"create table (\w+)", SCHEMA)]
+    copy = "\\copy {} from '{}.tsv'"
+    if isinstance(server, DuckDb):
+        copy = "copy {} from '{}.tsv' (delimiter '\t', header false);"
+    copies = [copy.format(name, folder / name) for name in re.findall(r"create table (\w+)", SCHEMA)]
     server.psql(SCHEMA + "\n".join(copies) + "\nanalyze;\n")
     print(f"{server.name} took {time.perf_counter() - begun:.1f} s to load", flush=True)
 
@@ -200,20 +199,42 @@ def run(server, query, rounds):
 
 
 def compare(servers, queries, rounds):
-    """Prints a line for each query; gives what is wrong."""
-    wrong = []
-    print(f"{'':4} {'rows':>6} {'answer':>8} {'postgres':>10} {'basalt':>10} {'times':>7}")
+    """Prints a line for each query; returns the milliseconds of each by the server's name, and what is wrong.
+
+    PostgreSQL is the first server and Basalt the second. Any others are only timed.
+    """
+    times, wrong, others = {server.name: [] for server in servers}, [], servers[2:]
+    print(f"{'':4} {'rows':>6} {'answer':>8} {'postgres':>10} {'basalt':>10} {'times':>7}",
+          *(f"{s.name:>10}" for s in others))
     for name, query in queries.items():
-        (expected, least), (found, took) = (run(server, query, rounds) for server in servers)
+        (expected, least), (found, took) = (run(server, query, rounds) for server in servers[:2])
+        theirs = [min(server.milliseconds(query) for _ in range(rounds)) for server in others]
+        for column, milliseconds in zip(times.values(), [least, took, *theirs]):
+            column.append(milliseconds)
         is_same = took is not None and found == expected
         ratio = took / least if is_same else float("nan")
-        print(f"{name:4} {len(expected):6} {'same' if is_same else 'DIFFERS':>8} {least:8.1f}ms {took or 0:8.1f}ms {ratio:7.1f}",
-              flush=True)
+        print(f"{name:4} {len(expected):6} {'same' if is_same else 'DIFFERS':>8} {least or 0:8.1f}ms {took or 0:8.1f}ms",
+              f"{ratio:7.1f}", *(f"{milliseconds:8.1f}ms" for milliseconds in theirs), flush=True)
         if not is_same:
             wrong.append(f"{name}: {found if took is None else found[:3]}, not {expected[:3]}")
         elif ratio > SLOWEST:
             wrong.append(f"{name} takes {ratio:.0f} times as long")
-    return wrong
+    return times, wrong
+
+
+def queries():
+    """The texts of the 22 queries, by name."""
+    parts = re.split(r"^-- (Q\d+)\n", (HERE / "tpch.sql").read_text(), flags=re.M)[1:]
+    return {name: text.strip() for name, text in zip(parts[::2], parts[1::2])}
+
+
+def measure(servers, scale, chosen, rounds):
+    """Makes the rows, loads them into each server, and returns what `compare` does."""
+    folder = servers[0].folder
+    Rows(scale, folder).write_all()
+    for server in servers:
+        load(server, folder)
+    return compare(servers, chosen, rounds)
 
 
 def main():
@@ -222,21 +243,9 @@ def main():
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", type=int, action="append")
     args = parser.parse_args()
-    parts = re.split(r"^-- (Q\d+)\n", (HERE / "tpch.sql").read_text(), flags=re.M)[1:]
-    queries = {name: text.strip() for name, text in zip(parts[::2], parts[1::2])}
-    queries = {name: text for name, text in queries.items() if not args.only or int(name[1:]) in args.only}
-    folder = pathlib.Path(tempfile.mkdtemp(prefix="basalt-tpch-"))
-    servers = [Postgres("postgres", folder), Basalt("basalt", folder)]
-    try:
-        Rows(args.scale, folder).write_all()
-        for server in servers:
-            server.start()
-            load(server, folder)
-        wrong = compare(servers, queries, args.rounds)
-    finally:
-        for server in servers:
-            server.stop()
-        shutil.rmtree(folder, ignore_errors=True)
+    chosen = {name: text for name, text in queries().items() if not args.only or int(name[1:]) in args.only}
+    with running(Postgres, Basalt) as servers:
+        _, wrong = measure(servers, args.scale, chosen, args.rounds)
     sys.exit("\n".join(wrong) if wrong else 0)
 
 

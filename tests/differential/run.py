@@ -17,7 +17,7 @@ import tempfile
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT / "tests/bench"), str(ROOT / "tests/clients")]
 
-from pair import Basalt, Postgres  # noqa: E402
+from servers import Basalt, Postgres  # noqa: E402
 
 
 def main():
