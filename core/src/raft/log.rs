@@ -79,7 +79,7 @@ impl Log {
         self.bytes
     }
 
-    /// Those of entries behind the newest snapshot: another one would free them.
+    /// Bytes of the entries behind the newest snapshot: another one would free them.
     pub fn uncovered_bytes(&self) -> usize {
         self.bytes - self.covered_bytes
     }
@@ -203,7 +203,7 @@ impl RecoveredLog {
         self.0.append(&[entry.to_raft()]);
     }
 
-    /// With the commit index within the log, as raft-rs requires it: it is a hint that the leader will send again.
+    /// Finishes the log with its commit index within it, as raft-rs requires: that is a hint which the leader sends again.
     pub(super) fn finish(mut self) -> Log {
         let (first, last) = (self.0.snapshot.index, LogIndex(self.0.last()));
         self.0.hard_state.commit = self.0.hard_state.commit.clamp(first, last);

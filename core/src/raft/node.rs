@@ -270,7 +270,7 @@ impl Node {
         self.raw.store().bytes()
     }
 
-    /// Those of them that another snapshot would free.
+    /// Bytes of the log that another snapshot would free.
     pub fn log_bytes_to_free(&self) -> usize {
         self.raw.store().uncovered_bytes()
     }

@@ -341,7 +341,7 @@ impl Transactions {
         self.begun.contains(&id.number)
     }
 
-    /// Those of other instances than `me` that nothing was heard of for long: they are to be asked after now.
+    /// The transactions of other instances than `me` that nothing was heard of for long: they are to be asked after now.
     pub fn silent(&mut self, me: InstanceId, now: Mono) -> Vec<TransactionId> {
         let others = self.open.iter_mut().filter(|(id, _)| id.instance != me);
         let blocking = self.locks.blocking();
@@ -447,7 +447,7 @@ impl Transactions {
         }
     }
 
-    /// Those that have locked rows.
+    /// The transactions that have locked rows.
     pub fn lock_holders(&self) -> Vec<LockHolder> {
         let holding = self.open.iter().filter(|(id, _)| self.locks.held_by(**id) > 0);
         let holder = |(id, open): (&TransactionId, &Open)| LockHolder {
@@ -481,7 +481,7 @@ impl Transactions {
         self.bucket_pins.insert(id, until);
     }
 
-    /// Those who were about to read one, and have not begun, do not count for ever.
+    /// Drops the bucket pins that have expired.
     pub fn drop_old_pins(&mut self, now: Mono) {
         self.bucket_pins.retain(|_, until| *until > now);
     }

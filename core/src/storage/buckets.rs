@@ -77,7 +77,7 @@ impl<T: Default> Buckets<T> {
         Some((bucket, self.take(bucket)?))
     }
 
-    /// Those from `first` on, in order.
+    /// The buckets from `first` on, in order.
     pub fn from(&self, first: BucketId) -> impl Iterator<Item = (BucketId, &T)> {
         let (start, skipped) = (usize::from(first.0) / 64, first.0 % 64);
         let words = self.in_use.iter().enumerate().skip(start);

@@ -50,7 +50,7 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    /// By writes that are to be applied together.
+    /// The memory that writes need which are applied together.
     pub fn by(writes: &[RowWrite]) -> Wanted {
         let grows = writes.iter().any(|write| write.row.is_some());
         let demand = if grows { Demand::Growth } else { Demand::Delete };

@@ -439,7 +439,7 @@ impl Pair {
         assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), expected);
     }
 
-    /// With every reader gone, one version a row is left, and equal state has an equal hash.
+    /// Drops every reader: then one version a row is left, and equal state has an equal hash.
     fn end(mut self) {
         self.hold = None;
         self.decide_intents();

@@ -142,7 +142,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// That of a replica set without a log yet. The first one of a cluster owns all buckets.
+    /// The ledger of a replica set without a log yet. The first one of a cluster owns all buckets.
     pub fn new(group: GroupId) -> Ledger {
         Ledger { group, ..Ledger::default() }
     }

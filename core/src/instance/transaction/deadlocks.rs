@@ -124,12 +124,12 @@ fn waits_for(waits: &Waits) -> WaitsFor {
     waits.iter().map(|(who, (_, wait))| (*who, wait.blockers.clone())).collect()
 }
 
-/// Of two transactions the one with the higher rank is refused. All who search agree, and nobody's clients always lose.
+/// The rank of a transaction: the highest of a cycle is refused. All who search agree, and nobody's clients always lose.
 fn rank(id: &TransactionId) -> u64 {
     (id.number ^ id.instance.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// Of each cycle one transaction: without these nobody waits for himself.
+/// Chooses one transaction of each cycle: without these no cycle is left.
 fn victims(mut waits: WaitsFor) -> BTreeSet<TransactionId> {
     let mut victims = BTreeSet::new();
     loop {

@@ -167,7 +167,7 @@ impl State {
         of_anchors
     }
 
-    /// Those of these transactions that this replica set, as their anchor, has committed.
+    /// The transactions among these that this replica set, as their anchor, has committed.
     pub fn decided(&self, transactions: Vec<TransactionId>) -> Vec<TransactionId> {
         transactions.into_iter().filter(|id| self.has_committed(*id)).collect()
     }

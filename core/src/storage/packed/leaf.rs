@@ -757,7 +757,7 @@ fn slot(rest: KeyRef<'_>, form: &Form, start: usize) -> u32 {
     head_of(rest) << HEAD_BITS | u32::from(form.plain) << OFFSET_BITS | start as u32 & OFFSET_MASK
 }
 
-/// In a slot: the number of the entry's stamp if it is nothing but a row, otherwise 0.
+/// The number of the stamp in a slot if its entry is nothing but a row, otherwise 0.
 fn stamp_number(slot: u32) -> u8 {
     (slot >> OFFSET_BITS) as u8 % STAMPS as u8
 }
