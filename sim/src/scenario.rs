@@ -260,6 +260,13 @@ pub fn plan(scenario: &Scenario, seed: u64, abilities: Abilities) -> Plan {
     let founder_is_told_of_nobody =
         abilities.has_members && root.fork("founder").below(FOUNDER_ALONE_EVERY) == 0;
     let mut knobs = root.fork("knobs");
+    // A storm is to find transactions that are half in the log, and only rare ways split small ones.
+    let takes_rare_ways = (knobs.below(4) == 0) != (scenario.shape == Shape::Storm);
+    // They also sort a handful of rows in a temporary file, for which a disk that stays full never has room.
+    let stays_full = |fault: &Fault| {
+        fault.kind == Kind::DiskFull && (fault.for_ms.is_none() || !core.is_empty())
+    };
+    let buggify = takes_rare_ways && !faults.iter().any(stays_full);
     let is_spread = topology.has_several_sets();
     Plan {
         format: FORMAT,
@@ -273,8 +280,7 @@ pub fn plan(scenario: &Scenario, seed: u64, abilities: Abilities) -> Plan {
         limits,
         topology: topology.clone(),
         faults,
-        // A storm is to find transactions that are half in the log, and only rare ways split small ones.
-        buggify: (knobs.below(4) == 0) != (scenario.shape == Shape::Storm),
+        buggify,
         passwords: knobs.below(8) == 0,
         founder_is_told_of_nobody,
         core,
