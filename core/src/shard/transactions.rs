@@ -48,8 +48,8 @@ use super::member::{ShardMember, TURN_BYTES, TURN_ROWS};
 use super::row_locks::{Locker, RowLocks, rows_of};
 use crate::base::schema::{TableDef, TableRef};
 use crate::base::{
-    InstanceId, LogIndex, RowWrite, SqlError, SqlResult, SqlState, TableId, Term, Timestamp,
-    TransactionId, row,
+    BucketId, InstanceId, LogIndex, RowWrite, SqlError, SqlResult, SqlState, TableId, Term,
+    Timestamp, TransactionId, row,
 };
 use crate::exec::{Judged, Memory, Orphan, When};
 use crate::seam::{Mono, WorkMeter};
@@ -367,6 +367,14 @@ impl Transactions {
     /// What a transaction has written.
     pub fn writes_of(&self, id: TransactionId) -> Option<&Store> {
         self.open.get(&id).map(|open| &open.writes)
+    }
+
+    /// Whether all that a transaction has written is in buckets that are served here.
+    pub fn has_writes_in_place(&self, shard: &ShardMember, id: TransactionId) -> bool {
+        let Some(writes) = self.writes_of(id) else { return true };
+        let mut buckets =
+            writes.tables().flat_map(|table| writes.buckets_from(table.id, BucketId(0)));
+        buckets.all(|bucket| shard.ledger.owns(bucket))
     }
 
     /// What a transaction has read, as of its time.

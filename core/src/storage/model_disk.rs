@@ -222,6 +222,9 @@ impl ModelDisk {
             DiskOp::Rename { from, to } => {
                 self.change_name(NameChange::Rename(from.to_string(), to.to_string()));
             }
+            DiskOp::Remove { path } if !self.names.contains_key(&*path) => {
+                return Err(DiskError { kind: DiskErrorKind::NotFound, message: path.to_string() });
+            }
             DiskOp::Remove { path } => self.change_name(NameChange::Remove(path.to_string())),
             DiskOp::List { dir } => {
                 let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };

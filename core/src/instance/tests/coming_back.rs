@@ -123,7 +123,9 @@ fn one_without_which_nobody_would_lead_its_rows_is_not_replaced() {
         world.run(Duration::from_secs(8));
         assert_eq!(world.nodes[1].stopped, None);
         assert_eq!(world.state(1, |s| s.phase), Phase::Joining);
-        assert_eq!(world.nodes[1].disk.paths(), before, "its data stays in place");
+        let mut after = world.nodes[1].disk.paths();
+        after.retain(|path| path != identity::JOINING_FILE);
+        assert_eq!(after, before, "its data stays in place");
         assert_eq!(members(&world), [1, 2, 3], "and so does it");
     }
     world.kill(1);

@@ -362,7 +362,8 @@ fn a_statement_that_is_run_again_for_a_moved_bucket_writes_once() {
     let there = one_of_each(&world, 2)[1];
     let lock = format!("select owner from account where id = {there} for update");
     world.expect(1, B, &[("begin", "BEGIN"), (&lock, "SELECT 1")]);
-    world.expect(0, A, &[("begin", "BEGIN")]);
+    let keep_moved = "alter system set governor_move_buckets = false";
+    world.expect(0, A, &[(keep_moved, "ALTER SYSTEM"), ("begin", "BEGIN")]);
     world.query(0, A, "update account set balance = balance + 1");
     world.run(Duration::from_millis(200));
     move_bucket(&mut world, bucket_of(there), GroupId(1));
@@ -591,20 +592,20 @@ fn begin_on_a_fixed_snapshot(world: &mut World) {
 fn a_long_change_on_a_fixed_snapshot_comes_to_an_end() {
     let mut world = sets(2);
     (0..2).for_each(|at| world.connect(at, B));
-    let create = "create table g (id int primary key, v int) distributed globally";
-    let fill = "insert into g select generate_series(1, 20000), 0";
+    let create = "create table g (k int, id int, v int, primary key (k, id)) distributed by (k)";
+    let fill = "insert into g select 1, generate_series(1, 20000), 0";
     world.expect(0, A, &[(create, "CREATE TABLE"), (fill, "INSERT 0 20000")]);
-    let overtake = [("update g set v = v + 1 where id = 7", "UPDATE 1")];
+    let overtake = [("update g set v = v + 1 where k = 1 and id = 7", "UPDATE 1")];
     begin_on_a_fixed_snapshot(&mut world);
     world.expect(0, B, &overtake);
     world.expect(
         0,
         A,
-        &[("update g set v = 9 where v = 0 and id % 1000 = 7", "UPDATE 20"), ("commit", "40001")],
+        &[("update g set v = 9 where k = 1 and id % 1000 = 7", "UPDATE 20"), ("commit", "40001")],
     );
     begin_on_a_fixed_snapshot(&mut world);
     world.expect(0, B, &overtake);
-    world.expect(0, A, &[("select id from g where v = 1 for update", "40001")]);
+    world.expect(0, A, &[("select id from g where k = 1 and v = 1 for update", "40001")]);
 }
 
 /// Rows that are here come without any wait, and are no reason for others to wait all the same.

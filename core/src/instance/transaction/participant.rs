@@ -440,9 +440,9 @@ impl State {
     /// As [`State::check_valid`].
     fn validate(&mut self, progress: TransactionProgress) -> SqlResult<()> {
         let (transactions, shard) = self.kept_transactions()?;
-        let mut written = transactions.locks.buckets_of(progress.id).into_iter();
+        // The buckets of a prepared transaction do not leave before it has ended.
         let is_prepared = shard.ledger.transaction(progress.id).is_some();
-        if !is_prepared && !written.all(|bucket| shard.ledger.owns(bucket)) {
+        if !is_prepared && !transactions.has_writes_in_place(shard, progress.id) {
             return Err(read_changed());
         }
         let validated = transactions.validate(shard, progress).map(drop);
