@@ -23,7 +23,7 @@ pub fn part_of(body: &Body) -> Option<&PartRequest> {
 }
 
 /// Begins to give buckets away, as the governor would.
-fn give(world: &World, from: usize, buckets: Vec<BucketId>, to: GroupId) {
+pub fn give(world: &World, from: usize, buckets: Vec<BucketId>, to: GroupId) {
     let me = world.nodes[from].instance.as_ref().unwrap().state.clone();
     let spawner = me.borrow().spawner.clone();
     spawner.spawn(async move {

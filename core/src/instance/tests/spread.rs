@@ -6,11 +6,12 @@ use std::rc::Rc;
 use super::super::message::{Lookup, LookupKind, PartRequest, ResponseKind};
 use super::super::state::leading::LockedTables;
 use super::super::state::requests::Answer;
-use super::super::transfer::buckets;
+use super::buckets::give;
 use super::*;
 use crate::base::{BucketId, Datum, SqlState, SqlType};
 use crate::exec::{KeyRange, ScanSource};
 use crate::session::Transaction;
+use crate::topology::RingEntry;
 use crate::txn::ledger::Record;
 
 const A: ConnId = ConnId(1);
@@ -329,11 +330,7 @@ fn no_statement_fails_for_what_never_was() {
 /// Moves one bucket, as the governor would.
 pub fn move_bucket(world: &mut World, bucket: BucketId, to: GroupId) {
     let from = world.state(0, |s| s.routes.owner(bucket)).0 as usize - 1;
-    let me = world.nodes[from].instance.as_ref().unwrap().state.clone();
-    let spawner = me.borrow().spawner.clone();
-    spawner.spawn(async move {
-        buckets::give(&me, vec![bucket], to).await;
-    });
+    give(world, from, vec![bucket], to);
     for _ in 0..50 {
         world.run(Duration::from_millis(100));
         if world.state(0, |s| s.routes.owner(bucket)) == to {
@@ -354,21 +351,24 @@ fn a_transaction_does_not_read_past_its_writes_in_a_bucket_that_has_left() {
     world.expect(0, A, &[(&format!("select owner from account where id = {id}"), "40001")]);
 }
 
-/// The first replica set has taken its share of the writes when the second finds that one of its buckets has left.
+/// The first replica set has taken its share of the writes when the second refuses a row that a stale map has sent there.
 #[test]
 fn a_statement_that_is_run_again_for_a_moved_bucket_writes_once() {
     let mut world = sets(2);
-    world.connect(1, B);
-    let there = one_of_each(&world, 2)[1];
-    let lock = format!("select owner from account where id = {there} for update");
-    world.expect(1, B, &[("begin", "BEGIN"), (&lock, "SELECT 1")]);
     let keep_moved = "alter system set governor_move_buckets = false";
     world.expect(0, A, &[(keep_moved, "ALTER SYSTEM"), ("begin", "BEGIN")]);
+    world.nodes[1].loses = |body| match body {
+        Body::Request(Request { what: RequestKind::Ring { entry }, .. }) => {
+            matches!(RingEntry::decode(entry.clone()), Ok(RingEntry::SetBucketOwner { .. }))
+        }
+        _ => false,
+    };
+    give(&world, 1, vec![bucket_of(one_of_each(&world, 2)[1])], GroupId(1));
+    world.run(Duration::from_millis(500));
     world.query(0, A, "update account set balance = balance + 1");
-    world.run(Duration::from_millis(200));
-    move_bucket(&mut world, bucket_of(there), GroupId(1));
-    world.expect(1, B, &[("rollback", "ROLLBACK")]);
-    world.run(Duration::from_secs(2));
+    world.run(Duration::from_millis(100));
+    world.nodes[1].loses = |_| false;
+    world.run(Duration::from_secs(5));
     assert!(world.said(0, A, "UPDATE 1000"), "{:?}", world.answer(0, A));
     world.expect(
         0,
