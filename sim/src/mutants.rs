@@ -40,14 +40,13 @@ const HOMES: &[(&str, &[&str])] = &[
         ],
     ),
     ("clock", &["KeepLeaseOnTransfer", "RunOldPlan"]),
-    ("dc3", &["ServeOldCatalog"]),
+    ("dc3", &["ServeOldCatalog", "ForgetMembership"]),
     (
         "rebalance",
         &[
             "ServeLeavingBucket",
             "MoveDropsRow",
             "KeepRowsOfFailedMove",
-            "MoveDuringSchemaChange",
             "IndexOfOneSet",
             "ServeForeignBucket",
             "ScanMissesBuckets",
@@ -60,7 +59,6 @@ const HOMES: &[(&str, &[&str])] = &[
             "OwnBeforeGiven",
             "SendRowsEarly",
             "IgnoreBucketMoves",
-            "ReadBeforeArrival",
             "SkipReadValidation",
             "TornSnapshot",
             "ReadPastPrepared",
@@ -77,7 +75,7 @@ const HOMES: &[(&str, &[&str])] = &[
         ],
     ),
     ("bulk", &["CommitInOneTurn"]),
-    ("storm", &["CommitOrphanedIntents"]),
+    ("storm", &["ReadUncommitted"]),
     // These take statements over many rows.
     ("calm-big", &["SliceWritesBlindly", "LockNothing"]),
 ];

@@ -325,16 +325,25 @@ fn draw_faults(draft: &Draft<'_>) -> (Vec<Kind>, Vec<Fault>) {
 /// The faults that show only where rows are in several replica sets.
 fn draw_faults_of_sets(draft: &Draft<'_>, limits: &BTreeMap<String, u64>) -> Vec<Fault> {
     let Draft { scenario, topology, chaos_ms, root, .. } = *draft;
-    let gap_ms = if scenario.shape == Shape::Transactions { 1_000 } else { 4_000 };
+    let (moves_gap_ms, steps_gap_ms) = match scenario.shape {
+        Shape::Transactions if has_restless_buckets(draft) => (100, 4_000),
+        Shape::Transactions => (500, 700),
+        _ => (2_000, 4_000),
+    };
     let mut faults = if scenario.shape == Shape::Membership {
         // Where memory is short, the others cannot take its rows.
         let may_leave = !limits.contains_key("memory_bytes");
         several_sets::joins_or_leaves(topology, may_leave, chaos_ms, &mut root.fork("members"))
     } else {
-        several_sets::moves(gap_ms / 2, chaos_ms, &mut root.fork("bucket moves"))
+        several_sets::moves(moves_gap_ms, chaos_ms, &mut root.fork("bucket moves"))
     };
-    faults.extend(several_sets::steps(topology, gap_ms, chaos_ms, &mut root.fork("steps")));
+    faults.extend(several_sets::steps(topology, steps_gap_ms, chaos_ms, &mut root.fork("steps")));
     faults
+}
+
+/// Whether buckets move all the time, as in every third seed of `txn`. No bank is read then: its snapshots keep them in place.
+fn has_restless_buckets(draft: &Draft<'_>) -> bool {
+    draft.scenario.shape == Shape::Transactions && draft.root.fork("restless").below(3) == 0
 }
 
 /// Clients whose statements are transactions of their own, and those that change thousands of rows at once.
@@ -352,6 +361,9 @@ fn draw_all_clients(draft: &Draft<'_>, has_faults: bool) -> Vec<ClientPlan> {
     };
     let mut clients = match scenario.shape {
         Shape::Storm => draw_hot(abilities.mix, count, ops, &mut rng),
+        Shape::Transactions if has_restless_buckets(draft) && abilities.mix == Mix::Sql => {
+            Vec::new()
+        }
         Shape::Transactions => draw_bank(abilities.mix, chaos_ms, topology, &mut rng),
         _ => draw_clients(abilities.mix, count, ops, chaos_ms, topology, &mut rng),
     };

@@ -124,8 +124,6 @@ canaries! {
     KeepMemory => "resources",
     /// A transaction of any size is appended and applied in one turn.
     CommitInOneTurn => "turns",
-    /// A new leader commits the part of a large transaction that it finds in its log.
-    CommitOrphanedIntents => "sql invariants acks linearizability",
 
     /// A bucket is served while its rows are sent away.
     ServeLeavingBucket => "acks linearizability serializability invariants sql",
@@ -137,8 +135,6 @@ canaries! {
     MoveDropsRow => "acks linearizability serializability invariants sql",
     /// A taker keeps the rows of an earlier attempt to send a bucket.
     KeepRowsOfFailedMove => "resources acks linearizability serializability invariants sql",
-    /// Rows of a bucket are sent and taken while a table is truncated or redefined.
-    MoveDuringSchemaChange => "sql invariants",
     /// An index, a unique one too, is searched in one replica set only.
     IndexOfOneSet => "sql serializability",
     /// A read that a stale map sent to the wrong replica set is answered there.
@@ -147,8 +143,6 @@ canaries! {
     ScanMissesBuckets => "acks linearizability serializability invariants sql",
     /// Reads stay valid though their bucket has come or left since.
     IgnoreBucketMoves => "serializability invariants sql",
-    /// A transaction reads a bucket as of a moment before it arrived.
-    ReadBeforeArrival => "serializability invariants sql",
     /// A transaction that writes in several replica sets commits without validating what it only read.
     SkipReadValidation => "serializability invariants",
     /// A query over several replica sets is not validated: each was read at a moment of its own.

@@ -609,8 +609,7 @@ impl Transactions {
                 open.table_changes = shard.store.table_changes();
             }
         }
-        let has_other_buckets = open.moves != moves && !crate::canary!(ReadBeforeArrival);
-        if has_other_buckets || open.is_doubtful && validity != Validity::Valid {
+        if open.moves != moves || open.is_doubtful && validity != Validity::Valid {
             // Rows that came since are not of its moment.
             return Err(match validity {
                 Validity::StatementOutdated => SqlError::statement_outdated(),

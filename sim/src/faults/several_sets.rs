@@ -69,8 +69,8 @@ pub fn steps(topology: &Topology, gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> 
     let mut faults = Vec::new();
     let mut at_ms = rng.below(1_000);
     while at_ms < chaos_ms {
-        let kind = if rng.below(3) == 0 { Kind::KillAtStep } else { Kind::PauseAtStep };
-        let lives_on_ms = if rng.below(2) == 0 { 0 } else { rng.below(LIVES_ON_MS) };
+        let kind = if rng.below(2) == 0 { Kind::KillAtStep } else { Kind::PauseAtStep };
+        let lives_on_ms = if rng.below(3) == 0 { 0 } else { rng.below(LIVES_ON_MS) };
         let trap = Fault {
             kind,
             at_ms,

@@ -692,7 +692,6 @@ impl State {
     /// Whether the tables are as they were at a version of the catalog.
     fn has_tables_of(&self, schema: CatalogVersion) -> bool {
         self.shard.as_ref().is_some_and(|shard| shard.schema == schema)
-            || crate::canary!(MoveDuringSchemaChange)
     }
 
     /// Whether anything that was begun with these buckets may still come to pass: in the log up to `last`, or behind it.

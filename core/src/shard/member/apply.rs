@@ -199,8 +199,7 @@ impl ShardMember {
         let are_orphaned = self.intents_term < entry.term && !self.ledger.has_prepared_intents();
         if self.store.has_open_intents() && are_orphaned {
             crate::sometimes!("shard: a large transaction whose leader is gone");
-            let commit = crate::canary!(CommitOrphanedIntents).then(|| self.clock.last());
-            self.store.decide_intents(entry.index, commit);
+            self.store.decide_intents(entry.index, None);
         }
     }
 
