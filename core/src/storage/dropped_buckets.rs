@@ -19,7 +19,7 @@ use crate::base::BucketId;
 pub struct DroppedBuckets {
     /// Has an entry for each table that the scan has not finished.
     of_tables: BTreeMap<u64, BTreeMap<BucketId, BucketTree>>,
-    /// Of all copies.
+    /// Memory held by all the copies, in bytes.
     bytes: u64,
 }
 
@@ -29,6 +29,7 @@ impl DroppedBuckets {
         DroppedBuckets { of_tables, bytes: 0 }
     }
 
+    /// Memory held by the copies, in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -92,7 +92,7 @@ enum Doomed {
         bucket: BucketId,
         tree: Box<BucketTree>,
     },
-    /// Of a bucket of a store in whose place this one came.
+    /// Of a bucket whose table is gone, or belongs to a store in whose place this one came.
     Rows(Box<BucketTree>),
 }
 
@@ -224,6 +224,14 @@ impl Store {
         self.incompatible_since.remove(&table);
         self.born.remove(&table);
         let Some(table) = self.tables.remove(&table) else { return };
+        // Its dropped buckets are not those of a later table with the same id.
+        for doomed in &mut self.doomed {
+            if let Doomed::Bucket { table: id, tree, .. } = doomed
+                && *id == table.def().id
+            {
+                *doomed = Doomed::Rows(std::mem::take(tree));
+            }
+        }
         self.scans.retain(|(_, scan)| scan.strong_count() > 0);
         let older = self.scans.iter().filter(|(began, _)| table.number() <= *began);
         let needed_by = older.map(|(_, scan)| scan.clone()).collect();

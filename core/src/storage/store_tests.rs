@@ -632,6 +632,21 @@ fn a_truncated_table_is_another_one() {
 }
 
 #[test]
+fn a_table_has_no_part_in_the_dropped_buckets_of_an_earlier_one_with_its_id() {
+    let mut store = Store::new();
+    store.create_table(table(1, true));
+    store.apply(LogIndex(1), Timestamp(1), &[put(1, 2, 8, 8)]);
+    store.committed(LogIndex(1));
+    store.drop_bucket(BucketId(2));
+    store.drop_table(TableId(1));
+    store.create_table(table(1, true));
+    store.apply(LogIndex(2), Timestamp(2), &[put(1, 2, 8, 8)]);
+    assert_eq!(store.check(), Ok(()));
+    while store.gc(Timestamp(2), 1) {}
+    assert_eq!((store.doomed(), store.check()), (0, Ok(())));
+}
+
+#[test]
 fn old_versions_are_freed_in_the_table_that_took_their_rows_over() {
     let mut store = Store::new();
     store.create_table(table(1, false));
