@@ -65,7 +65,9 @@ async fn serve(mut process: Process, mut signals: Signals) -> Result<()> {
         () = signals.next() => std::process::exit(INTERRUPTED),
     };
     match first {
-        Some(Ok(StopReason::Expelled)) => tracing::info!("expelled from the cluster"),
+        Some(Ok(StopReason::Expelled)) => tracing::warn!(
+            "expelled from the cluster: to join it again, start with an empty data directory"
+        ),
         Some(outcome) => judge(outcome)?,
         None => {}
     }

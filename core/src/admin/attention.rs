@@ -82,7 +82,7 @@ fn of_replicaset(view: &ClusterView<'_>, set: &Replicaset, concerns: &mut Vec<Co
     let online = members().filter(|instance| instance.is_online()).count();
     if buckets > 0 && online < usize::from(factor) {
         let voters = facts.map_or(members().count(), |facts| facts.voters.len());
-        let stops = if online <= voters / 2 + 1 && factor > 1 {
+        let stops = if online == voters / 2 + 1 && factor > 1 {
             "; if one more fails, it stops"
         } else {
             ""

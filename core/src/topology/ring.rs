@@ -387,7 +387,7 @@ impl RingState {
         Ok(done_if(*instance != before))
     }
 
-    fn set_instance_state(
+    pub(super) fn set_instance_state(
         &mut self,
         id: InstanceId,
         current: Option<Presence>,
@@ -442,13 +442,30 @@ impl RingState {
         }
         if online && !force {
             return Err(SqlError::new(SqlState::ObjectInUse, format!("instance {name} is Online"))
-                .with_hint("Stop it first, or use --force."));
+                .with_hint(
+                    "Stop it and wait until `basalt status` shows it Offline, or use --force.",
+                ));
+        }
+        if !force && self.owns_buckets(set) && self.has_lost_majority(set) {
+            let message = format!(
+                "the replica set of instance {name} has lost its majority, and cannot change its members without one"
+            );
+            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
+                "Start its stopped instances with their data directories: new instances cannot take their place.",
+            ));
         }
         if is_alone {
             // No buckets are sent there any more.
             self.replicaset_mut(set)?.weight = 0;
         }
         self.set_instance_state(id, None, Some(Presence::Expelled), "expel", at)
+    }
+
+    /// Whether at most half of the members that have had a replica set's rows are Online.
+    fn has_lost_majority(&self, set: GroupId) -> bool {
+        let replicas = || self.members(set).filter(|member| member.has_been_online());
+        let offline = replicas().filter(|member| !member.is_online()).count();
+        offline > 0 && 2 * offline >= replicas().count()
     }
 
     /// Whether others can take all that a replica set has.

@@ -101,6 +101,25 @@ fn expel_spares_the_online_and_the_last_owner_of_buckets() {
 }
 
 #[test]
+fn expel_spares_the_instances_that_a_replica_set_needs_for_a_majority() {
+    let mut state = cluster(3, "");
+    for k in [2, 3] {
+        join(&mut state, &join_request(k, "default", FailureDomain::default())).unwrap();
+    }
+    let report = |state: &mut RingState, id, presence| {
+        let (id, current) = (InstanceId(id), Some(presence));
+        state.set_instance_state(id, current, current, "test", Wall(8)).unwrap();
+    };
+    (1..=3).for_each(|id| report(&mut state, id, Presence::Online));
+    (2..=3).for_each(|id| report(&mut state, id, Presence::Offline));
+    let expel = RingEntry::Expel { id: InstanceId(3), force: false, at: Wall(9) };
+    let error = apply(&mut state, expel.clone()).unwrap_err();
+    assert_eq!(error.state, SqlState::ObjectNotInPrerequisiteState);
+    report(&mut state, 2, Presence::Online);
+    apply(&mut state, expel).unwrap();
+}
+
+#[test]
 fn of_two_joins_planned_at_once_the_second_is_rejected() {
     let mut state = cluster(2, "");
     let plan = |state: &RingState, k| {
