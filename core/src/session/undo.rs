@@ -32,7 +32,8 @@ use crate::topology::ddl::{
 #[derive(Debug)]
 pub(super) enum Step {
     Made(Made),
-    /// Columns to bring back, and then statements that alter the table back.
+    /// Columns to bring back, and then statements that alter the table back. The columns are noted before the statement
+    /// runs: it may be interrupted, and the change go on.
     Altered {
         table: TableId,
         columns: Vec<ColumnAside>,
@@ -112,7 +113,8 @@ pub(super) enum Kind {
 pub(super) enum BeforeChange {
     Alter {
         table: TableRef,
-        columns: Vec<ColumnAside>,
+        /// Whether the block's last step is the one with the columns that are set aside.
+        hides_columns: bool,
         back: Vec<String>,
         drops_new_parts: bool,
     },
@@ -213,7 +215,12 @@ impl<E: Engine> Conversation<E> {
         let back =
             back.iter().enumerate().filter(|(at, statement)| !back[..*at].contains(statement));
         let back = back.map(|(_, statement)| statement.clone()).collect();
-        Some(BeforeChange::Alter { table, columns, back, drops_new_parts })
+        let hides_columns = !columns.is_empty();
+        if hides_columns {
+            let step = Step::Altered { table: table.id, columns, back: Vec::new() };
+            self.block.as_mut()?.steps.push(step);
+        }
+        Some(BeforeChange::Alter { table, hides_columns, back, drops_new_parts })
     }
 
     /// Makes a `DROP` set its objects aside in a schema.
@@ -240,14 +247,18 @@ impl<E: Engine> Conversation<E> {
 
     /// A statement has changed the schema.
     pub(super) async fn note_change(&mut self, prepared: &Prepared, before: Option<BeforeChange>) {
-        let hides_columns =
-            matches!(&before, Some(BeforeChange::Alter { columns, .. }) if !columns.is_empty());
+        let hides_columns = matches!(before, Some(BeforeChange::Alter { hides_columns: true, .. }));
         if self.block.is_none() || self.client.has_skipped && !hides_columns {
             return;
         }
         let words = super::command::writing(&prepared.plan).unwrap_or_default();
         let step = match before {
-            Some(BeforeChange::Alter { table, columns, back, drops_new_parts }) => {
+            Some(BeforeChange::Alter { table, back, drops_new_parts, .. }) => {
+                let noted = self.block.as_mut().and_then(|b| b.steps.pop_if(|_| hides_columns));
+                let columns = match noted {
+                    Some(Step::Altered { columns, .. }) => columns,
+                    _ => Vec::new(),
+                };
                 let now = self.engine.definition(table.id).filter(|_| drops_new_parts);
                 let new_parts = now.map_or(Vec::new(), |now| drops_of_new_parts(&table, &now));
                 let back: Vec<String> = back.into_iter().chain(new_parts).collect();
@@ -364,7 +375,10 @@ impl<E: Engine> Conversation<E> {
                     };
                     let done =
                         self.alter_apart(table, columns.into_iter().map(action).collect()).await;
-                    self.warn_of_remains(done);
+                    // A statement that failed has set nothing aside.
+                    if !done.as_ref().is_err_and(|error| error.state == SqlState::UndefinedColumn) {
+                        self.warn_of_remains(done);
+                    }
                     for statement in back {
                         let done = self.alter_back(table, &statement).await;
                         self.warn_of_remains(done);
