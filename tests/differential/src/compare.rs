@@ -233,8 +233,12 @@ static EXPLAINED: &[Explained] = &[
 pub fn may_be_order_of_errors(difference: &Difference) -> Vec<&str> {
     let Difference::Failure { postgres, basalt } = difference else { return Vec::new() };
     let states: Vec<&str> = postgres.iter().chain(basalt).map(String::as_str).collect();
-    let is_about_value =
-        |state: &&str| state.starts_with("22") || ["54000", "42601", UNSUPPORTED].contains(state);
+    let both_fail = states.len() == 2;
+    let is_about_value = |state: &&str| {
+        state.starts_with("22")
+            || *state == "54000"
+            || both_fail && ["42601", UNSUPPORTED].contains(state)
+    };
     if states.iter().all(is_about_value) { states } else { Vec::new() }
 }
 
@@ -264,7 +268,9 @@ pub fn explanation(
 
 /// All values as one text, in which no number has more than twelve digits in a row.
 fn without_last_digits(answer: &Answer) -> String {
-    let text: String = answer.rows.iter().flat_map(|row| Answer::values(row)).flatten().collect();
+    let rows: Vec<Vec<Option<String>>> =
+        answer.rows.iter().map(|row| Answer::values(row)).collect();
+    let text = format!("{rows:?}");
     let mut digits = 0;
     let is_kept = |c: &char| {
         digits = if c.is_ascii_digit() { digits + 1 } else { 0 };
