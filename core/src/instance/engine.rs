@@ -146,7 +146,10 @@ impl Engine for InstanceEngine {
     fn begin(&self) -> Transaction {
         let state = &mut *self.me.borrow_mut();
         let me = state.me();
-        Transaction::begin(state.transactions.begin(me), state.now.wall.since_2000())
+        let transaction =
+            Transaction::begin(state.transactions.begin(me), state.now.wall.since_2000());
+        transaction.confirm_writes(state.routes.version());
+        transaction
     }
 
     fn try_commit(&self, transaction: &Transaction) -> Attempt {
@@ -307,8 +310,8 @@ enum Ended {
     Elsewhere(Outcome),
 }
 
-/// As [`on_leader`]. Then a statement that is a transaction of its own releases its advisory locks; one within a transaction
-/// makes sure that it has seen that transaction's writes.
+/// Runs a statement [on the leader](on_leader). Afterwards, an autocommit statement releases its advisory locks, and one inside
+/// a transaction checks that no bucket move has hidden that transaction's writes from it.
 async fn run_and_finish(
     me: &Shared,
     call: &Call<'_>,

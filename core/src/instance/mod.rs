@@ -308,7 +308,7 @@ impl State {
         group: crate::base::GroupId,
         message: crate::raft::Message,
     ) {
-        let idle = matches!(self.phase, Phase::Booting | Phase::Damaged);
+        let idle = matches!(self.phase, Phase::Booting | Phase::Joining | Phase::Damaged);
         if message.to() != self.me() || idle {
             return;
         }

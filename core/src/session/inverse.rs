@@ -1,5 +1,5 @@
-//! Changes of what is no table's definition, and the requests that take them back: names of types and schemas, labels of
-//! enums, comments, and the query of a view.
+//! The requests that undo DDL on objects other than tables: renamed types and schemas, enum labels, comments and replaced
+//! view queries.
 
 use super::conversation::Conversation;
 use super::engine::Engine;
