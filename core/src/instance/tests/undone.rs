@@ -15,6 +15,18 @@ fn an_interrupted_drop_is_undone() {
 }
 
 #[test]
+fn an_interrupted_drop_of_a_column_is_undone() {
+    everywhere(
+        "a: begin => BEGIN
+         a: set statement_timeout = 1 => SET
+         a: alter table t drop column v => ERROR
+         a: rollback => ROLLBACK
+         b: select sum(v) from t => 60
+         b: select count(*) from pg_namespace where nspname like 'pg_dropped%' => 0",
+    );
+}
+
+#[test]
 fn foreign_keys_come_back_unvalidated_where_rows_are_missing() {
     everywhere(
         "a: create table child (id int primary key, t int references t) => CREATE TABLE
