@@ -50,6 +50,7 @@ const HOMES: &[(&str, &[&str])] = &[
             "IndexOfOneSet",
             "ServeForeignBucket",
             "ScanMissesBuckets",
+            "IgnoreBucketMoves",
             "SnapshotOmitsTransactions",
         ],
     ),
@@ -58,7 +59,6 @@ const HOMES: &[(&str, &[&str])] = &[
         &[
             "OwnBeforeGiven",
             "SendRowsEarly",
-            "IgnoreBucketMoves",
             "SkipReadValidation",
             "TornSnapshot",
             "ReadPastPrepared",
