@@ -21,6 +21,8 @@ os.environ.setdefault("BASALT", str(ROOT / "target/dist/basalt"))
 
 from cluster import BINARY, Cluster, free_ports  # noqa: E402
 
+# Room for the largest tables, of 11 million rows together.
+MEMORY = "4G"
 QUIET = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
 
 
@@ -137,7 +139,8 @@ class Basalt(Server):
             sys.exit("build it first: cargo build --profile dist -p basalt-server")
         self.process = subprocess.Popen(
             [str(binary), "run", "--data-dir", str(data), "--listen", f"127.0.0.1:{free_ports(1)[0]}",
-             "--pg-listen", f"127.0.0.1:{self.port}", "--http-listen", f"127.0.0.1:{self.http_port}"],
+             "--pg-listen", f"127.0.0.1:{self.port}", "--http-listen", f"127.0.0.1:{self.http_port}",
+             "--memory", MEMORY],
             stdout=open(self.folder / f"{self.name}.log", "w"), stderr=subprocess.STDOUT)
         socket_path = data / "admin.sock"
         script = "CREATE USER bench WITH PASSWORD 'Bench-pass1';\nGRANT CREATE TABLE TO bench;\n"
