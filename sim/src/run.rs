@@ -106,7 +106,7 @@ fn run_node<'a, N: Node>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verd
     probe::begin_run(Vec::new(), None);
     // The toys may refuse at any time.
     let is_calm = plan.faults.is_empty() && plan.subject == <PgWire as Spoken>::SUBJECT;
-    let calm = is_calm.then(|| Calm::of(plan));
+    let calm = is_calm.then(|| Calm::of(plan, finished.buckets_at_rest_ns));
     let judge = || judge_history(&finished.history, &Excuses::of(plan), calm);
     Verdict {
         failure: finished.failure.clone().or_else(judge),

@@ -1,5 +1,7 @@
 //! Where nothing fails, nothing is refused and every outcome is known.
 
+use std::collections::BTreeMap;
+
 use crate::plan::Plan;
 use crate::workload::{History, Op, Outcome, Tight};
 
@@ -12,26 +14,31 @@ pub struct Calm {
     is_interrupted: bool,
     /// Instances take unlikely ways: they give up transactions early, for one.
     has_rare_ways: bool,
-    /// Buckets move, and who has used one begins again.
+    /// Reads over several replica sets are validated, and may be overtaken.
     has_several_sets: bool,
+    /// Until then buckets move, and a transaction that has used one begins again, whatever it has locked.
+    buckets_at_rest_ns: u64,
 }
 
 impl Calm {
-    pub fn of(plan: &Plan) -> Calm {
+    pub fn of(plan: &Plan, buckets_at_rest_ns: u64) -> Calm {
         let manner = plan.manner();
         Calm {
             tight: manner.tight,
             is_interrupted: manner.is_interrupted || manner.timeout_ms.is_some(),
             has_rare_ways: plan.buggify,
             has_several_sets: plan.topology.has_several_sets(),
+            buckets_at_rest_ns,
         }
     }
 
     /// Whether an operation was refused for a conflict that it cannot have had: it had locked its only row, or only reads,
     /// or changes rows of its own client.
-    fn cannot_conflict(self, op: Op, code: &str) -> bool {
+    fn cannot_conflict(self, op: Op, began_ns: u64, code: &str) -> bool {
         let is_free = match op {
-            Op::Transaction(transaction) => transaction.is_guarded(),
+            Op::Transaction(transaction) => {
+                transaction.is_guarded() && began_ns >= self.buckets_at_rest_ns
+            }
             Op::BulkBlock | Op::Snapshot => !self.has_several_sets,
             _ => false,
         };
@@ -42,14 +49,19 @@ impl Calm {
     /// have to be retried.
     pub fn judge(self, history: &History) -> Result<(), String> {
         let mut has_changes = false;
+        let mut began_ns = BTreeMap::new();
         for entry in &history.entries {
             let op = entry.op;
+            if entry.outcome == Outcome::Invoked {
+                began_ns.insert(entry.process, entry.time_ns);
+            }
+            let began_ns = began_ns.get(&entry.process).copied().unwrap_or(entry.time_ns);
             has_changes |= matches!(op, Op::Schema { .. });
             let is_explained = |why: &str| {
                 let code = why.split(' ').next().unwrap_or_default();
                 let has_no_room = self.tight.is_some_and(|tight| tight.refuses(op, code));
                 let is_interrupted = self.is_interrupted && INTERRUPTIONS.contains(&code);
-                let may_be = op.may_be_refused(code) && !self.cannot_conflict(op, code);
+                let may_be = op.may_be_refused(code) && !self.cannot_conflict(op, began_ns, code);
                 has_no_room || is_interrupted || may_be || (has_changes && code == "40001")
             };
             let what = match &entry.outcome {

@@ -172,9 +172,14 @@ impl Monitor {
             self.note(Check::Leases, result);
         }
         if !self.excuses.cover(Check::Ownership) {
-            let result = self.ownership.look(host, node);
+            let result = self.ownership.look(now_ns, host, node);
             self.note(Check::Ownership, result);
         }
+    }
+
+    /// The time from which on no bucket has moved.
+    pub fn buckets_at_rest_ns(&self) -> u64 {
+        self.ownership.changed_ns
     }
 
     /// Now and then, for what is too dear to compute at each turn.

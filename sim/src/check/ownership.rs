@@ -14,20 +14,26 @@ pub struct OwnershipCheck {
     versions: Vec<Option<u64>>,
     /// What each replica set owns, by the replica that has applied most.
     newest: BTreeMap<GroupId, Ownership>,
+    /// When a replica set last gained or lost a bucket.
+    pub changed_ns: u64,
 }
 
 impl OwnershipCheck {
     pub fn new(hosts: usize) -> OwnershipCheck {
-        OwnershipCheck { versions: vec![None; hosts], newest: BTreeMap::new() }
+        OwnershipCheck { versions: vec![None; hosts], newest: BTreeMap::new(), changed_ns: 0 }
     }
 
     /// Compares the buckets of a host with those of all other replica sets, if its last turn changed them.
-    pub fn look(&mut self, host: u16, node: &impl Inspectable) -> Result<(), String> {
+    pub fn look(&mut self, now_ns: u64, host: u16, node: &impl Inspectable) -> Result<(), String> {
         let version = node.ownership_version();
         if std::mem::replace(&mut self.versions[usize::from(host)], version) == version {
             return Ok(());
         }
-        node.ownership().map_or(Ok(()), |seen| self.note(seen))
+        let Some(seen) = node.ownership() else { return Ok(()) };
+        if self.newest.get(&seen.group).is_none_or(|known| known.buckets != seen.buckets) {
+            self.changed_ns = now_ns;
+        }
+        self.note(seen)
     }
 
     pub fn process_began(&mut self, host: u16) {

@@ -375,6 +375,7 @@ impl<N: Node> World<'_, N> {
         let Some(bytes) = process.node.give_buckets(self.now_ns, group, *to, buckets) else {
             return;
         };
+        self.bucket_takers.insert(*to);
         self.struck.note(fault.kind);
         let msg = N::decode(bytes).expect("what was just encoded can be read");
         self.give(leader, Event::Peer { from: PeerAddr::new(OPERATOR), msg });

@@ -70,10 +70,12 @@ impl<N: Node> World<'_, N> {
             && self.hosts.iter().flat_map(Host::electorates).all(can_do)
     }
 
-    /// Whether nobody knows that a group owns no buckets.
+    /// Whether a group may own buckets: nobody knows that it has none, or a fault has sent it some, which the catalog
+    /// need not show yet.
     fn keeps_state(&self, group: GroupId) -> bool {
         let mut processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
-        processes.all(|process| process.node.keeps_state(group))
+        self.bucket_takers.contains(&group)
+            || processes.all(|process| process.node.keeps_state(group))
     }
 
     /// The names under which an instance is a member of groups, or was when it last ran.

@@ -23,11 +23,11 @@ mod shadow;
 mod steps;
 mod turns;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use basalt_core::base::OpId;
+use basalt_core::base::{GroupId, OpId};
 use basalt_core::seam::{Effects, PeerAddr, Rng, Trace};
 
 use crate::check::{Check, Excuses, Failure, Monitor};
@@ -161,6 +161,8 @@ pub struct World<'a, N: Node> {
     history: History,
     /// Who alone has healed, once faults are over; `None` where everything has.
     chosen_core: Option<Vec<u16>>,
+    /// The replica sets to which a fault has sent buckets.
+    bucket_takers: BTreeSet<GroupId>,
     /// Faults at work, and the leader at their start.
     active: Vec<(u32, Fault, Option<u16>)>,
     phase: Phase,
@@ -186,6 +188,8 @@ pub struct Finished {
     pub happenings: u64,
     pub events: u64,
     pub simulated_ns: u64,
+    /// The time from which on no bucket has moved.
+    pub buckets_at_rest_ns: u64,
     /// How often a fault of each kind did something.
     pub struck: Struck,
     pub history: History,
@@ -231,6 +235,7 @@ impl<'a, N: Node> World<'a, N> {
             connections: Vec::new(),
             history: History::default(),
             chosen_core: None,
+            bucket_takers: BTreeSet::new(),
             active: Vec::new(),
             phase: Phase::Setup,
             recovery: Recovery::default(),
@@ -351,6 +356,7 @@ impl<'a, N: Node> World<'a, N> {
             happenings: self.happenings,
             events: trace.count(),
             simulated_ns: self.now_ns,
+            buckets_at_rest_ns: self.monitor.buckets_at_rest_ns(),
             struck,
             history: self.history,
             story: self.story,
