@@ -31,7 +31,7 @@ pub enum Command {
     Admin(AdminArguments),
     /// Show the instances of a cluster
     Status(StatusArguments),
-    /// Take an instance out of its cluster for good
+    /// Take an instance or a replica set out of its cluster for good
     Expel(ExpelArguments),
     /// Run a whole local cluster in this process
     Demo(DemoArguments),
@@ -84,11 +84,14 @@ pub struct StatusArguments {
 #[derive(Args, Debug)]
 pub struct ExpelArguments {
     /// The instance's uuid, as _pico_instance shows it
-    #[arg(value_name = "UUID", required_unless_present = "instance_uuid")]
+    #[arg(value_name = "UUID", required_unless_present_any = ["instance_uuid", "replicaset"])]
     pub uuid: Option<Uuid>,
     /// The same, as a flag
     #[arg(long, value_name = "UUID", conflicts_with = "uuid")]
     pub instance_uuid: Option<Uuid>,
+    /// A whole replica set instead: it keeps all its copies until others have its buckets
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["uuid", "instance_uuid", "force"])]
+    pub replicaset: Option<String>,
     #[command(flatten)]
     pub cluster: ClusterArguments,
     /// Also if the instance is online

@@ -27,6 +27,13 @@ pub struct Basalt<W> {
     wire: PhantomData<W>,
 }
 
+/// Encodes a message of somebody who is no member.
+fn of_operator(body: Body) -> Bytes {
+    let mut bytes = Vec::new();
+    Msg { cluster: 0, body }.encode(&mut bytes);
+    Bytes::from(bytes)
+}
+
 impl<W> Basalt<W> {
     /// A request of a member, encoded.
     fn request(&self, id: u64, what: RequestKind) -> Bytes {
@@ -86,10 +93,12 @@ impl<W: Spoken> Node for Basalt<W> {
     }
 
     fn expulsion(&self) -> Option<Bytes> {
-        let body = Body::Expel { request: 1, uuid: self.instance.uuid()?, force: true };
-        let mut bytes = Vec::new();
-        Msg { cluster: 0, body }.encode(&mut bytes);
-        Some(Bytes::from(bytes))
+        Some(of_operator(Body::Expel { request: 1, uuid: self.instance.uuid()?, force: true }))
+    }
+
+    fn replicaset_expulsion(&self) -> Option<Bytes> {
+        let name = self.instance.replicaset_name()?;
+        Some(of_operator(Body::ExpelReplicaset { request: 1, name }))
     }
 
     fn hand_over(&self, id: u64, group: GroupId, to: InstanceId) -> Option<Bytes> {

@@ -72,6 +72,11 @@ pub trait Node: Inspectable + Sized {
         None
     }
 
+    /// The same for the whole replica set of this instance.
+    fn replicaset_expulsion(&self) -> Option<Bytes> {
+        None
+    }
+
     /// The request, encoded, that has this instance hand the lead of `group` to member `to`; `None` where nobody can
     /// ask for it. `id` is the request's own.
     fn hand_over(&self, _id: u64, _group: GroupId, _to: InstanceId) -> Option<Bytes> {

@@ -5,7 +5,7 @@
     target/venv/bin/python tests/bench/grow.py [--seconds 20] [--scale 2]
 
 Six instances hold two replica sets. While pgbench runs TPC-B on three of them, three more instances join and take a
-third of the buckets; then all three are expelled, which empties their replica set first. Another client adds up the
+third of the buckets; then their replica set is expelled, which empties it first. Another client adds up the
 money of each table again and again, all in one statement. For each stage it prints the transactions a second and how
 many milliseconds one took, tries that ended in 40001 included (median, 99th percentile, maximum); then the same of a
 client that updates single rows: as it waits for no lock, that is the pause of a statement.
@@ -74,15 +74,15 @@ def wait_for_shares(node, sets, seconds=120):
 
 
 def expel(cluster, nodes):
-    """Takes instances out for good, one after the other."""
-    for node in nodes:
-        uuid = cluster.nodes[0].value(
-            "SELECT i.uuid FROM _pico_instance i JOIN _pico_peer_address a ON a.raft_id = i.raft_id "
-            f"WHERE a.address = '127.0.0.1:{node.port}' AND a.connection_type = 'iproto'")
-        done = subprocess.run([BINARY, "expel", uuid, "--force", "--peer", f"127.0.0.1:{cluster.nodes[0].port}",
-                               "--cluster-secret-file", cluster.nodes[0].secret], capture_output=True, text=True)
-        if done.returncode != 0:
-            sys.exit(f"expel: {done.stdout}{done.stderr}")
+    """Takes the replica set of these instances out for good, and waits until they have stopped."""
+    first = cluster.nodes[0]
+    name = first.value(
+        "SELECT i.replicaset_name FROM _pico_instance i JOIN _pico_peer_address a ON a.raft_id = i.raft_id "
+        f"WHERE a.address = '127.0.0.1:{nodes[0].port}' AND a.connection_type = 'iproto'")
+    done = subprocess.run([BINARY, "expel", "--replicaset", name, "--peer", f"127.0.0.1:{first.port}",
+                           "--cluster-secret-file", first.secret], capture_output=True, text=True)
+    if done.returncode != 0:
+        sys.exit(f"expel: {done.stdout}{done.stderr}")
     for node in nodes:
         node.process.wait(120)
 

@@ -57,7 +57,7 @@ fn replicaset(view: &ClusterView<'_>, set: &Replicaset) -> Value {
         "id": set.id.0,
         "name": set.name,
         "uuid": set.uuid.to_string(),
-        "state": set.state.name(),
+        "state": set.shown_state(),
         "weight": set.weight,
         "leader": view.leader(set.id).map(|id| id.0),
         "buckets": view.bucket_count(set.id),

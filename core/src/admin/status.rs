@@ -76,7 +76,7 @@ fn replicasets(view: &ClusterView<'_>) -> String {
         table.row(vec![
             set.name.clone(),
             set.tier.clone(),
-            set.state.name().to_owned(),
+            set.shown_state().to_owned(),
             view.leader(set.id).map_or(String::new(), |id| name(view, id)),
             format!("{online}/{factor}"),
             buckets(view, set),

@@ -227,6 +227,7 @@ impl Instance {
                 | Body::JoinReply(_)
                 | Body::Status { .. }
                 | Body::Expel { .. }
+                | Body::ExpelReplicaset { .. }
                 | Body::Stranger { .. }
         );
         if msg.cluster != own && !stranger {
@@ -281,6 +282,9 @@ impl Instance {
             Body::Expel { request, uuid, force } => {
                 let task = leaving::expel(shared.clone(), from, request, uuid, force);
                 state.spawner.spawn(task);
+            }
+            Body::ExpelReplicaset { request, name } => {
+                state.spawner.spawn(leaving::expel_replicaset(shared.clone(), from, request, name));
             }
             Body::Expelled(id) => {
                 if id == state.me() && matches!(state.phase, Phase::Running | Phase::Leaving) {

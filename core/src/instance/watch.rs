@@ -225,6 +225,14 @@ impl Instance {
         ring.is_none_or(|ring| ring.state.owns_buckets(group))
     }
 
+    /// The name of this instance's replica set, once the ring has told it.
+    pub fn replicaset_name(&self) -> Option<String> {
+        let state = self.state.borrow();
+        let ring = &state.ring.as_ref()?.state;
+        let set = ring.instances.get(&state.me())?.replicaset;
+        Some(ring.replicasets.get(&set)?.name.clone())
+    }
+
     /// Term and digest of a log entry; `None` where the log does not reach.
     pub fn entry_digest(&self, group: GroupId, index: LogIndex) -> Option<(Term, u64)> {
         let state = self.state.borrow();

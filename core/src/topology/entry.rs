@@ -82,6 +82,10 @@ pub enum RingEntry {
         force: bool,
         at: Wall,
     },
+    /// Somebody asked to remove the replica set for ever. It keeps all its instances until others have its buckets.
+    ExpelReplicaset {
+        id: GroupId,
+    },
     SetReplicasetMaster {
         id: GroupId,
         current: Option<InstanceId>,
@@ -176,6 +180,7 @@ mod tag {
     pub const SET_BUCKET_OWNER: u8 = 20;
     pub const SET_TAKERS: u8 = 21;
     pub const CREATE_USER_WITH: u8 = 22;
+    pub const EXPEL_REPLICASET: u8 = 23;
 }
 
 impl RingEntry {
@@ -234,6 +239,7 @@ impl Wire for RingEntry {
                 put!(w, tag::SET_INSTANCE_STATE, id, current, target, reason, at);
             }
             RingEntry::Expel { id, force, at } => put!(w, tag::EXPEL, id, force, at),
+            RingEntry::ExpelReplicaset { id } => put!(w, tag::EXPEL_REPLICASET, id),
             RingEntry::SetReplicasetMaster { id, current, target } => {
                 put!(w, tag::SET_REPLICASET_MASTER, id, current, target);
             }
@@ -290,6 +296,7 @@ impl Wire for RingEntry {
             tag::EXPEL => {
                 RingEntry::Expel { id: Wire::read(r)?, force: Wire::read(r)?, at: Wire::read(r)? }
             }
+            tag::EXPEL_REPLICASET => RingEntry::ExpelReplicaset { id: Wire::read(r)? },
             tag::SET_REPLICASET_MASTER => RingEntry::SetReplicasetMaster {
                 id: Wire::read(r)?,
                 current: Wire::read(r)?,

@@ -118,6 +118,11 @@ impl Replicaset {
         self.state == ReplicasetState::Ready && self.weight == 0
     }
 
+    /// Its state for operators, who also see that it is leaving.
+    pub fn shown_state(&self) -> &'static str {
+        if self.is_leaving() { "leaving" } else { self.state.name() }
+    }
+
     pub fn new(seed: ReplicasetSeed) -> Replicaset {
         Replicaset {
             id: seed.id,

@@ -213,6 +213,7 @@ impl RingState {
                 self.set_instance_state(*id, *current, *target, reason, *at)
             }
             RingEntry::Expel { id, force, at } => self.expel(*id, *force, *at),
+            RingEntry::ExpelReplicaset { id } => self.expel_replicaset(*id),
             RingEntry::SetReplicasetMaster { id, current, target } => {
                 self.set_master(*id, *current, *target)
             }
@@ -461,6 +462,32 @@ impl RingState {
         self.set_instance_state(id, None, Some(Presence::Expelled), "expel", at)
     }
 
+    /// Takes a replica set's weight away. The governor then moves its buckets, and expels its instances after the last one.
+    fn expel_replicaset(&mut self, id: GroupId) -> ApplyOutcome {
+        let set = self.replicaset_mut(id)?;
+        let name = set.name.clone();
+        let refuse = |why: &str, hint: String| {
+            let message = format!("replica set {name} cannot be expelled: {why}");
+            Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(hint))
+        };
+        if set.is_leaving() || set.state == ReplicasetState::Expelled {
+            return Ok(done_if(false));
+        }
+        if set.state == ReplicasetState::NotReady {
+            return refuse("it was never complete", "Expel its instances one by one.".into());
+        }
+        if !self.has_taker(id) {
+            let hint = "Add instances until another replica set is ready.";
+            return refuse("no other one can take its buckets", hint.into());
+        }
+        if self.owns_buckets(id) && !self.config_bool(config::MOVE_BUCKETS) {
+            let hint = format!("ALTER SYSTEM SET {} = true lets them.", config::MOVE_BUCKETS);
+            return refuse("buckets may not move", hint);
+        }
+        self.replicaset_mut(id)?.weight = 0;
+        Ok(done_if(true))
+    }
+
     /// Whether at most half of the members that have had a replica set's rows are Online.
     fn has_lost_majority(&self, set: GroupId) -> bool {
         let replicas = || self.members(set).filter(|member| member.has_been_online());
@@ -470,6 +497,11 @@ impl RingState {
 
     /// Whether others can take all that a replica set has.
     fn can_be_emptied(&self, id: GroupId) -> bool {
+        self.config_bool(config::MOVE_BUCKETS) && self.has_taker(id)
+    }
+
+    /// Whether a replica set is ready, and so is another one of its tier that stays.
+    fn has_taker(&self, id: GroupId) -> bool {
         let Some(leaving) = self.replicasets.get(&id) else { return false };
         let takes = |set: &Replicaset| {
             set.id != id
@@ -477,9 +509,7 @@ impl RingState {
                 && set.state == ReplicasetState::Ready
                 && set.weight > 0
         };
-        leaving.state == ReplicasetState::Ready
-            && self.config_bool(config::MOVE_BUCKETS)
-            && self.replicasets.values().any(takes)
+        leaving.state == ReplicasetState::Ready && self.replicasets.values().any(takes)
     }
 
     fn set_master(

@@ -19,6 +19,8 @@ pub const STEPS_PASSED: u64 = 4;
 const LIVES_ON_MS: u64 = 50;
 /// Long enough for a busy instance to say its steps.
 const STALL_MS: u64 = 400;
+/// The amount of an expulsion that names the replica set, where all its instances are to go.
+pub const WHOLE_SET: u64 = 2;
 
 /// Has buckets move to and fro, wherever they are, at most `gap_ms` apart.
 pub fn moves(gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
@@ -60,6 +62,14 @@ pub fn joins_or_leaves(
         faults.extend(joins.then(|| fault(Kind::LateJoin, rng.below(half_ms), Some(1))));
         let earliest_ms = if joins { half_ms } else { 0 };
         faults.extend(leaves.then(|| fault(Kind::Expel, earliest_ms + rng.below(half_ms), None)));
+    }
+    // Half of the operators expel the replica set by its name.
+    let is_expulsion = |fault: &&mut Fault| fault.kind == Kind::Expel;
+    let first_ms = faults.iter_mut().find(is_expulsion).map(|fault| fault.at_ms);
+    if let Some(at_ms) = first_ms.filter(|at_ms| at_ms % 2 == 0) {
+        for fault in faults.iter_mut().filter(is_expulsion) {
+            (fault.at_ms, fault.amount) = (at_ms, WHOLE_SET);
+        }
     }
     faults
 }

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 
 use basalt_core::base::{BucketId, GroupId, Term};
 use basalt_core::seam::{Event, PeerAddr, StopReason};
+use bytes::Bytes;
 
 use super::blackout::{lies_in_wait, loss_of};
 use super::{Happening, World};
 use crate::disk::DiskFaults;
+use crate::faults::several_sets::WHOLE_SET;
 use crate::faults::{Area, Damage, Kind};
 use crate::node::{GroupView, Node};
 use crate::plan::Fault;
@@ -322,13 +324,30 @@ impl<N: Node> World<'_, N> {
         if let Some(process) = &machine.process {
             machine.expulsion = process.node.expulsion().or(machine.expulsion.take());
         }
-        let Some(bytes) = machine.expulsion.clone() else { return };
+        let of_instance = machine.expulsion.clone();
+        let Some(bytes) = self.replicaset_expulsion(victim).or(of_instance) else { return };
         let others = (0..self.hosts.len() as u16)
             .filter(|host| *host != victim && self.hosts[usize::from(*host)].is_running());
         let others: Vec<u16> = others.collect();
         let Some(through) = others.get(self.samples as usize % others.len().max(1)) else { return };
         let msg = N::decode(bytes).expect("what was just encoded can be read");
         self.give(*through, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
+    }
+
+    /// The message that expels the replica set of `victim`, if the plan wants that and the set is just those who are to go.
+    fn replicaset_expulsion(&self, victim: u16) -> Option<Bytes> {
+        let set_of = |host: u16| {
+            let mut groups = self.hosts[usize::from(host)].views.iter().map(|view| view.group);
+            groups.find(|group| *group != GroupId::RING)
+        };
+        let is_of_set = |fault: &&Fault| (fault.kind, fault.amount) == (Kind::Expel, WHOLE_SET);
+        let faults = self.plan.faults.iter().filter(is_of_set);
+        let victims: Vec<u16> = faults.flat_map(|fault| fault.nodes.clone()).collect();
+        let set = set_of(victim)?;
+        let is_whole = victims.len() == self.plan.topology.copies()
+            && victims.iter().all(|host| set_of(*host) == Some(set));
+        let process = self.hosts[usize::from(victim)].process.as_ref()?;
+        process.node.replicaset_expulsion().filter(|_| is_whole)
     }
 
     /// Asks the leader that the fault means to hand its lead over, as the governor does.

@@ -11,6 +11,7 @@ use crate::instance::{errors, rpc};
 use crate::seam::{Lane, PeerAddr, StopReason};
 use crate::shard::ShardMember;
 use crate::topology::RingEntry;
+use crate::topology::model::ReplicasetState;
 
 /// How long a stopping instance waits for others to take over, and for statements to end.
 const LEAVE_PATIENCE: Duration = Duration::from_secs(3);
@@ -70,8 +71,32 @@ pub async fn expel(me: Shared, from: PeerAddr, request: u64, uuid: uuid::Uuid, f
     me.borrow_mut().send(from, Lane::Fast, body);
 }
 
+/// Has a replica set drained and then taken out of the cluster, and tells the operator whether that has begun.
+pub async fn expel_replicaset(me: Shared, from: PeerAddr, request: u64, name: String) {
+    let outcome = drain(&me, &name).await;
+    me.borrow_mut().send(from, Lane::Fast, Body::ExpelReply { request, outcome });
+}
+
+async fn drain(me: &Shared, name: &str) -> SqlResult<String> {
+    let (id, has_ended) = {
+        let state = me.borrow();
+        let mut sets = state.ring.iter().flat_map(|ring| ring.state.replicasets.values());
+        let Some(set) = sets.find(|set| set.name == name) else {
+            let message = format!("no replica set has the name \"{name}\"");
+            return Err(SqlError::new(SqlState::UndefinedObject, message)
+                .with_hint("`basalt status` shows them all."));
+        };
+        (set.id, set.state == ReplicasetState::Expelled)
+    };
+    if has_ended {
+        return Ok(format!("replica set {name} is expelled"));
+    }
+    apply_in_ring(me, RingEntry::ExpelReplicaset { id }).await?;
+    Ok(format!("replica set {name} gives its buckets to others; then its instances stop"))
+}
+
 async fn expelled(me: &Shared, uuid: uuid::Uuid, force: bool) -> SqlResult<String> {
-    let (entry, name, deadline) = {
+    let (entry, name) = {
         let state = me.borrow();
         let known = state.ring.iter().flat_map(|r| r.state.instances.values());
         let Some(instance) = known.into_iter().find(|i| i.uuid == uuid) else {
@@ -80,9 +105,15 @@ async fn expelled(me: &Shared, uuid: uuid::Uuid, force: bool) -> SqlResult<Strin
                 .with_hint("SELECT name, uuid FROM _pico_instance shows them all."));
         };
         let entry = RingEntry::Expel { id: instance.id, force, at: state.now.wall };
-        let deadline = state.now.mono + state.config.times.statement_patience;
-        (entry.encode(), instance.name.clone(), deadline)
+        (entry, instance.name.clone())
     };
+    apply_in_ring(me, entry).await?;
+    Ok(me.borrow().tell_expelled(uuid, &name))
+}
+
+/// Proposes an entry to the ring, and waits until this instance has applied it.
+async fn apply_in_ring(me: &Shared, entry: RingEntry) -> SqlResult<()> {
+    let (entry, deadline) = (entry.encode(), me.borrow().patience_ends());
     match rpc::ask_leader(me, GroupId::RING, RequestKind::Ring { entry }, deadline).await {
         Answer::Response(ResponseKind::Applied { index }) => {
             let reached = {
@@ -92,7 +123,7 @@ async fn expelled(me: &Shared, uuid: uuid::Uuid, force: bool) -> SqlResult<Strin
             if let Some(reached) = reached {
                 reached.await;
             }
-            Ok(me.borrow().tell_expelled(uuid, &name))
+            Ok(())
         }
         Answer::Response(ResponseKind::Failed(error)) => Err(error),
         Answer::Response(_) | Answer::Unknown => Err(errors::outcome_unknown()),

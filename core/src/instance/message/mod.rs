@@ -66,7 +66,12 @@ pub enum Body {
         /// Also if it is online.
         force: bool,
     },
-    /// What became of the instance, or why not.
+    /// An operator takes a whole replica set out of the cluster.
+    ExpelReplicaset {
+        request: u64,
+        name: String,
+    },
+    /// What became of the instance or replica set, or why not.
     ExpelReply {
         request: u64,
         outcome: Result<String, SqlError>,
@@ -184,6 +189,11 @@ impl Msg {
                 uuid.write(w);
                 w.bool(*force);
             }
+            Body::ExpelReplicaset { request, name } => {
+                w.u8(18);
+                w.varint(*request);
+                name.write(w);
+            }
             Body::ExpelReply { request, outcome } => {
                 w.u8(14);
                 w.varint(*request);
@@ -252,6 +262,7 @@ impl Msg {
             15 => Body::Expelled(InstanceId(r.varint()?)),
             16 => Body::Withdraw { request: r.varint()? },
             17 => Body::Stranger { cluster: r.option(Reader::string)? },
+            18 => Body::ExpelReplicaset { request: r.varint()?, name: r.string()? },
             tag => return r.unknown_tag(tag),
         };
         r.finish()?;
@@ -500,6 +511,7 @@ mod tests {
         round_trip(Body::Status { request: 8 });
         round_trip(Body::Expel { request: 9, uuid: Uuid::from_u128(5), force: true });
         round_trip(Body::ExpelReply { request: 9, outcome: Ok("i2".into()) });
+        round_trip(Body::ExpelReplicaset { request: 9, name: "default_2".into() });
         round_trip(Body::Expelled(InstanceId(4)));
         round_trip(Body::Withdraw { request: 9 });
         round_trip(Body::Response(Response { id: 9, what: ResponseKind::StillRunning }));

@@ -382,3 +382,39 @@ fn buckets_leave_again_after_nobody_waited_for_them() {
     world.run(Duration::from_secs(5));
     assert!(owned_by(&world, 0, GroupId(2)).contains(&buckets[20]));
 }
+
+#[test]
+fn an_expelled_replica_set_keeps_all_its_copies_until_its_last_bucket_has_left() {
+    let mut world = three();
+    (0..3).for_each(|_| _ = world.add(3));
+    world.run(Duration::from_secs(30));
+    world.connect(0, A);
+    assert!(world.says(0, A, "create table t (id int primary key)", "CREATE TABLE"));
+    assert!(world.says(0, A, "insert into t select generate_series(1, 500)", "INSERT 0 500"));
+    let expel = |world: &mut World, name: &str| {
+        let body = Body::ExpelReplicaset { request: 1, name: name.into() };
+        let event = Event::Peer { from: PeerAddr::new("operator"), msg: Msg { cluster: 0, body } };
+        world.push(0, 0, Happening::Event(Box::new(event)));
+    };
+    let ring = |world: &World| world.state(0, |s| s.ring.as_ref().unwrap().state.clone());
+    assert!(ring(&world).owns_buckets(GroupId(2)));
+    expel(&mut world, "default_2");
+    for _ in 0..3_000 {
+        world.run(Duration::from_millis(10));
+        let ring = ring(&world);
+        if !ring.owns_buckets(GroupId(2)) {
+            break;
+        }
+        assert_eq!(ring.members(GroupId(2)).count(), 3);
+    }
+    world.run(Duration::from_secs(30));
+    for at in 3..6 {
+        assert_eq!(world.nodes[at].stopped, Some(StopReason::Expelled), "instance {at}");
+    }
+    assert!(world.says(0, A, "select 'n', count(*) from t", "n500"), "{:?}", world.answer(0, A));
+
+    let mut ring = ring(&world);
+    let last = RingEntry::ExpelReplicaset { id: GroupId(1) };
+    let refused = ring.apply(LogIndex(ring.applied.0 + 1), &last).unwrap_err();
+    assert!(refused.message.ends_with("no other one can take its buckets"), "{refused}");
+}

@@ -10,6 +10,7 @@
 //!               ─ caught up ─► voter in its group (joint change) ─► current Online ─► ring voter, if chosen
 //!   silence     Online/Online ─ > timeout ─► Offline/Offline; its votes stay until somebody takes over
 //!   expel       target Expelled ─► leadership away ─► out of the groups ─► current Expelled
+//!   drain       weight 0 ─► MoveBuckets until the replica set has none ─► its instances are expelled
 //!   DDL         pending ─► PushSchema to each shard not yet there ─► DdlCommit, or DdlAbort on refusal
 //!               rows to be checked by all shards together ─► CheckRows ─► DdlCommit, or DdlAbort
 //! ```

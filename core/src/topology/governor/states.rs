@@ -11,7 +11,7 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
         steps.extend(instance_state(view, instance).map(Step::ProposeRing));
     }
     for set in view.ring.replicasets.values() {
-        steps.extend(last_of_empty(view, set).map(Step::ProposeRing));
+        steps.extend(member_of_drained(view, set).map(Step::ProposeRing));
         steps.extend(replicaset_state(view, set).map(Step::ProposeRing));
         steps.extend(replicaset_master(view, set).map(Step::ProposeRing));
     }
@@ -95,8 +95,8 @@ fn replicaset_state(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEnt
     }
 }
 
-/// Expels the last instance of a replica set that was to end, has no buckets any more, and has nothing to tell others.
-fn last_of_empty(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEntry> {
+/// Expels the next instance of a replica set that was to end, has no buckets any more, and has nothing to tell others.
+fn member_of_drained(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEntry> {
     let is_done = |set: &Replicaset| {
         !view.ring.owns_buckets(set.id)
             && view.ring.takers_of(set.id).is_empty()
@@ -105,8 +105,8 @@ fn last_of_empty(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEntry>
     if !set.is_leaving() || !is_done(set) {
         return None;
     }
-    let last = view.ring.members(set.id).next()?;
-    Some(RingEntry::Expel { id: last.id, force: true, at: view.now.wall })
+    let member = view.ring.members(set.id).next()?;
+    Some(RingEntry::Expel { id: member.id, force: true, at: view.now.wall })
 }
 
 /// Whether a replica set had instances, and all of them are expelled for good.

@@ -38,6 +38,7 @@ fn entries_have_these_bytes_for_ever() {
             "010503010100046a6f696eac02",
         ),
         (RingEntry::Expel { id: InstanceId(3), force: true, at: Wall(300) }, "01060301ac02"),
+        (RingEntry::ExpelReplicaset { id: GroupId(2) }, "011702"),
         (
             RingEntry::SetReplicasetMaster {
                 id: GroupId(1),
