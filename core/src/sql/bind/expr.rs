@@ -730,6 +730,11 @@ impl Binder<'_> {
             ast::Expr::Subquery(query) => match (op, all) {
                 (BinaryOperator::Eq, false) => return self.in_subquery(left, query, false, at),
                 (BinaryOperator::NotEq, true) => return self.in_subquery(left, query, true, at),
+                _ if row_parts(left).is_some_and(|parts| parts.len() > 1) => {
+                    return Err(SqlError::unsupported(
+                        "a row compared with ANY or ALL of a subquery",
+                    ));
+                }
                 _ => (self.expr(left, at)?, self.compared_rows(query, at)?),
             },
             _ => (self.expr(left, at)?, self.expr(right, at)?),

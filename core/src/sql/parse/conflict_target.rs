@@ -38,9 +38,18 @@ pub fn taken_out(
     if !has_predicate && tokens[keys.clone()].iter().all(is_plain) {
         return Ok((tokens, None));
     }
+    let mut has_operator_class = false;
     let keys = read(&tokens[keys.clone()], source, |parser| {
-        parser.parse_comma_separated(Parser::parse_expr)
+        parser.parse_comma_separated(|parser| {
+            let key = parser.parse_expr()?;
+            has_operator_class |= matches!(parser.peek_token_ref().token, Token::Word(_))
+                && parser.parse_object_name(false).is_ok();
+            Ok(key)
+        })
     })?;
+    if has_operator_class {
+        return Err(SqlError::unsupported("an operator class in ON CONFLICT"));
+    }
     let predicate = &tokens[target.clone()];
     let predicate = predicate.iter().position(|token| is_word(token, "WHERE"));
     let predicate = predicate.filter(|_| has_predicate).map(|at| {

@@ -72,7 +72,7 @@ fn query_text(cursor: &mut Cursor<'_>, changes: bool) -> SqlResult<Range<usize>>
     let start = cursor.offset();
     let begins = |words: &[&str]| words.iter().any(|word| cursor.sees(&[word]));
     let is_query = begins(&["SELECT", "WITH", "VALUES"]) || cursor.next().token == Token::LParen;
-    let is_change = changes && begins(&["INSERT", "UPDATE", "DELETE"]);
+    let is_change = changes && begins(&["INSERT", "UPDATE", "DELETE", "MERGE"]);
     if !is_query && !is_change {
         return Err(cursor.unexpected());
     }

@@ -12,6 +12,10 @@
 //! | `for no key update`, `for key share` | `for update`, `for share` |
 //! | `for update of a, b` | `for update of a for update of b` |
 //! | `delete from t *`, `update only t` | without the star and ONLY: no table has children |
+//! | `from only (t)`, `group by all a`, `for read only` | `from t`, `group by a`, nothing |
+//! | `from f(x) as (a int)` | `from f(x) as f (a int)` |
+//! | `explain analyse`, `explain (select …)` | `explain analyze`, `explain (format text) (select …)` |
+//! | `f(a := 1)` | `f(a => 1)` |
 //! | `drop index concurrently i` | `drop index i`: it keeps nobody waiting anyway |
 //! | `x between a = b and c` | `x between (a = b) and c` |
 //! | `select` without anything | `select from (select 1) as "?"` |
@@ -129,6 +133,7 @@ fn may_begin(token: &Token) -> bool {
             | Keyword::COLLATE
             | Keyword::DROP
             | Keyword::TABLESPACE
+            | Keyword::EXPLAIN
     ) || is_word(token, "oids")
 }
 
@@ -251,7 +256,10 @@ impl<'a> Text<'a> {
             Keyword::FOR => self.lock(at),
             Keyword::DELETE if self.keyword(at + 1) == Keyword::FROM => self.star(at + 2),
             Keyword::UPDATE if at == 0 || self.is(at - 1, &Token::RParen) => self.star(at + 1),
-            Keyword::ONLY if at > 0 && self.names_table(at - 1) => self.remove(at),
+            Keyword::ONLY if at > 0 && self.names_table(at - 1) => self.only(at),
+            Keyword::ALL if self.follows(at, &[Keyword::GROUP, Keyword::BY]) => self.remove(at),
+            Keyword::AS if self.is(at + 1, &Token::LParen) => self.definitions_without_alias(at),
+            Keyword::EXPLAIN if at == 0 => self.explain(),
             Keyword::CONCURRENTLY if at == 2 && self.keyword(0) == Keyword::DROP => self.remove(at),
             Keyword::SELECT => self.select(at),
             Keyword::CURRENT_SCHEMA | Keyword::CURRENT_ROLE => self.call_without_list(at),
@@ -268,11 +276,57 @@ impl<'a> Text<'a> {
             Keyword::DROP if self.keyword(0) == Keyword::ALTER => self.drop_of_column(at),
             Keyword::TABLESPACE if at > 3 => self.tablespace(at),
             Keyword::NoKeyword if at > 1 && is_word(self.tokens[at], "oids") => self.oids(at),
+            _ if self.is(at, &Token::Assignment) => self.replace(at, vec![Token::RArrow]),
             _ if self.is_row_of_table(at) => {
                 self.remove(at);
                 self.remove(at + 2);
             }
             _ => {}
+        }
+    }
+
+    /// Whether these keywords stand right before a place.
+    fn follows(&self, at: usize, keywords: &[Keyword]) -> bool {
+        let Some(first) = at.checked_sub(keywords.len()) else { return false };
+        (first..at).map(|at| self.keyword(at)).eq(keywords.iter().copied())
+    }
+
+    fn only(&mut self, at: usize) {
+        self.remove(at);
+        let behind = self.behind_name(at + 2);
+        if self.is(at + 1, &Token::LParen) && self.is(behind, &Token::RParen) {
+            self.remove(at + 1);
+            self.remove(behind);
+        }
+    }
+
+    /// The AS between a function in FROM and the definitions of its columns: the function's name is its alias.
+    fn definitions_without_alias(&mut self, at: usize) {
+        let is_name = matches!(self.tokens.get(at + 2), Some(Token::Word(_)));
+        let is_statement = matches!(
+            self.keyword(at + 2),
+            Keyword::SELECT
+                | Keyword::VALUES
+                | Keyword::WITH
+                | Keyword::TABLE
+                | Keyword::INSERT
+                | Keyword::UPDATE
+                | Keyword::DELETE
+        );
+        let open = at.checked_sub(1).and_then(|close| self.opening(close));
+        let Some(open) = open.filter(|open| *open > 1 && is_name && !is_statement) else { return };
+        let is_item = self.is(open - 2, &Token::Comma)
+            || matches!(self.keyword(open - 2), Keyword::FROM | Keyword::JOIN | Keyword::LATERAL);
+        if is_item && matches!(self.tokens[open - 1], Token::Word(_)) {
+            self.put(at + 1, vec![self.tokens[open - 1].clone()]);
+        }
+    }
+
+    fn explain(&mut self) {
+        if self.tokens.get(1).is_some_and(|token| is_word(token, "analyse")) {
+            self.replace(1, vec![word("ANALYZE")]);
+        } else if self.is(1, &Token::LParen) && self.keyword(2) == Keyword::SELECT {
+            self.put(1, vec![Token::LParen, word("FORMAT"), word("TEXT"), Token::RParen]);
         }
     }
 
@@ -579,6 +633,9 @@ impl<'a> Text<'a> {
     }
 
     fn lock(&mut self, at: usize) {
+        if self.follows(at + 3, &[Keyword::READ, Keyword::ONLY]) {
+            return (at..at + 3).for_each(|at| self.remove(at));
+        }
         let mut end = at + 1;
         while matches!(self.keyword(end), Keyword::NO | Keyword::KEY) {
             end += 1;
@@ -611,7 +668,10 @@ impl<'a> Text<'a> {
     /// Whether a table follows what stands here.
     fn names_table(&self, at: usize) -> bool {
         let before = self.keyword(at);
-        matches!(before, Keyword::FROM | Keyword::UPDATE | Keyword::JOIN | Keyword::TRUNCATE)
+        matches!(
+            before,
+            Keyword::FROM | Keyword::UPDATE | Keyword::JOIN | Keyword::TRUNCATE | Keyword::USING
+        ) || self.follows(at + 1, &[Keyword::MERGE, Keyword::INTO])
             || (self.keyword(0), before) == (Keyword::CREATE, Keyword::ON)
     }
 

@@ -34,6 +34,9 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AccessStmt>> {
         if cursor.words(&["GRANT", "OPTION", "FOR"]) {
             return Err(SqlError::unsupported("GRANT OPTION"));
         }
+        if cursor.words(&["ADMIN", "OPTION", "FOR"]) {
+            return Err(SqlError::unsupported("ADMIN OPTION"));
+        }
         AccessStmt::Revoke(grant(cursor, "FROM")?)
     } else if cursor.words(&["ALTER", "DEFAULT", "PRIVILEGES"]) {
         AccessStmt::DefaultPrivileges(default_privileges(cursor)?)
@@ -146,6 +149,7 @@ fn other_option(cursor: &Cursor<'_>) -> Option<&'static str> {
         "ROLE",
         "USER",
         "NOINHERIT",
+        "SYSID",
     ];
     WORDS.iter().find(|word| cursor.sees(&[word])).copied()
 }
@@ -237,10 +241,10 @@ fn grantee(cursor: &mut Cursor<'_>) -> SqlResult<String> {
 
 /// A list of privileges; `None` when the next words are not privileges but role names.
 fn privileges(cursor: &mut Cursor<'_>) -> SqlResult<Option<Vec<Privilege>>> {
-    let Some(first) = privilege(cursor) else { return Ok(None) };
+    let Some(first) = privilege(cursor)? else { return Ok(None) };
     let mut privileges = vec![first];
     while cursor.token(&Token::Comma) {
-        let Some(next) = privilege(cursor) else { return Err(cursor.unexpected()) };
+        let Some(next) = privilege(cursor)? else { return Err(cursor.unexpected()) };
         privileges.push(next);
     }
     privileges.sort_unstable();
@@ -248,7 +252,7 @@ fn privileges(cursor: &mut Cursor<'_>) -> SqlResult<Option<Vec<Privilege>>> {
     Ok(Some(privileges))
 }
 
-fn privilege(cursor: &mut Cursor<'_>) -> Option<Privilege> {
+fn privilege(cursor: &mut Cursor<'_>) -> SqlResult<Option<Privilege>> {
     const NAMES: &[(&str, Privilege)] = &[
         ("ALL", Privilege::All),
         ("READ", Privilege::Read),
@@ -265,12 +269,47 @@ fn privilege(cursor: &mut Cursor<'_>) -> Option<Privilege> {
         ("LOGIN", Privilege::Login),
         ("USAGE", Privilege::Usage),
     ];
-    let (_, privilege) = NAMES.iter().find(|(name, _)| cursor.word(name))?;
+    if let Some(words) = other_privilege(cursor) {
+        return Err(SqlError::unsupported(format_args!("the privilege {}", words.join(" "))));
+    }
+    let Some((_, privilege)) = NAMES.iter().find(|(name, _)| cursor.word(name)) else {
+        return Ok(None);
+    };
     if *privilege == Privilege::All {
         cursor.word("PRIVILEGES");
     }
-    Some(*privilege)
+    if cursor.next().token == Token::LParen {
+        return Err(SqlError::unsupported("a privilege on columns"));
+    }
+    Ok(Some(*privilege))
 }
+
+/// A privilege that only PostgreSQL has. Before `TO` or `FROM` the same word is the name of a role.
+fn other_privilege(cursor: &Cursor<'_>) -> Option<&'static [&'static str]> {
+    const NAMES: &[&[&str]] = &[
+        &["ALTER", "SYSTEM"],
+        &["CONNECT"],
+        &["REFERENCES"],
+        &["SET"],
+        &["TEMP"],
+        &["TEMPORARY"],
+        &["TRIGGER"],
+    ];
+    let is_role = cursor.sees_behind(1, &["TO"]) || cursor.sees_behind(1, &["FROM"]);
+    NAMES.iter().copied().find(|words| !is_role && cursor.sees(words))
+}
+
+/// What only PostgreSQL has privileges on.
+const OTHER_OBJECTS: &[&[&str]] = &[
+    &["FOREIGN", "DATA", "WRAPPER"],
+    &["FOREIGN", "SERVER"],
+    &["LANGUAGE"],
+    &["LARGE", "OBJECT"],
+    &["PARAMETER"],
+    &["PROCEDURE"],
+    &["ROUTINE"],
+    &["TABLESPACE"],
+];
 
 fn objects(cursor: &mut Cursor<'_>) -> SqlResult<Objects> {
     if !cursor.word("ON") {
@@ -317,9 +356,15 @@ fn objects(cursor: &mut Cursor<'_>) -> SqlResult<Objects> {
     if cursor.word("TYPE") || cursor.word("DOMAIN") {
         return Ok(Objects::Common(CommonObjects::Types(list(cursor, Cursor::qualified_name)?)));
     }
-    for other in ["PROCEDURE", "ROUTINE", "LANGUAGE"] {
-        if cursor.sees(&[other]) {
-            return Err(SqlError::unsupported(format_args!("a privilege on a {other}")));
+    for other in OTHER_OBJECTS {
+        // A table may have such a name.
+        let is_table = ["TO", "FROM"].iter().any(|word| cursor.sees_behind(other.len(), &[word]))
+            || matches!(cursor.token_behind(other.len()), Token::Comma | Token::Period);
+        if cursor.sees(other) && !is_table {
+            return Err(SqlError::unsupported(format_args!(
+                "a privilege on a {}",
+                other.join(" ")
+            )));
         }
     }
     let _ = cursor.word("TABLE") || cursor.word("SEQUENCE");

@@ -25,8 +25,11 @@ const STATEMENTS: &[&str] = &[
     "ALTER LARGE OBJECT",
     "ALTER ROUTINE",
     "DROP ROUTINE",
-    "CREATE TRUSTED",
-    "CREATE CONSTRAINT TRIGGER",
+    "CREATE DEFAULT CONVERSION",
+    "CREATE UNLOGGED MATERIALIZED VIEW",
+    "EXPLAIN CREATE",
+    "EXPLAIN DECLARE",
+    "EXPLAIN REFRESH",
 ];
 
 /// Objects that can be neither made, changed nor dropped.
@@ -35,6 +38,7 @@ const OBJECTS: &[&str] = &[
     "AGGREGATE",
     "CAST",
     "COLLATION",
+    "CONSTRAINT TRIGGER",
     "CONVERSION",
     "EVENT TRIGGER",
     "FOREIGN DATA WRAPPER",
@@ -51,6 +55,9 @@ const OBJECTS: &[&str] = &[
     "TABLESPACE",
     "TEXT SEARCH",
     "TRANSFORM",
+    "TRIGGER",
+    "TRUSTED LANGUAGE",
+    "TRUSTED PROCEDURAL LANGUAGE",
     "USER MAPPING FOR",
     "USER MAPPING IF",
 ];
@@ -90,12 +97,6 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("ALTER TYPE", "ALTER ATTRIBUTE", "ALTER TYPE … ATTRIBUTE"),
     ("CREATE TABLE", "COMPRESSION", "COMPRESSION"),
     ("CREATE TABLE", "OF", "a typed table"),
-    ("GRANT", "SELECT (", "a privilege on columns"),
-    ("GRANT", "INSERT (", "a privilege on columns"),
-    ("GRANT", "UPDATE (", "a privilege on columns"),
-    ("REVOKE", "SELECT (", "a privilege on columns"),
-    ("REVOKE", "INSERT (", "a privilege on columns"),
-    ("REVOKE", "UPDATE (", "a privilege on columns"),
     ("", "WHERE CURRENT OF", "WHERE CURRENT OF"),
     ("", "ROWS FROM (", "ROWS FROM"),
     ("", "GROUP BY DISTINCT _", "GROUP BY DISTINCT"),
@@ -117,6 +118,72 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("ALTER TABLE", ") WITH (", "a storage parameter of a key"),
     ("INSERT", "( _ [", "INSERT into a part of a column"),
     ("INSERT", ", _ [", "INSERT into a part of a column"),
+    ("ALTER INDEX", "SET TABLESPACE", "SET TABLESPACE"),
+    ("ALTER INDEX", "ALL IN TABLESPACE", "ALTER INDEX ALL IN TABLESPACE"),
+    ("ALTER INDEX", "ATTACH PARTITION", "partitioning"),
+    ("ALTER INDEX", "DEPENDS ON EXTENSION", "DEPENDS ON EXTENSION"),
+    ("ALTER INDEX", "NO DEPENDS ON EXTENSION", "DEPENDS ON EXTENSION"),
+    ("ALTER INDEX", "ALTER _ SET STATISTICS", "SET STATISTICS"),
+    ("ALTER INDEX", "ALTER COLUMN _ SET STATISTICS", "SET STATISTICS"),
+    ("ALTER TYPE", "RENAME ATTRIBUTE", "ALTER TYPE … ATTRIBUTE"),
+    ("ALTER TYPE", "SET (", "ALTER TYPE … SET (…)"),
+    ("ALTER TABLE", "COMPRESSION _", "COMPRESSION"),
+    ("ALTER TABLE", "SET ( _ )", "a storage parameter"),
+    ("ALTER TABLE", "SET ( _ ,", "a storage parameter"),
+    ("ALTER TABLE", "TOAST . _", "a storage parameter"),
+    ("CREATE", "WITH ( _ )", "a storage parameter"),
+    ("CREATE", "WITH ( _ ,", "a storage parameter"),
+    ("CREATE", "TOAST . _", "a storage parameter"),
+    ("ALTER TABLE", "= _ , _ )", "a storage parameter"),
+    ("CREATE", "= _ , _ )", "a storage parameter"),
+    ("CREATE", "UNIQUE WITH (", "a storage parameter of a key"),
+    ("CREATE", "KEY WITH (", "a storage parameter of a key"),
+    ("CREATE", "TABLESPACE _", "a tablespace"),
+    ("", "USING INDEX TABLESPACE _", "a tablespace"),
+    ("", "UNIQUE NULLS NOT DISTINCT", "NULLS NOT DISTINCT"),
+    ("", "UNIQUE NULLS DISTINCT", "NULLS DISTINCT of a column"),
+    ("", "SEQUENCE NAME _", "SEQUENCE NAME in this place"),
+    ("CREATE", ") NOT VALID", "NOT VALID in CREATE TABLE"),
+    ("CREATE", "USING _ AS", "a table access method"),
+    ("CREATE", "RECURSIVE VIEW", "a recursive view"),
+    ("CREATE", "% TYPE", "%TYPE"),
+    ("", "NATIONAL CHARACTER", "NATIONAL CHARACTER"),
+    ("", "NATIONAL CHAR", "NATIONAL CHARACTER"),
+    ("CREATE", "TRANSFORM FOR TYPE", "CREATE FUNCTION … TRANSFORM"),
+    ("CREATE", "AS _ , _", "a function in an object file"),
+    ("", "FROM CURRENT", "SET … FROM CURRENT"),
+    ("SET", "SET CATALOG _", "SET CATALOG"),
+    ("SET", "LOCAL SESSION AUTHORIZATION", "SET LOCAL SESSION AUTHORIZATION"),
+    ("RESET", "TRANSACTION ISOLATION LEVEL", "RESET TRANSACTION ISOLATION LEVEL"),
+    ("PREPARE", "AS TABLE _", "PREPARE … AS TABLE"),
+    ("", "AS SETOF _", "a cast to SETOF"),
+    ("", "IS NOT DOCUMENT", "IS DOCUMENT"),
+    ("", "UESCAPE _", "UESCAPE"),
+    ("", "U & _", "an identifier with Unicode escapes"),
+    ("ALTER TABLE", "TABLE _ *", "a star behind the name of a table"),
+    ("", "FROM _ *", "a star behind the name of a table"),
+    ("", "JOIN _ *", "a star behind the name of a table"),
+    ("ALTER TABLE", "ONLY ( _", "ALTER TABLE ONLY (…)"),
+    ("MERGE", "INSERT DEFAULT VALUES", "INSERT DEFAULT VALUES in MERGE"),
+    ("MERGE", "JOIN", "a join without parentheses as the source of MERGE"),
+    ("MERGE", "_ JOIN", "a join without parentheses as the source of MERGE"),
+    ("MERGE", "_ OUTER JOIN", "a join without parentheses as the source of MERGE"),
+    ("SELECT", "COLLATE _ )", "COLLATE in a column definition list"),
+    ("SELECT", "COLLATE _ ,", "COLLATE in a column definition list"),
+    ("CREATE INDEX", "( _ =", "a parameter of an operator class"),
+    ("CREATE UNIQUE INDEX", "( _ =", "a parameter of an operator class"),
+    ("", "OPERATOR ( _ . _ )", "OPERATOR(…) before its only operand"),
+];
+
+/// As [`CLAUSES`], for what has a grammar of its own: the parser may stop anywhere behind these words.
+const OPENINGS: &[(&str, &str, &str)] = &[
+    ("CREATE", "PARTITION OF", "partitioning"),
+    ("CREATE", ") PARTITION BY", "partitioning"),
+    ("", "XMLEXISTS (", "XMLEXISTS"),
+    ("", "XMLPARSE (", "XMLPARSE"),
+    ("", "XMLROOT (", "XMLROOT"),
+    ("", "XMLSERIALIZE (", "XMLSERIALIZE"),
+    ("", "XMLTABLE (", "XMLTABLE"),
 ];
 
 /// The name of a whole statement that Basalt does not have.
@@ -165,8 +232,10 @@ pub fn clause(error: SqlError, tokens: &[TokenWithSpan], source: &Source<'_>) ->
         let length = words.split(' ').count();
         (place.saturating_sub(length - 1)..=place).any(|start| is_at(start, words))
     };
-    let found = CLAUSES
-        .iter()
-        .find(|(first, words, _)| (first.is_empty() || is_at(0, first)) && stops_in(words));
+    let stops_behind = |words: &str| (0..place).any(|start| is_at(start, words));
+    let begins = |first: &str| first.is_empty() || is_at(0, first);
+    let opening = OPENINGS.iter().find(|(first, words, _)| begins(first) && stops_behind(words));
+    let found = opening
+        .or_else(|| CLAUSES.iter().find(|(first, words, _)| begins(first) && stops_in(words)));
     found.map_or(error, |(_, _, name)| SqlError::unsupported(name))
 }
