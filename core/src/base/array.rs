@@ -69,12 +69,14 @@ pub fn too_many_dimensions(dimensions: usize) -> SqlError {
 
 /// 54000 for more elements than an array may have.
 pub fn check_count(elements: usize) -> SqlResult<()> {
-    if elements <= limits::ARRAY_ELEMENTS_MAX {
-        return Ok(());
-    }
+    if elements <= limits::ARRAY_ELEMENTS_MAX { Ok(()) } else { Err(too_many_elements()) }
+}
+
+/// 54000.
+pub fn too_many_elements() -> SqlError {
     let message =
         format!("array size exceeds the maximum allowed ({})", limits::ARRAY_ELEMENTS_MAX);
-    Err(SqlError::new(SqlState::ProgramLimitExceeded, message))
+    SqlError::new(SqlState::ProgramLimitExceeded, message)
 }
 
 /// See the module. As a slice it is all elements, of whatever dimension.

@@ -2,9 +2,10 @@
 
 use super::cast;
 use super::context::{NoRow, detached};
-use super::function::{Body, Volatility};
+use super::function::{Body, Volatility, by_oid};
+use super::functions::{REGEX_SUBSTRING, SIMILAR_SUBSTRING, SIMILAR_TO_ESCAPE};
 use super::tree::Expr;
-use crate::base::{Datum, SqlState, SqlType};
+use crate::base::{Datum, SqlError, SqlResult, SqlState, SqlType};
 
 /// A value replaces an expression if it is at most so many bytes longer than the constants in it.
 const GROWTH_BYTES_MAX: usize = 256;
@@ -17,7 +18,7 @@ impl Expr {
     /// whose evaluation fails stays as it is and fails when, and only if, it is reached.
     #[must_use]
     pub fn fold(mut self) -> Expr {
-        self.rewrite(&mut |e| fold_node(e));
+        fold_tree(&mut self);
         self
     }
 
@@ -39,13 +40,26 @@ fn is_strict(expr: &Expr) -> bool {
     }
 }
 
-fn fold_node(expr: &mut Expr) {
-    if is_strict(expr) && is_null_by_operand(&expr.children()) {
-        *expr = Expr::null(expr.ty());
-        return;
+/// Folds operands first. Returns whether an operation on constants that fails is left in the tree.
+fn fold_tree(expr: &mut Expr) -> bool {
+    let mut has_failing = false;
+    for child in expr.children_mut() {
+        has_failing |= fold_tree(child);
     }
+    // PostgreSQL computes all constants first, so a NULL does not hide the error of one beside it.
+    if !has_failing && is_strict(expr) && has_null_operand(expr) {
+        *expr = Expr::null(expr.ty());
+        return false;
+    }
+    inline_similar_substring(expr);
+    let fails = fold_node(expr).is_err_and(|error| comes_in_planning(&error));
+    (has_failing || fails) && expr.as_constant().is_none()
+}
+
+/// Folds an operation whose operands are folded. Error: that of evaluating it, which leaves it as it is.
+fn fold_node(expr: &mut Expr) -> SqlResult<()> {
     if !is_immutable_operation(expr) {
-        return;
+        return Ok(());
     }
     match expr {
         Expr::And(operands) => fold_junction(operands, false),
@@ -56,28 +70,46 @@ fn fold_node(expr: &mut Expr) {
         && operands.len() == 1
     {
         *expr = operands.remove(0);
-        return;
+        return Ok(());
     }
     if expr.children().iter().any(|c| c.as_constant().is_none()) {
-        return;
+        return Ok(());
     }
-    let ty = expr.ty();
-    if let Ok(value) = detached(STEPS_MAX, |context| expr.eval(&NoRow, context))
-        && may_replace(&value, expr)
-    {
-        *expr = Expr::Constant { value, ty };
+    let value = detached(STEPS_MAX, |context| expr.eval(&NoRow, context))?;
+    if may_replace(&value, expr) {
+        *expr = Expr::Constant { value, ty: expr.ty() };
     }
+    Ok(())
 }
 
-/// Whether one operand is NULL. The error of an operation on constants beside it is not hidden, as in PostgreSQL.
-fn is_null_by_operand(operands: &[&Expr]) -> bool {
-    let fails = |operand: &&Expr| {
-        is_immutable_operation(operand)
-            && operand.children().iter().all(|c| c.as_constant().is_some())
-            && detached(STEPS_MAX, |context| operand.eval(&NoRow, context))
-                .is_err_and(|error| error.state != SqlState::ProgramLimitExceeded)
+/// Whether PostgreSQL has this error while it plans. It checks domains later, and our limits are not its own.
+fn comes_in_planning(error: &SqlError) -> bool {
+    !matches!(
+        error.state,
+        SqlState::ProgramLimitExceeded | SqlState::CheckViolation | SqlState::NotNullViolation
+    )
+}
+
+fn has_null_operand(expr: &Expr) -> bool {
+    expr.children().iter().any(|operand| operand.as_constant() == Some(&Datum::Null))
+}
+
+/// Turns `substring(text, pattern, escape)` into `substring(text, similar_to_escape(pattern, escape))`, as PostgreSQL's
+/// planner does: a constant pattern is translated once, and a bad escape is an error even where the text is NULL.
+fn inline_similar_substring(expr: &mut Expr) {
+    let Expr::Call { function, args } = expr else { return };
+    if function.oid != SIMILAR_SUBSTRING || args.len() != 3 {
+        return;
+    }
+    let (Some(substring), Some(translate)) = (by_oid(REGEX_SUBSTRING), by_oid(SIMILAR_TO_ESCAPE))
+    else {
+        return;
     };
-    operands.iter().any(|c| c.as_constant() == Some(&Datum::Null)) && !operands.iter().any(fails)
+    let mut pattern = Expr::Call { function: translate, args: args.split_off(1) };
+    // An error comes again when the statement runs.
+    let _ = fold_node(&mut pattern);
+    args.push(pattern);
+    *function = substring;
 }
 
 /// Whether an expression computes its value from its operands alone.

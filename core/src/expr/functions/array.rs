@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use super::{array, check_length, count, elements, integer, text};
-use crate::base::array::{Lengths, check_count};
+use crate::base::array::{Lengths, check_count, too_many_elements};
 use crate::base::{
     Array, Datum, SqlError, SqlResult, SqlState, SqlType, TextStyle, compare, limits, text_format,
 };
@@ -193,23 +193,39 @@ fn filled(args: &[Datum]) -> SqlResult<Datum> {
         };
         elements(args, at)?.iter().map(number).collect()
     };
-    let length = |length: i64| usize::try_from(length).unwrap_or(usize::MAX);
-    let lengths: Vec<usize> = numbers(1)?.into_iter().map(length).collect();
+    let lengths = numbers(1)?;
     // Their number is refused before the bounds are looked at.
     Lengths::new(&vec![1; lengths.len()])?;
-    if args.len() > 2 {
-        let first = numbers(2)?;
-        if first.len() != lengths.len() {
-            return Err(wrong("Low bound array has different size than dimensions array."));
-        }
-        if first.iter().any(|first| *first != 1) {
-            return Err(SqlError::unsupported("an array whose subscripts do not begin at 1"));
-        }
+    let lower_bounds = if args.len() > 2 { numbers(2)? } else { vec![1; lengths.len()] };
+    if lower_bounds.len() != lengths.len() {
+        return Err(wrong("Low bound array has different size than dimensions array."));
     }
-    let lengths = Lengths::new(&lengths)?;
+    let lengths = checked_lengths(&lengths, &lower_bounds)?;
     let value = elements(args, 0)?.first().cloned().unwrap_or(Datum::Null);
     check_length(value.memory_bytes().saturating_mul(lengths.elements()))?;
     Ok(Datum::Array(Array::new(lengths, vec![value; lengths.elements()])))
+}
+
+/// The lengths of a new array. Errors: 54000 for a dimension that is negative or too long, even if another one is empty.
+fn checked_lengths(lengths: &[i64], lower_bounds: &[i64]) -> SqlResult<Lengths> {
+    let fits = |number: i64| i32::try_from(number).is_ok();
+    let mut product = 1;
+    for length in lengths {
+        product *= length;
+        if *length < 0 || !fits(product) {
+            return Err(too_many_elements());
+        }
+    }
+    let checked = Lengths::new(&lengths.iter().map(|length| *length as usize).collect::<Vec<_>>())?;
+    let mut dimensions = lower_bounds.iter().zip(lengths);
+    if let Some((bound, _)) = dimensions.find(|(bound, length)| !fits(*bound + *length)) {
+        let message = format!("array lower bound is too large: {bound}");
+        return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
+    }
+    if checked.elements() > 0 && lower_bounds.iter().any(|bound| *bound != 1) {
+        return Err(SqlError::unsupported("an array whose subscripts do not begin at 1"));
+    }
+    Ok(checked)
 }
 
 /// The number of the range that a value is in, where an array has the lower bounds of all but the first, in their

@@ -20,6 +20,13 @@ const BOOL: SqlType = SqlType::Bool;
 const INT4: SqlType = SqlType::Int4;
 const ARRAY: SqlType = SqlType::TextArray;
 
+/// The oid of `substring(text, regular expression)`.
+pub(in crate::expr) const REGEX_SUBSTRING: u32 = 2073;
+/// The oid of `substring(text, pattern, escape)`.
+pub(in crate::expr) const SIMILAR_SUBSTRING: u32 = 2074;
+/// The oid of `similar_to_escape(pattern, escape)`.
+pub(in crate::expr) const SIMILAR_TO_ESCAPE: u32 = 1986;
+
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
     row(1254, "textregexeq", &[TEXT, TEXT], BOOL, |a, c| is_match(a, false, c)),
@@ -64,12 +71,12 @@ pub(super) static ROWS: &[Function] = &[
     row(6267, "regexp_substr", &[TEXT, TEXT, INT4, INT4], TEXT, regexp_substr),
     row(6268, "regexp_substr", &[TEXT, TEXT, INT4, INT4, TEXT], TEXT, regexp_substr),
     row(6269, "regexp_substr", &[TEXT, TEXT, INT4, INT4, TEXT, INT4], TEXT, regexp_substr),
-    row(2073, "substring", &[TEXT, TEXT], TEXT, |a, c| substring(text(a, 0)?, text(a, 1)?, c)),
-    row(2074, "substring", &[TEXT, TEXT, TEXT], TEXT, |a, c| {
+    row(REGEX_SUBSTRING, "substring", &[TEXT, TEXT], TEXT, |a, c| substring(text(a, 0)?, text(a, 1)?, c)),
+    row(SIMILAR_SUBSTRING, "substring", &[TEXT, TEXT, TEXT], TEXT, |a, c| {
         substring(text(a, 0)?, &similar_to_regex(text(a, 1)?, text(a, 2)?)?, c)
     }),
     row(1987, "similar_to_escape", &[TEXT], TEXT, |a, _| similar_to_regex(text(a, 0)?, "\\").map(Datum::text)),
-    row(1986, "similar_to_escape", &[TEXT, TEXT], TEXT, |a, _| similar_to_regex(text(a, 0)?, text(a, 1)?).map(Datum::text)),
+    row(SIMILAR_TO_ESCAPE, "similar_to_escape", &[TEXT, TEXT], TEXT, |a, _| similar_to_regex(text(a, 0)?, text(a, 1)?).map(Datum::text)),
 ];
 
 fn negated(value: Datum) -> Datum {

@@ -22,6 +22,7 @@ mod time;
 mod trigonometry;
 
 pub(super) use array::ARRAY_TO_STRING;
+pub(super) use matching::{REGEX_SUBSTRING, SIMILAR_SUBSTRING, SIMILAR_TO_ESCAPE};
 pub(super) use size::COLUMN_SIZE;
 pub(super) use text::{lower, upper};
 pub(super) use text_code::BOOL_OUTPUT;

@@ -111,14 +111,14 @@ fn set_lax(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
         return Ok(Datum::Null);
     }
     let creates = args.get(3) != Some(&Datum::Bool(false));
-    if !args[2].is_null() {
-        return at_path(args, &Change::Set { value: jsonb(args, 2)?, creates }, SCALAR);
-    }
     let treatment = match args.get(4) {
         None => "use_json_null",
         Some(Datum::Text(treatment)) => treatment,
-        Some(_) => "",
+        Some(_) => return Err(unknown_treatment()),
     };
+    if !args[2].is_null() {
+        return at_path(args, &Change::Set { value: jsonb(args, 2)?, creates }, SCALAR);
+    }
     match treatment {
         "use_json_null" => at_path(args, &Change::Set { value: Json::Null, creates }, SCALAR),
         "delete_key" => at_path(args, &Change::Delete, "cannot delete path in scalar"),
@@ -129,11 +129,14 @@ fn set_lax(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
                 .with_detail("Exception was raised because null_value_treatment is \"raise_exception\".")
                 .with_hint("To avoid, either change the null_value_treatment argument or ensure that an SQL NULL is not passed."))
         }
-        _ => {
-            let message = "null_value_treatment must be \"delete_key\", \"return_target\", \"use_json_null\", or \"raise_exception\"";
-            Err(invalid_parameter(message))
-        }
+        _ => Err(unknown_treatment()),
     }
+}
+
+fn unknown_treatment() -> SqlError {
+    invalid_parameter(
+        "null_value_treatment must be \"delete_key\", \"return_target\", \"use_json_null\", or \"raise_exception\"",
+    )
 }
 
 /// What `SET value[path] = new` makes of the first argument. What is missing on the way there is made: objects, and arrays

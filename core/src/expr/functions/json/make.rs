@@ -10,7 +10,7 @@
 
 use std::borrow::Cow;
 
-use super::super::{elements, integer, invalid_parameter, text};
+use super::super::{array, integer, invalid_parameter, text};
 use super::{JSON, JSONB, TEXT, TEXTS};
 use crate::base::json::{canonical, write_string};
 use crate::base::style::DateStyle;
@@ -170,22 +170,32 @@ fn build_array(args: &[Datum]) -> SqlResult<String> {
 
 type Pairs<'a> = Vec<(&'a Datum, &'a Datum)>;
 
+const WRONG_DIMENSIONS: &str = "wrong number of array subscripts";
+
+fn wrong_shape(message: &str) -> SqlError {
+    SqlError::new(SqlState::ArraySubscriptError, message)
+}
+
+/// Keys and values in turn, in one dimension or as rows of two.
 fn alternating(args: &[Datum]) -> SqlResult<Pairs<'_>> {
-    let parts = elements(args, 0)?;
-    if parts.len() % 2 == 1 {
-        let message = "array must have even number of elements";
-        return Err(SqlError::new(SqlState::ArraySubscriptError, message));
+    let parts = array(args, 0)?;
+    match *parts.lengths() {
+        [length] if length % 2 == 1 => Err(wrong_shape("array must have even number of elements")),
+        [] | [_] | [_, 2] => Ok(parts.chunks_exact(2).map(|pair| (&pair[0], &pair[1])).collect()),
+        [_, _] => Err(wrong_shape("array must have two columns")),
+        _ => Err(wrong_shape(WRONG_DIMENSIONS)),
     }
-    Ok(parts.chunks_exact(2).map(|pair| (&pair[0], &pair[1])).collect())
 }
 
 fn side_by_side(args: &[Datum]) -> SqlResult<Pairs<'_>> {
-    let (keys, values) = (elements(args, 0)?, elements(args, 1)?);
-    if keys.len() != values.len() {
-        let message = "mismatched array dimensions";
-        return Err(SqlError::new(SqlState::ArraySubscriptError, message));
+    let (keys, values) = (array(args, 0)?, array(args, 1)?);
+    if keys.is_nested() || keys.lengths().len() != values.lengths().len() {
+        return Err(wrong_shape(WRONG_DIMENSIONS));
     }
-    Ok(keys.iter().zip(values).collect())
+    if keys.len() != values.len() {
+        return Err(wrong_shape("mismatched array dimensions"));
+    }
+    Ok(keys.iter().zip(values.iter()).collect())
 }
 
 /// An object of strings.

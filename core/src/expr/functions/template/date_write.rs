@@ -76,10 +76,27 @@ impl<'z> Shown<'z> {
         if self.date.is_some() { shown_year(year).abs() } else { year }
     }
 
-    /// The ISO calendar counts an interval's fields as a date's, as PostgreSQL does.
-    fn iso_days(&self) -> i64 {
-        let (year, month) = (self.year, self.month.max(1));
-        self.date.unwrap_or_else(|| days_from_civil(Civil { year, month, day: self.day }))
+    /// Days since 2000-01-01. An interval's fields are counted as a date's, as PostgreSQL does: month 0 is the December
+    /// before, and the two months before March have 31 and 30 days.
+    fn days(&self) -> i64 {
+        let Shown { year, month, day, .. } = *self;
+        let from = |year, month| days_from_civil(Civil { year, month, day });
+        self.date.unwrap_or_else(|| match month {
+            1.. => from(year, month),
+            -9..=0 => from(year - 1, month + 12),
+            -10 => from(year - 1, 3) - 31,
+            _ => from(year - 1, 3) - 61,
+        })
+    }
+
+    /// The ISO year, which is at most one off the year, however many days an interval has.
+    fn iso_year(&self) -> i64 {
+        iso_week(self.days()).1.clamp(self.year - 1, self.year + 1)
+    }
+
+    /// Days since the ISO year began.
+    fn days_in_iso_year(&self) -> i64 {
+        self.days() - iso_week_start(self.iso_year(), 1)
     }
 }
 
@@ -179,14 +196,11 @@ fn number(part: &FieldPart, shown: &Shown<'_>) -> Option<String> {
         Field::Month => signed(shown.month, 2, part),
         Field::Day => padded(shown.day, 2, part),
         Field::DayOfYear => padded(shown.day_of_year, 3, part),
-        Field::IsoDayOfYear => {
-            let days = shown.iso_days();
-            padded(days - iso_week_start(iso_week(days).1, 1) + 1, 3, part)
-        }
+        Field::IsoDayOfYear => padded(shown.days_in_iso_year() + 1, 3, part),
         Field::Weekday => (shown.weekday() + 1).to_string(),
-        Field::IsoWeekday => iso_weekday(shown.iso_days()).to_string(),
+        Field::IsoWeekday => iso_weekday(shown.days()).to_string(),
         Field::Week => padded((shown.day_of_year - 1) / 7 + 1, 2, part),
-        Field::IsoWeek => padded(iso_week(shown.iso_days()).0, 2, part),
+        Field::IsoWeek => padded(shown.days_in_iso_year() / 7 + 1, 2, part),
         Field::WeekOfMonth => ((shown.day - 1) / 7 + 1).to_string(),
         Field::Quarter if shown.month == 0 => return None,
         Field::Quarter => ((shown.month - 1) / 3 + 1).to_string(),
@@ -199,18 +213,12 @@ fn number(part: &FieldPart, shown: &Shown<'_>) -> Option<String> {
             signed(century, 2, part)
         }
         Field::Year(digits) => year(shown.year, digits),
-        Field::IsoYear(digits) => year(iso_week(shown.iso_days()).1, digits),
+        Field::IsoYear(digits) => year(shown.iso_year(), digits),
         Field::YearWithComma => {
             let year = shown.shown_year(shown.year);
             format!("{},{:03}", year / 1000, year % 1000)
         }
-        Field::Julian => {
-            let days = shown.date.unwrap_or_else(|| {
-                let (year, month, day) = (shown.year, shown.month, shown.day);
-                days_from_civil(Civil { year, month, day })
-            });
-            (days + JULIAN_DAY).to_string()
-        }
+        Field::Julian => (shown.days() + JULIAN_DAY).to_string(),
         _ => return None,
     })
 }

@@ -34,6 +34,8 @@ struct Writer<'p> {
     /// Position behind which closing signs stand.
     count: usize,
     out: String,
+    /// The pattern has asked for a digit behind the last one. PostgreSQL ends the text there.
+    ends_at: Option<usize>,
 }
 
 /// The text of a number by its pattern.
@@ -47,6 +49,9 @@ pub fn write(picture: &Picture, number: &Digits) -> SqlResult<String> {
     let mut writer = Writer::new(picture, digits, number.is_negative, missing);
     for part in &picture.parts {
         writer.part(*part)?;
+    }
+    if let Some(end) = writer.ends_at {
+        writer.out.truncate(end);
     }
     Ok(writer.out)
 }
@@ -86,6 +91,7 @@ impl<'p> Writer<'p> {
             brackets: picture.brackets && (is_negative || !picture.fill),
             count: (picture.whole + picture.fraction + more).saturating_sub(1),
             out: String::new(),
+            ends_at: None,
         }
     }
 
@@ -175,12 +181,18 @@ impl<'p> Writer<'p> {
     }
 
     fn own_digit(&mut self, is_zero: bool) {
-        let Some(digit) = self.digits.get(self.used).copied() else { return };
+        let is_left_out = self.last_relevant.is_some_and(|last| self.used > last) && !is_zero;
+        let Some(digit) = self.digits.get(self.used).copied() else {
+            if !is_left_out {
+                self.ends_at.get_or_insert(self.out.len());
+            }
+            return;
+        };
         if digit == b'.' {
             if !self.point_is_last() || self.picture.fill {
                 self.out.push('.');
             }
-        } else if self.last_relevant.is_some_and(|last| self.used > last) && !is_zero {
+        } else if is_left_out {
             // A zero at the end that FM leaves out.
         } else if self.is_at_hidden_zero() {
             if !self.picture.fill {
