@@ -14,6 +14,7 @@ use super::sequence::check_not_identity;
 use super::statement::{BoundChange, BoundConflict, BoundInsert};
 use super::through_view::Target;
 use super::update::generated_columns;
+use super::values::{ValuesRow, values_plan};
 use super::{At, Binder};
 use crate::base::schema::{ColumnDef, ColumnIndex, TableRef};
 use crate::base::{SqlError, SqlResult, SqlState};
@@ -109,10 +110,10 @@ impl Binder<'_> {
                 ));
             }
             let mut at = At::new(&scope, "VALUES");
-            rows.push(self.given_row(table, targets, &row.content, &mut at)?);
-            at.no_marks()?;
+            let exprs = self.given_row(table, targets, &row.content, &mut at)?;
+            rows.push(ValuesRow::new(exprs, &mut at));
         }
-        Ok(Logical::Values { width: table.columns.len(), rows })
+        Ok(values_plan(table.columns.len(), rows))
     }
 
     /// The values of all columns, of which the statement gives some.

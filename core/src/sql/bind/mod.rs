@@ -53,6 +53,7 @@ mod truncate;
 mod types;
 mod update;
 mod user_type;
+mod values;
 mod view;
 mod view_text;
 mod window;

@@ -9,6 +9,7 @@ use sqlparser::ast::{
 };
 
 use super::scope::{Scope, ScopeColumn, ScopeTable};
+use super::values::{ValuesRow, values_plan};
 use super::{At, Binder, BoundSubquery, CommonTable, SUBQUERY_PARAM, SubqueryBody};
 use crate::base::{Datum, SqlError, SqlResult, SqlState, SqlType};
 use crate::expr::window::WindowFunction;
@@ -305,11 +306,11 @@ impl Binder<'_> {
         for row in &values.rows {
             super::select::check_target_count(row.content.len())?;
             let mut at = At::new(&scope, "VALUES");
-            rows.push(self.exprs(&row.content, &mut at)?);
-            at.no_marks()?;
+            rows.push(ValuesRow::new(self.exprs(&row.content, &mut at)?, &mut at));
         }
-        let width = rows.first().map_or(0, Vec::len);
-        if rows.iter().any(|row| row.len() != width) {
+        let has_marks = rows.iter().any(ValuesRow::has_marks);
+        let width = rows.first().map_or(0, |row| row.exprs.len());
+        if rows.iter().any(|row| row.exprs.len() != width) {
             return Err(SqlError::new(
                 SqlState::SyntaxError,
                 "VALUES lists must all be the same length",
@@ -317,8 +318,10 @@ impl Binder<'_> {
         }
         let mut columns = Vec::with_capacity(width);
         for index in 0..width {
-            let mut cells: Vec<&mut Expr> = rows.iter_mut().map(|row| &mut row[index]).collect();
-            let ty = if cells.iter().all(|cell| cell.ty() == SqlType::Unknown) {
+            let mut cells: Vec<&mut Expr> =
+                rows.iter_mut().map(|row| &mut row.exprs[index]).collect();
+            // Only the literals of a plain list can get their type later.
+            let ty = if !has_marks && cells.iter().all(|cell| cell.ty() == SqlType::Unknown) {
                 SqlType::Unknown
             } else {
                 self.exprs.unify("VALUES", &mut cells)?
@@ -326,7 +329,7 @@ impl Binder<'_> {
             let name = format!("column{}", index + 1);
             columns.push(ResultColumn { name, ty, typmod: -1, origin: None });
         }
-        Ok(BoundQuery { plan: Logical::Values { width, rows }, columns })
+        Ok(BoundQuery { plan: values_plan(width, rows), columns })
     }
 
     /// ORDER BY, LIMIT and OFFSET over the output columns of a query.
