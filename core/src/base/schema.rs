@@ -80,14 +80,18 @@ pub enum RelationKind {
     /// It has no rows: whoever reads it runs its query.
     View(ViewDef),
     /// It has the rows that its query had when it was last refreshed.
-    MaterializedView(ViewDef),
+    MaterializedView {
+        view: ViewDef,
+        /// False after `WITH NO DATA`: it cannot be read until it is refreshed.
+        is_populated: bool,
+    },
 }
 
 impl RelationKind {
     /// The query of a view, materialized or not.
     pub fn query_mut(&mut self) -> Option<&mut ViewDef> {
         match self {
-            RelationKind::View(view) | RelationKind::MaterializedView(view) => Some(view),
+            RelationKind::View(view) | RelationKind::MaterializedView { view, .. } => Some(view),
             RelationKind::Table | RelationKind::Sequence(_) => None,
         }
     }
@@ -364,17 +368,22 @@ impl TableDef {
         }
     }
 
+    /// False for a materialized view that is `WITH NO DATA`.
+    pub fn is_populated(&self) -> bool {
+        !matches!(self.kind, RelationKind::MaterializedView { is_populated: false, .. })
+    }
+
     /// The query of a view, materialized or not.
     pub fn query(&self) -> Option<&ViewDef> {
         match &self.kind {
-            RelationKind::View(view) | RelationKind::MaterializedView(view) => Some(view),
+            RelationKind::View(view) | RelationKind::MaterializedView { view, .. } => Some(view),
             RelationKind::Table | RelationKind::Sequence(_) => None,
         }
     }
 
     /// Whether it has rows of its own, and may have indexes.
     pub fn has_rows(&self) -> bool {
-        matches!(self.kind, RelationKind::Table | RelationKind::MaterializedView(_))
+        matches!(self.kind, RelationKind::Table | RelationKind::MaterializedView { .. })
     }
 
     /// Whether a transaction that has used the table under the definition `before` can go on under this one. Compatible are

@@ -143,8 +143,8 @@ impl Wire for RelationKind {
                 w.u8(2);
                 view.write(w);
             }
-            RelationKind::MaterializedView(view) => {
-                w.u8(3);
+            RelationKind::MaterializedView { view, is_populated } => {
+                w.u8(if *is_populated { 3 } else { 4 });
                 view.write(w);
             }
         }
@@ -154,7 +154,9 @@ impl Wire for RelationKind {
             0 => RelationKind::Table,
             1 => RelationKind::Sequence(Wire::read(r)?),
             2 => RelationKind::View(Wire::read(r)?),
-            3 => RelationKind::MaterializedView(Wire::read(r)?),
+            tag @ (3 | 4) => {
+                RelationKind::MaterializedView { view: Wire::read(r)?, is_populated: tag == 3 }
+            }
             tag => return r.unknown_tag(tag),
         })
     }

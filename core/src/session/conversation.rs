@@ -18,6 +18,7 @@ use super::command;
 use super::cursors::Cursors;
 use super::engine::{Engine, Notice, Role, SessionContext, session_values};
 use super::execution::{self, Execution};
+use super::planning::check_populated;
 use super::rows::ResultFormats;
 use super::settings::{self, Fixed, Settings};
 use super::statement::{Portals, Statements};
@@ -347,9 +348,10 @@ impl<E: Engine> Conversation<E> {
         self.check_writable(prepared)
     }
 
-    /// As [`Conversation::check_block`]; `25006` for a statement that writes or locks while the session only reads.
+    /// As [`Conversation::check_block`] and [`check_populated`]; `25006` for a statement that writes or locks while the session only reads.
     pub(super) fn check_writable(&mut self, prepared: &Prepared) -> SqlResult<()> {
         self.check_block(prepared)?;
+        check_populated(prepared)?;
         if prepared.touches.reads.iter().any(|table| SHOWS_SESSION.contains(&table.0)) {
             let statements = self.statements.rows();
             let cursors = self.portals.rows().into_iter().chain(self.cursors.rows()).collect();

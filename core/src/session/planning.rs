@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::conversation::Conversation;
 use super::engine::{Engine, SessionContext, depends_on_schema};
 use super::temporary;
-use crate::base::{CatalogVersion, Datum, SqlError, SqlResult, SqlType};
+use crate::base::{CatalogVersion, Datum, SqlError, SqlResult, SqlState, SqlType};
 use crate::seam::Mono;
 use crate::sql::parse::{self, SessionStmt};
 use crate::sql::plan::{Plan, Prepared};
@@ -45,7 +45,13 @@ impl<E: Engine> Conversation<E> {
                 self.renew_catalog(&error).await?;
                 self.plan_now(sql, types)
             }
-            planned => planned,
+            Ok(prepared) => {
+                let Err(doubt) = check_populated(&prepared) else { return Ok(prepared) };
+                // Another instance may have refreshed the view just now.
+                self.renew_catalog(&doubt).await?;
+                self.plan_now(sql, types)
+            }
+            failed => failed,
         }
     }
 
@@ -92,6 +98,17 @@ impl<E: Engine> Conversation<E> {
         same_shape(prepared, &new)?;
         Ok(new)
     }
+}
+
+/// `55000` for a statement that reads the rows of a materialized view that is `WITH NO DATA`.
+pub(super) fn check_populated(prepared: &Prepared) -> SqlResult<()> {
+    let Some(view) = &prepared.touches.unpopulated_view else { return Ok(()) };
+    if matches!(prepared.plan, Plan::Ddl(..) | Plan::Explain(_)) {
+        return Ok(());
+    }
+    let message = format!("materialized view \"{view}\" has not been populated");
+    Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+        .with_hint("Use the REFRESH MATERIALIZED VIEW command."))
 }
 
 /// For how long a statement is planned anew when its tables are redefined: as long as a change may be on its way

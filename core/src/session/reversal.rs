@@ -140,6 +140,12 @@ fn of_alteration(
             steps
         }
         TableAlteration::ValidateConstraint(_) => Vec::new(),
+        TableAlteration::SetPopulated(_) => {
+            // Only its change of the catalog is run: the rows come back with the transaction.
+            let data = if table.is_populated() { "DATA" } else { "NO DATA" };
+            let back = format!("REFRESH MATERIALIZED VIEW {} WITH {data}", qualified(schema, name));
+            vec![Reversal::Statement(back)]
+        }
         _ => return None,
     })
 }

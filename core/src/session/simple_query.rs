@@ -142,15 +142,15 @@ impl<E: Engine> Conversation<E> {
             return Ok(made);
         };
         if let Some(clear) = &filling.clear {
-            // Nobody sees it empty in between.
-            self.begin_implicitly();
+            // Nobody sees it empty in between, unless it was before.
+            if filling.undo.is_none() {
+                self.begin_implicitly();
+            }
             self.run_own(clear).await?;
-            self.run_own(&filling.insert).await?;
-            return Ok(made);
         }
         match (self.run_own(&filling.insert).await, &filling.undo) {
-            (Ok(Tag { rows, .. }), Some(_)) => Ok(Tag { words: "SELECT", rows }),
-            (Ok(_), None) => Ok(made),
+            (Ok(_), _) if filling.clear.is_some() => Ok(made),
+            (Ok(Tag { rows, .. }), _) => Ok(Tag { words: "SELECT", rows }),
             (Err(error), Some(undo)) if self.block.is_none() => {
                 // The client is told of the first error.
                 let _ = self.run_own(undo).await;

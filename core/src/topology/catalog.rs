@@ -292,7 +292,7 @@ pub fn kind_word(table: &TableDef) -> &'static str {
         RelationKind::Table => "table",
         RelationKind::Sequence(_) => "sequence",
         RelationKind::View(_) => "view",
-        RelationKind::MaterializedView(_) => "materialized view",
+        RelationKind::MaterializedView { .. } => "materialized view",
     }
 }
 

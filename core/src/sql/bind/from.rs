@@ -320,6 +320,9 @@ impl Binder<'_> {
         }
         if let Relation::Table(table) = &relation {
             self.touches.reads_sequence |= table.sequence().is_some();
+            if !table.is_populated() {
+                self.touches.unpopulated_view.get_or_insert_with(|| table.name.clone());
+            }
             if let Some(view) = table.view() {
                 let bound = self.view_query(table, view)?;
                 let (plan, mut scope) = self.aliased(bound, &table.name, alias)?;

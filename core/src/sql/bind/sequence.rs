@@ -234,7 +234,7 @@ pub(super) fn check_not_identity(column: &ColumnDef) -> SqlResult<()> {
 pub(super) fn check_changeable(table: &TableRef) -> SqlResult<()> {
     match table.kind {
         // Whose rows the session itself changes, see `Touches::changes_view`.
-        RelationKind::Table | RelationKind::MaterializedView(_) => Ok(()),
+        RelationKind::Table | RelationKind::MaterializedView { .. } => Ok(()),
         RelationKind::Sequence(_) => {
             let message = format!("cannot change sequence \"{}\"", table.name);
             Err(SqlError::new(SqlState::WrongObjectType, message))

@@ -12,7 +12,7 @@ use crate::sql::catalog::Relation;
 use crate::sql::parse::CreateTableAsStmt;
 use crate::sql::parse::names::QualifiedName;
 use crate::sql::plan::{Ddl, Filling};
-use crate::topology::ddl::{CreateTableRequest, DdlRequest};
+use crate::topology::ddl::{CreateTableRequest, DdlRequest, TableAlteration};
 
 const TAG: &str = "CREATE TABLE AS";
 
@@ -56,7 +56,11 @@ impl Binder<'_> {
             true => {
                 let query = named_query(query, &bound.columns, &request.columns);
                 let view = self.view_def(query);
-                DdlRequest::CreateMaterializedView { table: request, view }
+                DdlRequest::CreateMaterializedView {
+                    table: request,
+                    view,
+                    is_populated: stmt.with_data,
+                }
             }
             false => DdlRequest::CreateTable(request),
         };
@@ -71,7 +75,7 @@ impl Binder<'_> {
             Relation::Virtual(_) => None,
         };
         let found = table.and_then(|table| match &table.kind {
-            RelationKind::MaterializedView(view) => Some((table, view)),
+            RelationKind::MaterializedView { view, .. } => Some((table, view)),
             _ => None,
         });
         let Some((table, view)) = found else {
@@ -80,12 +84,18 @@ impl Binder<'_> {
         };
         let name = format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
         let query = if with_data { &*view.query } else { "SELECT WHERE false" };
+        let populates = with_data && !table.is_populated();
         let filling = Filling {
             clear: Some(format!("DELETE FROM {name}")),
             insert: format!("INSERT INTO {name} {query}"),
-            undo: None,
+            undo: populates.then(|| format!("REFRESH MATERIALIZED VIEW {name} WITH NO DATA")),
         };
+        let request = (with_data != table.is_populated()).then(|| {
+            self.touches.alters.push(table.id);
+            let alterations = vec![TableAlteration::SetPopulated(with_data)];
+            DdlRequest::AlterTable(self.alter_request(table, false, alterations))
+        });
         let tag = "REFRESH MATERIALIZED VIEW";
-        Ok(Ddl { filling: Some(filling), ..Ddl::none(tag, Vec::new()) })
+        Ok(Ddl { request, filling: Some(filling), ..Ddl::none(tag, Vec::new()) })
     }
 }

@@ -29,11 +29,11 @@ pub enum OnCommit {
 /// How a table gets the rows of a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filling {
-    /// The `DELETE` that comes first, in one transaction with the `INSERT`; none for a new table.
+    /// The `DELETE` that comes first; none for a new table.
     pub clear: Option<String>,
     /// The `INSERT`, which means the same in every session.
     pub insert: String,
-    /// The `DROP` of a new table, for when that fails.
+    /// For when that fails: the `DROP` of a new table, or what makes a materialized view unreadable again.
     pub undo: Option<String>,
 }
 

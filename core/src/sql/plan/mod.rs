@@ -142,6 +142,8 @@ pub struct Touches {
     pub reads_sequence: bool,
     /// The materialized view whose rows it changes: only `REFRESH` may.
     pub changes_view: Option<String>,
+    /// A materialized view that it reads and that is `WITH NO DATA`: the statement can be planned, but not run.
+    pub unpopulated_view: Option<String>,
     /// `FOR UPDATE`, `FOR SHARE` and the like: the rows it finds are locked for its transaction.
     pub locks_rows: Option<RowLock>,
     /// `NOWAIT`: where one of them is locked, the statement fails.

@@ -115,6 +115,7 @@ impl Resolver<'_> {
             TableAlteration::ValidateConstraint(name) => {
                 return validate(draft, name, self.has_several_sets);
             }
+            TableAlteration::SetPopulated(to) => return set_populated(table, *to),
             TableAlteration::OwnerTo(owner) => {
                 // The right to alter a table is not one to have it.
                 self.catalog.check(self.by, Access::GrantOn(table))?;
@@ -534,12 +535,24 @@ fn check_fits(table: &TableDef, alteration: &TableAlteration) -> SqlResult<()> {
         alteration,
         TableAlteration::RenameTo(_) | TableAlteration::OwnerTo(_) | TableAlteration::SetSchema(_)
     ) || (table.query().is_some()
-        && matches!(alteration, TableAlteration::RenameColumn { .. }));
+        && matches!(
+            alteration,
+            TableAlteration::RenameColumn { .. } | TableAlteration::SetPopulated(_)
+        ));
     if fits_all || table.kind == RelationKind::Table {
         return Ok(());
     }
     let message = format!("\"{}\" is not a table", table.name);
     Err(SqlError::new(SqlState::WrongObjectType, message))
+}
+
+/// Returns whether that is a change.
+fn set_populated(table: &mut TableDef, to: bool) -> SqlResult<bool> {
+    let RelationKind::MaterializedView { is_populated, .. } = &mut table.kind else {
+        let message = format!("\"{}\" is not a materialized view", table.name);
+        return Err(SqlError::new(SqlState::WrongObjectType, message));
+    };
+    Ok(std::mem::replace(is_populated, to) != to)
 }
 
 fn rename_column(table: &mut TableDef, from: &str, to: &str) -> SqlResult<()> {

@@ -535,7 +535,7 @@ fn check_kind(kind: ObjectKind, table: &TableDef) -> SqlResult<()> {
         RelationKind::Table => kind == ObjectKind::Table,
         RelationKind::Sequence(_) => kind == ObjectKind::Sequence,
         RelationKind::View(_) => kind == ObjectKind::View,
-        RelationKind::MaterializedView(_) => kind == ObjectKind::MaterializedView,
+        RelationKind::MaterializedView { .. } => kind == ObjectKind::MaterializedView,
     };
     if fits { Ok(()) } else { Err(other_kind(kind, &table.name, kind_word(table))) }
 }

@@ -46,6 +46,7 @@ pub enum DdlRequest {
     CreateMaterializedView {
         table: CreateTableRequest,
         view: ViewDef,
+        is_populated: bool,
     },
     Comment(CommentRequest),
     /// `CREATE SCHEMA`.
@@ -444,6 +445,8 @@ pub enum TableAlteration {
         cascade: bool,
     },
     ValidateConstraint(String),
+    /// Whether a materialized view can be read from now on.
+    SetPopulated(bool),
     OwnerTo(UserId),
     SetSchema(String),
 }
@@ -622,8 +625,8 @@ impl Wire for DdlRequest {
                 name.write(w);
                 alteration.write(w);
             }
-            DdlRequest::CreateMaterializedView { table, view } => {
-                w.u8(14);
+            DdlRequest::CreateMaterializedView { table, view, is_populated } => {
+                w.u8(if *is_populated { 14 } else { 30 });
                 table.write(w);
                 view.write(w);
             }
@@ -691,9 +694,11 @@ impl Wire for DdlRequest {
             },
             12 => DdlRequest::AlterType { name: Wire::read(r)?, alteration: Wire::read(r)? },
             13 => DdlRequest::CreateDomain(Wire::read(r)?),
-            14 => {
-                DdlRequest::CreateMaterializedView { table: Wire::read(r)?, view: Wire::read(r)? }
-            }
+            tag @ (14 | 30) => DdlRequest::CreateMaterializedView {
+                table: Wire::read(r)?,
+                view: Wire::read(r)?,
+                is_populated: tag == 14,
+            },
             15 => DdlRequest::Comment(Wire::read(r)?),
             16 => DdlRequest::SetAside { drop: Wire::read(r)?, schema: Wire::read(r)? },
             17 => DdlRequest::BringBack { schema: Wire::read(r)?, origins: Wire::read(r)? },
@@ -812,6 +817,7 @@ wire_enum!(TableAlteration {
     13 = AddConstraint(constraint),
     14 = DropConstraint { name, if_exists, cascade },
     15 = ValidateConstraint(name),
+    30 = SetPopulated(is_populated),
     16 = SetColumnAside { column, aside },
     17 = BringColumnBack { aside, column },
     18 = DropColumnSetAside { aside },

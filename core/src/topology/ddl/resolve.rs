@@ -73,8 +73,8 @@ impl Resolver<'_> {
             DdlRequest::CreateSequence(request) => self.create_sequence(request),
             DdlRequest::AlterSequence(request) => self.alter_sequence(request),
             DdlRequest::CreateView(request) => self.create_view(request),
-            DdlRequest::CreateMaterializedView { table, view } => {
-                self.create_materialized_view(table, view)
+            DdlRequest::CreateMaterializedView { table, view, is_populated } => {
+                self.create_materialized_view(table, view, *is_populated)
             }
             DdlRequest::Comment(request) => self.comment(request),
             DdlRequest::CreateNamespace { name, owner, if_not_exists } => {

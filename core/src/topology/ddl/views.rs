@@ -73,11 +73,12 @@ impl Resolver<'_> {
         &mut self,
         table: &CreateTableRequest,
         view: &ViewDef,
+        is_populated: bool,
     ) -> SqlResult<Option<SchemaOp>> {
         let ops = self.create_table(table)?.into_iter().flat_map(|op| op.each().to_vec());
         let with_query = |op: SchemaOp| match op {
             SchemaOp::CreateTable(created) => {
-                let kind = RelationKind::MaterializedView(view.clone());
+                let kind = RelationKind::MaterializedView { view: view.clone(), is_populated };
                 SchemaOp::CreateTable(Arc::new(TableDef { kind, ..TableDef::clone(&created) }))
             }
             other => other,

@@ -235,6 +235,7 @@ struct Class<'a> {
     /// PostgreSQL observes foreign keys by triggers on both tables, and psql looks for the keys where there are some.
     has_foreign_keys: bool,
     has_index: bool,
+    is_populated: bool,
     persistence: char,
     acl: Datum,
 }
@@ -260,13 +261,14 @@ fn classes(view: &View<'_>) -> Vec<Vec<Datum>> {
                 RelationKind::Table => 'r',
                 RelationKind::Sequence(_) => 'S',
                 RelationKind::View(_) => 'v',
-                RelationKind::MaterializedView(_) => 'm',
+                RelationKind::MaterializedView { .. } => 'm',
             },
             columns: attribute_count(table),
             checks: table.constraints.checks.len(),
             has_foreign_keys: !table.constraints.foreign_keys.is_empty()
                 || !table.constraints.referenced_by.is_empty(),
             has_index: !indexes.is_empty(),
+            is_populated: table.is_populated(),
             persistence,
             acl: table_acl(&view.ring.catalog.users, table),
         }));
@@ -282,6 +284,7 @@ fn classes(view: &View<'_>) -> Vec<Vec<Datum>> {
                 checks: 0,
                 has_foreign_keys: false,
                 has_index: false,
+                is_populated: true,
                 persistence,
                 acl: Datum::Null,
             })
@@ -299,6 +302,7 @@ fn classes(view: &View<'_>) -> Vec<Vec<Datum>> {
             checks: 0,
             has_foreign_keys: false,
             has_index: false,
+            is_populated: true,
             persistence: 'p',
             acl: Datum::Null,
         })
@@ -315,6 +319,7 @@ fn classes(view: &View<'_>) -> Vec<Vec<Datum>> {
             checks: 0,
             has_foreign_keys: false,
             has_index: false,
+            is_populated: true,
             persistence: 'p',
             acl: Datum::Null,
         })
@@ -365,7 +370,7 @@ fn class(c: &Class<'_>) -> Vec<Datum> {
         no.clone(),
         no.clone(),
         no.clone(),
-        Datum::Bool(true),
+        Datum::Bool(c.is_populated),
         letter(if matches!(c.kind, 'r' | 'm') && c.oid >= TableId::FIRST_USER.0 {
             'd'
         } else {
@@ -679,7 +684,7 @@ fn pg_indexes(view: &View<'_>) -> Vec<Vec<Datum>> {
 
 fn pg_matviews(view: &View<'_>) -> Vec<Vec<Datum>> {
     let users = &view.ring.catalog.users;
-    let is_materialized = |t: &&TableDef| matches!(t.kind, RelationKind::MaterializedView(_));
+    let is_materialized = |t: &&TableDef| matches!(t.kind, RelationKind::MaterializedView { .. });
     let row = |table: &TableDef| {
         vec![
             text(table.schema.as_str()),
@@ -687,7 +692,7 @@ fn pg_matviews(view: &View<'_>) -> Vec<Vec<Datum>> {
             text(users.get(table.owner).map_or("", |u| u.name.as_str())),
             Datum::Null,
             Datum::Bool(!table.indexes.is_empty()),
-            Datum::Bool(true),
+            Datum::Bool(table.is_populated()),
             text_or_null(table.query().map(view_definition)),
         ]
     };
