@@ -8,7 +8,9 @@ use crate::connection::{Answer, Column, Failure};
 const FIRST_USER_OID: u32 = 16384;
 /// The server was told to stop: it took longer than it may.
 const CANCELED: &str = "57014";
-pub const UNSUPPORTED: &str = "0A000";
+const UNSUPPORTED: &str = "0A000";
+const UNTYPED_INPUT: &str = "could not determine polymorphic type because input has type unknown";
+const FLOATS: [u32; 2] = [700, 701];
 const BPCHAR: u32 = 1042;
 const INT4_ARRAY: u32 = 1007;
 const ENDS: [&str; 3] =
@@ -109,9 +111,10 @@ struct ExplainedByText {
 
 static EXPLAINED_BY_TEXT: &[ExplainedByText] = &[
     ExplainedByText {
-        reason: "PostgreSQL looks min() and max() up by a query that takes over WITH TIES, and finds several",
+        reason: "PostgreSQL looks min(), max() and their Boolean forms up by a query that takes over WITH TIES, and finds several",
         is_such: |text| {
-            text.contains("with ties") && (text.contains("min(") || text.contains("max("))
+            let extremes = ["min(", "max(", "bool_and(", "bool_or(", "every("];
+            text.contains("with ties") && extremes.iter().any(|call| text.contains(call))
         },
         postgres: Some("21000"),
         basalt: None,
@@ -135,12 +138,6 @@ static EXPLAINED_BY_TEXT: &[ExplainedByText] = &[
         basalt: Some("23505"),
     },
     ExplainedByText {
-        reason: "whether the escape of substring() is looked at where the text is NULL is open",
-        is_such: |text| text.contains("\"substring\"(") && text.contains(" from edge "),
-        postgres: Some("22025"),
-        basalt: None,
-    },
-    ExplainedByText {
         reason: "PostgreSQL's avg() of floats also adds up squares, which overflow where the average does not",
         is_such: |text| text.contains("avg(") && text.contains("'1e308'::float8"),
         postgres: Some("22003"),
@@ -157,7 +154,7 @@ fn frees_and_inserts(text: &str) -> bool {
 static EXPLAINED: &[Explained] = &[
     Explained {
         reason: "Basalt refuses a feature by its name (0A000)",
-        applies: |_, basalt, _| basalt.sqlstate() == Some(UNSUPPORTED),
+        applies: |_, basalt, _| refuses_feature(basalt),
     },
     Explained {
         reason: "PostgreSQL takes longer than a statement may",
@@ -174,7 +171,8 @@ static EXPLAINED: &[Explained] = &[
         reason: "an array of a domain is one of its base type in Basalt, and can be compared with others",
         applies: |postgres, basalt, difference| match difference {
             Difference::Types => postgres.columns.iter().zip(&basalt.columns).all(|(a, b)| {
-                a.type_oid == b.type_oid || a.type_oid >= FIRST_USER_OID && b.type_oid == INT4_ARRAY
+                a.type_oid.min(FIRST_USER_OID) == b.type_oid.min(FIRST_USER_OID)
+                    || a.type_oid >= FIRST_USER_OID && b.type_oid == INT4_ARRAY
             }),
             Difference::Failure { postgres: Some(state), .. } if state == "42883" => {
                 let names_array = |failure: &Failure| failure.message.contains("small_number[]");
@@ -186,8 +184,11 @@ static EXPLAINED: &[Explained] = &[
     Explained {
         reason: "which of several mistakes is reported is open, where one is a misplaced aggregate",
         applies: |postgres, basalt, _| {
-            postgres.sqlstate() == Some("42803")
-                && matches!(basalt.sqlstate(), Some("42P20" | "42725"))
+            let is_misplaced = |answer: &Answer| answer.sqlstate() == Some("42803");
+            let is_untyped = |answer: &Answer| says(answer, |message| message == UNTYPED_INPUT);
+            is_misplaced(postgres)
+                && (matches!(basalt.sqlstate(), Some("42P20" | "42725")) || is_untyped(basalt))
+                || is_misplaced(basalt) && is_untyped(postgres)
         },
     },
     Explained {
@@ -215,8 +216,7 @@ static EXPLAINED: &[Explained] = &[
     Explained {
         reason: "PostgreSQL takes nearly any text for a time zone as POSIX has them",
         applies: |postgres, basalt, _| {
-            let unknown = |failure: &Failure| failure.message.starts_with("time zone \"");
-            postgres.sqlstate() != basalt.sqlstate() && basalt.failure.as_ref().is_some_and(unknown)
+            postgres.sqlstate() != basalt.sqlstate() && refuses_time_zone(basalt)
         },
     },
     Explained {
@@ -228,18 +228,53 @@ static EXPLAINED: &[Explained] = &[
     },
 ];
 
-/// The errors about values (SQLSTATE 22xxx, too large, a bad template, or of a kind that a function does not take), if both refuse some or one does: PostgreSQL computes constants while it
-/// plans, also those that are not reached, and leaves out what NULL makes of no account.
+fn says(answer: &Answer, is_such: impl Fn(&str) -> bool) -> bool {
+    answer.failure.as_ref().is_some_and(|failure| is_such(&failure.message))
+}
+
+/// Whether Basalt lacks a feature. Other errors with this SQLSTATE are PostgreSQL's own, about values: `cannot convert NaN
+/// to bigint`.
+fn refuses_feature(basalt: &Answer) -> bool {
+    basalt.sqlstate() == Some(UNSUPPORTED)
+        && says(basalt, |message| message.ends_with(" is not supported"))
+}
+
+fn refuses_time_zone(basalt: &Answer) -> bool {
+    says(basalt, |message| message.starts_with("time zone \""))
+}
+
+/// Whether PostgreSQL refuses a statement with this SQLSTATE, and Basalt does so too, or refuses a feature or a time zone.
+pub fn both_refuse([postgres, basalt]: &[Answer; 2], state: &str) -> bool {
+    postgres.sqlstate() == Some(state)
+        && (basalt.sqlstate() == Some(state)
+            || refuses_feature(basalt)
+            || refuses_time_zone(basalt))
+}
+
+/// The errors about values (SQLSTATE 22xxx, too large, a bad template, outside a domain, or of a kind that a function does
+/// not take), if both refuse some or one does: PostgreSQL computes constants while it plans, also those that are not
+/// reached, and leaves out what NULL makes of no account.
 pub fn may_be_order_of_errors(difference: &Difference) -> Vec<&str> {
     let Difference::Failure { postgres, basalt } = difference else { return Vec::new() };
     let states: Vec<&str> = postgres.iter().chain(basalt).map(String::as_str).collect();
     let both_fail = states.len() == 2;
     let is_about_value = |state: &&str| {
         state.starts_with("22")
-            || *state == "54000"
-            || both_fail && ["42601", UNSUPPORTED].contains(state)
+            || ["54000", UNSUPPORTED].contains(state)
+            || both_fail && ["42601", "23514"].contains(state)
     };
     if states.iter().all(is_about_value) { states } else { Vec::new() }
+}
+
+/// PostgreSQL's answer as a literal, where both answer with one float and these differ in their last digits only.
+pub fn nearby_float([postgres, basalt]: &[Answer; 2]) -> Option<String> {
+    let ([column], [row]) = (postgres.columns.as_slice(), postgres.rows.as_slice()) else {
+        return None;
+    };
+    let ty = ["float4", "float8"][FLOATS.iter().position(|oid| *oid == column.type_oid)?];
+    let is_near = postgres.rows != basalt.rows && normal_rows(postgres) == normal_rows(basalt);
+    let value = Answer::values(row).pop().flatten().filter(|_| is_near)?;
+    Some(format!("'{value}'::{ty}"))
 }
 
 /// Why a difference is none, if there is a reason.
@@ -260,10 +295,23 @@ pub fn explanation(
             "the last digit of a cube root is the mathematical library's, also within a text",
         );
     }
+    if overflows_last_bucket(statement, postgres) {
+        return Some(
+            "PostgreSQL 15's width_bucket() rounds a numeric in the last bucket up to the one behind it, which is no integer",
+        );
+    }
     by_text.map(|row| row.reason).or_else(|| {
         let mut rows = EXPLAINED.iter();
         rows.find(|row| (row.applies)(postgres, basalt, difference)).map(|row| row.reason)
     })
+}
+
+/// Whether PostgreSQL finds no integer for a bucket among as many as there are integers, with a bound that has more digits
+/// than its division.
+fn overflows_last_bucket(statement: &str, postgres: &Answer) -> bool {
+    let parts = ["width_bucket(", "'99999999999999999999999999'::numeric", "2147483647"];
+    says(postgres, |message| message == "integer out of range")
+        && parts.iter().all(|part| statement.contains(part))
 }
 
 /// All values as one text, in which no number has more than twelve digits in a row.
@@ -281,7 +329,6 @@ fn without_last_digits(answer: &Answer) -> String {
 
 /// The rows, sorted, with one form for equal numbers.
 fn normal_rows(answer: &Answer) -> Vec<Vec<Option<String>>> {
-    const FLOATS: [u32; 2] = [700, 701];
     let normal = |(value, column): (Option<String>, &Column)| {
         let value = value?;
         // Values of several lengths come together only where the column has none.

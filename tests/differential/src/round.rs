@@ -240,6 +240,10 @@ fn note(
         report.explain("which of several errors comes first is open", &answers[1]);
         return Ok(());
     }
+    if is_by_last_digit(servers, &case, &difference)? {
+        report.explain("the last digit of a float is the mathematical library's, and with PostgreSQL's the rest is the same", &answers[1]);
+        return Ok(());
+    }
     let text = case.texts(is_transaction).join(";\n");
     let mut script = String::new();
     for table in tables.iter().filter(|table| names(&text, table.name)) {
@@ -252,38 +256,76 @@ fn note(
     Ok(())
 }
 
+/// A statement that selects one value.
+struct Selection<'a> {
+    select: &'a str,
+    value: &'a Tree,
+    behind: String,
+}
+
+impl<'a> Selection<'a> {
+    fn of(case: &'a Case) -> Option<Selection<'a>> {
+        let Tree::Node(_, parts) = case.statements().last()? else { return None };
+        let [Tree::Text(select), value, behind @ ..] = parts.as_slice() else { return None };
+        Some(Selection { select, value, behind: behind.iter().map(Tree::to_string).collect() })
+    }
+
+    /// The statement with another value.
+    fn with(&self, value: &Tree) -> String {
+        format!("{}{value}{}", self.select, self.behind)
+    }
+
+    /// The answers for each value within the selected one.
+    fn ask_parts(&self, servers: &mut Servers) -> Result<Vec<(&'a Tree, [Answer; 2])>> {
+        let parts: Vec<&Tree> = self.value.values().into_iter().skip(1).collect();
+        let texts: Vec<String> = parts.iter().map(|part| self.with(part)).collect();
+        Ok(parts.into_iter().zip(servers.run(&texts)?).collect())
+    }
+}
+
 /// Whether each error is that of a part of the statement on which both servers agree. Where both fail, one of the errors may
-/// be that of the whole, once a part that fails otherwise is taken out of it.
+/// be that of the whole, once the parts that fail otherwise are taken out of it.
 fn is_order_of_errors(servers: &mut Servers, case: &Case, difference: &Difference) -> Result<bool> {
     let states = compare::may_be_order_of_errors(difference);
-    if states.is_empty() {
+    let Some(selection) = Selection::of(case).filter(|_| !states.is_empty()) else {
         return Ok(false);
-    }
-    let Some(Tree::Node(_, parts)) = case.statements().last() else { return Ok(false) };
-    let [Tree::Text(select), value, behind @ ..] = parts.as_slice() else { return Ok(false) };
-    let behind: String = behind.iter().map(Tree::to_string).collect();
-    let parts = value.values().into_iter().skip(1).map(|part| format!("{select}{part}{behind}"));
-    let answers = servers.run(&parts.collect::<Vec<String>>())?;
+    };
+    let parts = selection.ask_parts(servers)?;
+    let is_of_part = |state: &str| parts.iter().any(|(_, both)| compare::both_refuse(both, state));
     let mut missing: Vec<&str> =
-        states.iter().copied().filter(|state| !is_shared(&answers, state)).collect();
+        states.iter().copied().filter(|state| !is_of_part(state)).collect();
     if states.len() == 2 && missing.len() == 1 {
-        let smaller = (0..ATTEMPTS_MAX).map_while(|at| value.smaller(&mut at.clone()));
-        let smaller: Vec<String> =
-            smaller.map(|value| format!("{select}{value}{behind}")).collect();
+        let failing = parts.iter().filter(|(_, [postgres, _])| postgres.failure.is_some());
+        let nulls: Vec<(&Tree, String)> =
+            failing.filter_map(|(part, _)| Some((*part, part.null()?))).collect();
+        let smaller = (0..ATTEMPTS_MAX).map_while(|at| selection.value.smaller(&mut at.clone()));
+        let smaller = smaller.chain([selection.value.replaced(&nulls)]);
+        let smaller: Vec<String> = smaller.map(|value| selection.with(&value)).collect();
         for batch in smaller.chunks(SMALLER_BATCH) {
             let answers = servers.run(batch)?;
-            missing.retain(|state| !is_shared(&answers, state));
+            missing.retain(|state| !answers.iter().any(|both| compare::both_refuse(both, state)));
         }
     }
     Ok(missing.is_empty())
 }
 
-/// Whether PostgreSQL refuses a statement with this SQLSTATE, and Basalt does so too, or refuses a feature of it.
-fn is_shared(answers: &[[Answer; 2]], state: &str) -> bool {
-    answers.iter().any(|[postgres, basalt]| {
-        postgres.sqlstate() == Some(state)
-            && [Some(state), Some(compare::UNSUPPORTED)].contains(&basalt.sqlstate())
-    })
+/// Whether the servers agree once the floats within a value that differ in their last digits are given as PostgreSQL has them.
+fn is_by_last_digit(servers: &mut Servers, case: &Case, difference: &Difference) -> Result<bool> {
+    let Some(selection) = Selection::of(case).filter(|_| *difference == Difference::Rows) else {
+        return Ok(false);
+    };
+    let parts = selection.ask_parts(servers)?;
+    let floats: Vec<(&Tree, String)> = parts
+        .iter()
+        .filter_map(|(part, both)| Some((*part, compare::nearby_float(both)?)))
+        .collect();
+    if floats.is_empty() {
+        return Ok(false);
+    }
+    let answers = servers.run(&[selection.with(&selection.value.replaced(&floats))])?;
+    Ok(answers.iter().all(|[postgres, basalt]| {
+        postgres.failure.is_none() && compare::difference(postgres, basalt, true).is_none()
+    }))
 }
 
 /// Whether a text has this word, or a table that refers to it.

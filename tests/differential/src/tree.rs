@@ -103,6 +103,21 @@ impl Tree {
         own.into_iter().chain(parts.iter().flat_map(Tree::values)).collect()
     }
 
+    /// The NULL of its type, if it is a value.
+    pub fn null(&self) -> Option<String> {
+        let Tree::Node(Role::Value(ty), _) = self else { return None };
+        Some(format!("null::{ty}"))
+    }
+
+    /// This tree with texts in the places of some of its own parts.
+    pub fn replaced(&self, texts: &[(&Tree, String)]) -> Tree {
+        if let Some((_, text)) = texts.iter().find(|(part, _)| std::ptr::eq(*part, self)) {
+            return text.clone().into();
+        }
+        let Tree::Node(role, parts) = self else { return self.clone() };
+        Tree::Node(*role, parts.iter().map(|part| part.replaced(texts)).collect())
+    }
+
     /// Picks one of the trees that are smaller than this one in one place, by its number; the largest steps come first.
     /// Where there are not so many, the number is less by as many as there are.
     pub fn smaller(&self, number: &mut usize) -> Option<Tree> {
