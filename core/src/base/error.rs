@@ -48,6 +48,12 @@ impl SqlError {
         SqlError::new(SqlState::FeatureNotSupported, format!("{what} is not supported"))
     }
 
+    /// `0A000`: a transaction changes a table that it has used, and has deferred the check of a foreign key.
+    pub fn change_with_deferred_checks() -> SqlError {
+        SqlError::unsupported("a schema change after rows have violated a deferred foreign key")
+            .with_hint("Write the rows that are referred to first, or commit before the change.")
+    }
+
     /// `0A000`: a prepared statement would now have other parameters or columns than its client was
     /// told.
     pub fn plan_changed() -> SqlError {

@@ -48,6 +48,7 @@ mod sort;
 mod sorter;
 #[cfg(test)]
 mod tests;
+pub mod validation;
 pub mod violation;
 mod window;
 

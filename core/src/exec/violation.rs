@@ -3,6 +3,7 @@
 use crate::base::schema::{ColumnIndex, TableDef};
 use crate::base::{Datum, SqlError, SqlState, text_format};
 use crate::expr::deparse::Style;
+use crate::topology::ddl::not_null_column;
 use crate::topology::index_text;
 
 /// `23502`: a column that must not be NULL is, in this row.
@@ -17,8 +18,11 @@ pub fn not_null(table: &TableDef, column: &str, row: &[Datum]) -> SqlError {
         .with_column(column)
 }
 
-/// `23514`: the row does not satisfy this `CHECK`.
+/// `23514`: the row does not satisfy this `CHECK`; `23502` if that stands in for `NOT NULL`.
 pub fn check(table: &TableDef, constraint: &str, row: &[Datum]) -> SqlError {
+    if let Some(column) = not_null_column(table, constraint) {
+        return not_null(table, &table.columns[usize::from(column)].name, row);
+    }
     let relation = &table.name;
     let message =
         format!("new row for relation \"{relation}\" violates check constraint \"{constraint}\"");

@@ -20,6 +20,7 @@ use super::statement::route::Route;
 use super::statement::run::Ran;
 use super::statement::running;
 use super::statement::{committing, forwarding, signals, spread};
+use super::transaction::adoption;
 use super::wait::{self, unless_interrupted};
 use super::{advisory_locks, everyone};
 use crate::base::advisory::AdvisoryLock;
@@ -35,6 +36,7 @@ use crate::session::{
     Outcome, Role, RowWriter, SessionContext, Transaction,
 };
 use crate::sql::plan::{Plan, Prepared};
+use crate::topology::ddl::SchemaOp;
 
 /// What sessions of this instance run statements with.
 pub struct InstanceEngine {
@@ -175,6 +177,26 @@ impl Engine for InstanceEngine {
     fn definition(&self, table: TableId) -> Option<TableRef> {
         let state = self.me.borrow();
         state.ring.as_ref()?.state.catalog.by_id(table).cloned()
+    }
+
+    fn rehearse(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
+        self.me.borrow().rehearse_change(call)
+    }
+
+    async fn expect_change(
+        &self,
+        transaction: &Transaction,
+        tables: &[(TableId, CatalogVersion)],
+    ) -> SqlResult<()> {
+        adoption::expect_change(&self.me, transaction, tables).await
+    }
+
+    async fn adopt(
+        &self,
+        transaction: &Transaction,
+        tables: &[(TableId, CatalogVersion)],
+    ) -> SqlResult<()> {
+        adoption::adopt(&self.me, transaction, tables).await
     }
 
     fn admit_prepared(&self) -> SqlResult<()> {

@@ -3,6 +3,7 @@
 //! The simulator in `sim` is the unkind one; this is where a change of the instance is seen first.
 
 mod activity;
+mod adoption;
 mod advisory_locks;
 mod bounds;
 mod buckets;

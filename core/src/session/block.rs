@@ -12,22 +12,24 @@
 //! does not commit; of those that cannot be a warning says that they stay. Every isolation level is taken, and every
 //! transaction is strictly serializable: PostgreSQL's levels promise no more.
 //!
-//! A transaction that has used the rows of a table may be unable to commit once that is redefined. So it commits before it
-//! changes such a table, and the block goes on as [another one](Conversation::go_on_anew). Where it has written to tables that it has
-//! not made itself, nobody may see that yet, and the change is refused.
+//! Before a block changes a table whose rows it has used, it commits if it has written only to tables that it has made itself,
+//! and goes on as [another transaction](Conversation::go_on_anew). Otherwise nobody may see its writes yet, and the
+//! transaction [adopts](super::adoption) the change.
 //!
 //! What the transaction has read and written is kept where the rows are; see [`Transaction`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::adoption::{Definitions, Refusal, refusal};
 use super::channels::{self, Said};
 use super::client_stream::IdleLimit;
 use super::command;
 use super::conversation::{Conversation, execution};
 use super::engine::{Engine, LocksEnd, Notice, Reason, Tag, Transaction};
 use super::execution::{self, Rows};
+use super::output::outcome_unknown;
 use super::rows::ResultFormats;
 use super::settings::Given;
 use super::temporary;
@@ -44,19 +46,22 @@ use crate::topology::ddl::ObjectName;
 #[derive(Debug)]
 pub(super) struct Block {
     transaction: Rc<Transaction>,
-    state: State,
+    pub(super) state: State,
     modes: TransactionModes,
     savepoints: Vec<Savepoint>,
     /// What `SET` gave before.
     settings: Given,
     /// Tables whose rows it has read or changed.
-    used: BTreeSet<TableId>,
-    /// Tables whose rows it has changed.
-    written: BTreeSet<TableId>,
+    pub(super) used: BTreeSet<TableId>,
+    /// Tables whose rows it has changed, and how many statements were done before it last did.
+    pub(super) written: BTreeMap<TableId, u64>,
+    /// The definitions that its rows are known to satisfy, from the beginning of a change that it is to adopt until its rows
+    /// were checked against the new ones. It must not commit meanwhile.
+    pub(super) checked_against: Option<Definitions>,
     /// What it has done for everybody to see.
     pub(super) steps: Vec<Step>,
     /// What it has gone back behind, but has used the rows of: that is undone with its end, however it ends.
-    doomed: Vec<Step>,
+    pub(super) doomed: Vec<Step>,
     /// What it has said about channels.
     pub(super) said: Vec<Said>,
     /// Bytes of that, and of what was taken back.
@@ -68,7 +73,7 @@ pub(super) struct Block {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum State {
+pub(super) enum State {
     /// Without `BEGIN`: it ends with the text, or with `Sync`.
     Implicit,
     Open,
@@ -94,9 +99,24 @@ impl Block {
         &self.transaction
     }
 
-    /// Whether it has made a table.
-    fn has_made(&self, table: TableId) -> bool {
-        self.steps.iter().any(|step| step.makes_table(table))
+    /// The position of the step that has made a table, if it has.
+    fn made_at(&self, table: TableId) -> Option<usize> {
+        self.steps.iter().position(|step| step.makes_table(table))
+    }
+
+    /// Whether a table goes with every rollback: it was made behind the last savepoint.
+    pub(super) fn is_new(&self, table: TableId) -> bool {
+        let behind = self.savepoints.last().map_or(0, |savepoint| savepoint.steps);
+        self.made_at(table).is_some_and(|at| at >= behind)
+    }
+
+    /// Whether every rollback either drops the tables that it has written to, or keeps all of these writes.
+    fn may_commit_early(&self) -> bool {
+        self.written.iter().all(|(table, done)| {
+            self.made_at(*table).is_some_and(|at| {
+                self.savepoints.iter().all(|point| point.steps <= at || *done < point.done)
+            })
+        })
     }
 }
 
@@ -141,7 +161,8 @@ impl<E: Engine> Conversation<E> {
             savepoints: Vec::new(),
             settings,
             used: BTreeSet::new(),
-            written: BTreeSet::new(),
+            written: BTreeMap::new(),
+            checked_against: None,
             steps: Vec::new(),
             doomed: Vec::new(),
             said: Vec::new(),
@@ -213,6 +234,15 @@ impl<E: Engine> Conversation<E> {
         let timeout = self.settings.borrow().timeouts().statement;
         let mut committed =
             execution::commit(&mut self.client, &*self.engine, &block.transaction, timeout).await;
+        if !block.steps.is_empty() && block.transaction.has_written() && committed.is_ok() {
+            // What becomes of its schema changes depends on whether the commit lasts.
+            let lasts = execution::certainty(&mut self.client, &*self.engine, None).await;
+            committed = match lasts {
+                Ok(()) => committed,
+                Err(error) if error.state == SqlState::SerializationFailure => Err(error),
+                Err(_) => Err(outcome_unknown()),
+            };
+        }
         if !block.said.is_empty() && committed.is_ok() {
             let settled = self.settle_channels(block.said).await;
             committed = committed.and_then(|tag| settled.map(|()| tag));
@@ -226,8 +256,14 @@ impl<E: Engine> Conversation<E> {
         self.client.shared.status.within(None);
         self.temporary.end_transaction(committed.is_ok());
         self.settle_temporary().await;
-        match committed {
+        match &committed {
             Ok(_) => self.undone.extend(block.steps.into_iter().filter_map(Step::committed)),
+            // Its rows may be committed, and need the new schema; or not, and need what was set aside.
+            Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
+                if !block.steps.is_empty() {
+                    self.client.notice(&Notice::warning(changes_in_doubt()));
+                }
+            }
             Err(_) => self.undone.extend(block.steps),
         }
         self.undone.extend(block.doomed);
@@ -278,8 +314,8 @@ impl<E: Engine> Conversation<E> {
     /// Whether a planned statement may run where the session is now. The client is told if that is for good.
     ///
     /// # Errors
-    /// `25P02` in a failed block; `25001` for what runs in none, `0A000` for a change of a table whose rows the block
-    /// has used.
+    /// `25P02` in a failed block; `25001` for what runs in none, `0A000` for a lasting change of a table whose rows the
+    /// block has used.
     pub(super) fn check_block(&mut self, prepared: &Prepared) -> SqlResult<()> {
         // What a statement that has failed said about channels.
         self.context.channels.said.borrow_mut().clear();
@@ -294,7 +330,8 @@ impl<E: Engine> Conversation<E> {
         match finality(&prepared.plan) {
             Finality::None => {
                 block.used.extend(reads.iter().chain(writes));
-                block.written.extend(writes);
+                let done = block.transaction.done();
+                block.written.extend(writes.iter().map(|table| (*table, done)));
             }
             // It was committed before.
             _ if block.state == State::Implicit => {}
@@ -303,11 +340,11 @@ impl<E: Engine> Conversation<E> {
                 return Err(SqlError::new(SqlState::ActiveSqlTransaction, message));
             }
             Finality::AtOnce(words) => {
-                if alters.iter().any(|table| block.used.contains(table)) {
-                    return Err(changes_used(words));
+                if !can_undo && alters.iter().any(|table| block.used.contains(table)) {
+                    return Err(refusal(prepared, Refusal::Lasting));
                 }
                 // ROLLBACK drops what is new, and with it whatever becomes of that.
-                let is_new = |table: &TableId| block.has_made(*table);
+                let is_new = |table: &TableId| block.is_new(*table);
                 let is_undone = temporary::made_by(prepared).is_some()
                     || can_undo
                     || (!alters.is_empty() && alters.iter().all(is_new));
@@ -341,23 +378,18 @@ impl<E: Engine> Conversation<E> {
                 }
                 Ok(())
             }
-            Finality::AtOnce(_) if self.may_go_on_anew(&prepared.touches.alters) => {
-                self.go_on_anew().await
-            }
+            Finality::AtOnce(_) if self.may_go_on_anew(prepared) => self.go_on_anew().await,
             _ => self.end_around().await,
         }
     }
 
-    /// Whether the block has used the rows of one of these tables, and what it has written so far can be committed: it is in
-    /// tables that it has made itself, which go if the block does not commit, and there is no savepoint to go back to.
-    fn may_go_on_anew(&self, alters: &[TableId]) -> bool {
+    /// Whether a schema change concerns rows that the block has used, and what it has written so far can be committed.
+    fn may_go_on_anew(&self, prepared: &Prepared) -> bool {
         let Some(block) = self.block.as_ref().filter(|block| block.state == State::Open) else {
             return false;
         };
-        let goes_with_block =
-            block.savepoints.is_empty() && block.written.iter().all(|table| block.has_made(*table));
-        alters.iter().any(|table| block.used.contains(table))
-            && (block.written.is_empty() || goes_with_block)
+        let alters_used = prepared.touches.alters.iter().any(|table| block.used.contains(table));
+        (alters_used || !self.written_parents(prepared).is_empty()) && block.may_commit_early()
     }
 
     /// Commits what the block has written so far: the rest of it is a transaction of its own, which sees the tables as they
@@ -383,6 +415,7 @@ impl<E: Engine> Conversation<E> {
         block.transaction = next;
         block.used.clear();
         block.written.clear();
+        block.checked_against = None;
         block.savepoints.iter_mut().for_each(|savepoint| savepoint.done = 0);
     }
 
@@ -446,27 +479,28 @@ impl<E: Engine> Conversation<E> {
                 block.said.truncate(said);
                 let behind = block.steps.split_off(steps);
                 let transaction = block.transaction.clone();
+                let mut undone = Ok(());
                 if done == 0 && !behind.is_empty() {
                     // Nothing of the transaction counts, so it need not have seen what is taken back.
                     self.engine.roll_back(&transaction);
                     self.replace_transaction();
                     self.undone.extend(behind);
                 } else {
-                    let is_used = |step: &Step| step.concerns(|table| block.used.contains(&table));
-                    let (used, free): (Vec<Step>, Vec<Step>) =
-                        behind.into_iter().partition(is_used);
-                    block.doomed.extend(used);
                     transaction.go_back(done);
                     self.engine.go_back(&transaction);
                     self.context.transaction = Some(transaction);
-                    self.undone.extend(free);
+                    undone = Box::pin(self.undo_behind_savepoint(behind)).await;
                 }
                 self.settings.borrow_mut().go_back(settings);
                 self.cursors.roll_back(at + 1);
                 self.undo_changes().await;
                 let pid = self.context.values.backend_pid;
                 self.engine.end_locks(pid, LocksEnd::Transaction { behind: behind_locks }).await;
-                Ok(tag("ROLLBACK"))
+                if let (Err(_), Some(block)) = (&undone, &mut self.block) {
+                    // The transaction cannot go on, from whichever savepoint.
+                    block.savepoints.clear();
+                }
+                undone.map(|()| tag("ROLLBACK"))
             }
             SessionStmt::Discard(DiscardWhat::All | DiscardWhat::Temp) => {
                 let tag = command::run(self, stmt, prepared, formats)?;
@@ -650,11 +684,11 @@ fn stays(words: &str) -> SqlError {
     )
 }
 
-/// `0A000`.
-fn changes_used(words: &str) -> SqlError {
-    SqlError::unsupported(format_args!("{words} of a table that its transaction has used"))
-        .with_detail("It takes effect at once, and the transaction could not commit after it.")
-        .with_hint("Run it before BEGIN or after COMMIT.")
+/// `01000`.
+fn changes_in_doubt() -> SqlError {
+    let message = "the schema changes of the transaction stay, as it may have committed";
+    SqlError::new(SqlState::Warning, message)
+        .with_detail("What it has dropped stays hidden, and its new constraints may be NOT VALID.")
 }
 
 fn in_failed_block() -> SqlError {

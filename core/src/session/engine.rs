@@ -30,6 +30,7 @@ use crate::pgwire::CancelKey;
 use crate::pgwire::scram::Verifier;
 use crate::seam::{Completion, Mono};
 use crate::sql::plan::Prepared;
+use crate::topology::ddl::SchemaOp;
 use crate::topology::virtual_table::SessionObjects;
 
 /// A database as sessions use it.
@@ -117,6 +118,42 @@ pub trait Engine: 'static {
     fn definition(&self, table: TableId) -> Option<TableRef> {
         let _ = table;
         None
+    }
+
+    /// What a schema change would come to by the catalog as it is here; nothing is changed.
+    ///
+    /// # Errors
+    /// Those that the change would fail with before it looks at rows.
+    fn rehearse(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
+        let _ = call;
+        Err(SqlError::unsupported("a change of a table that its transaction has used"))
+    }
+
+    /// Comes before a transaction changes some of the tables that it has used, which have these versions.
+    ///
+    /// # Errors
+    /// [`SqlError::table_changed`] where one has another version; `40001`; `0A000`.
+    fn expect_change(
+        &self,
+        transaction: &Transaction,
+        tables: &[(TableId, CatalogVersion)],
+    ) -> impl Future<Output = SqlResult<()>> {
+        let _ = (transaction, tables);
+        async { Ok(()) }
+    }
+
+    /// Lets a transaction go on with these versions of its tables, whose rows have stayed as they were. The caller must check
+    /// the rows against new constraints before the transaction commits.
+    ///
+    /// # Errors
+    /// [`SqlError::table_changed`] where one has another version; `40001`.
+    fn adopt(
+        &self,
+        transaction: &Transaction,
+        tables: &[(TableId, CatalogVersion)],
+    ) -> impl Future<Output = SqlResult<()>> {
+        let _ = (transaction, tables);
+        async { Ok(()) }
     }
 
     /// Whether a session may keep one more prepared statement.

@@ -210,12 +210,11 @@ impl<E: Engine> Conversation<E> {
         }
         if max_rows == 0 || prepared.columns.is_none() {
             let mut prepared = prepared.clone();
-            let before = self.before_change(&mut prepared).await;
+            let noted = self.before_statement(&mut prepared).await?;
             let Portal { params, formats, .. } = self.portals.get_mut(name)?;
             let execution = execution(&self.context, &self.settings, &prepared, params, formats);
-            let tag =
-                execution::run(&mut self.client, &*self.engine, execution, Rows::Reply).await?;
-            let tag = self.fill(&prepared, before, tag).await?;
+            let ran = execution::run(&mut self.client, &*self.engine, execution, Rows::Reply).await;
+            let tag = self.after_statement(&prepared, noted, ran).await?;
             complete(&mut self.client, tag);
             return Ok(());
         }

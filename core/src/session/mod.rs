@@ -29,6 +29,7 @@
 //! | [`command`], [`settings`] | other statements the session carries out by itself |
 //! | [`temporary`] | temporary tables |
 //! | [`undo`], [`reversal`] | what `ROLLBACK` undoes of changes of the schema |
+//! | [`adoption`] | changes of tables that the transaction has written to |
 //! | [`functions`] | SQL functions that look at the session |
 //! | [`execution`], [`rows`] | one execution; result rows in the client's formats |
 //! | [`statement`] | prepared statements and portals |
@@ -36,6 +37,7 @@
 //! | [`turns`] | how much a session does at once |
 //! | [`output`] | replies and the gates they wait for |
 
+mod adoption;
 mod block;
 pub mod channels;
 mod client_stream;

@@ -120,7 +120,7 @@ fn of_alteration(
         TableAlteration::AddConstraint(ConstraintRequest::UsingIndex { .. }) => return None,
         TableAlteration::AddConstraint(_) => vec![Reversal::DropNewParts],
         TableAlteration::DropConstraint { name: constraint, .. }
-            if table.constraints.referenced_by.is_empty() =>
+            if table.constraints.referenced_by.is_empty() || !is_key(table, constraint) =>
         {
             vec![constraint_of(table, constraint)]
         }
@@ -142,6 +142,12 @@ fn of_alteration(
         TableAlteration::ValidateConstraint(_) => Vec::new(),
         _ => return None,
     })
+}
+
+/// Whether a constraint is a primary key or unique, so that foreign keys may go with it.
+fn is_key(table: &TableDef, constraint: &str) -> bool {
+    table.primary_key_name == constraint
+        || table.indexes.iter().any(|index| index.name == constraint)
 }
 
 /// Makes an index again as it is now.

@@ -121,10 +121,10 @@ impl<E: Engine> Conversation<E> {
             return self.delete_all(truncated).await;
         }
         let mut prepared = prepared.clone();
-        let before = self.before_change(&mut prepared).await;
+        let noted = self.before_statement(&mut prepared).await?;
         let execution = execution(&self.context, &self.settings, &prepared, constants, &formats);
-        let tag = execution::run(&mut self.client, &*self.engine, execution, Rows::Reply).await?;
-        self.fill(&prepared, before, tag).await
+        let ran = execution::run(&mut self.client, &*self.engine, execution, Rows::Reply).await;
+        self.after_statement(&prepared, noted, ran).await
     }
 
     /// Gives the table that `CREATE TABLE AS` has made its rows, or a materialized view. If that fails, a new table goes

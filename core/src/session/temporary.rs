@@ -129,7 +129,7 @@ impl<E: Engine> Conversation<E> {
     /// The only value that a query of our own gives, as text; see [`Conversation::run_apart`].
     pub(super) async fn ask_apart(&self, sql: &str) -> SqlResult<Option<String>> {
         let rows = self.run_apart(sql).await?;
-        let row = backend::values_of(rows.get(DATA_ROW_HEADER..).unwrap_or_default()).next();
+        let row = first_row(&rows).next();
         Ok(row.flatten().map(|value| String::from_utf8_lossy(value).into_owned()))
     }
 
@@ -176,6 +176,11 @@ impl<E: Engine> Conversation<E> {
 
 /// The tag and the length of a `DataRow`.
 const DATA_ROW_HEADER: usize = 5;
+
+/// The values of a result that has at most one row, from its messages.
+pub(super) fn first_row(rows: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
+    backend::values_of(rows.get(DATA_ROW_HEADER..).unwrap_or_default())
+}
 
 pub(super) fn drop_schema(name: &str) -> String {
     format!("DROP SCHEMA IF EXISTS {} CASCADE", quote_identifier(name))

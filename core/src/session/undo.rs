@@ -10,14 +10,18 @@
 //!
 //! A relation, a type or a column that a block drops is set aside until the block ends.
 //!
-//! A table whose rows the transaction has used stays until it ends: it could not commit without. What an instance leaves
+//! The transaction [adopts](super::adoption) what `ROLLBACK TO` does to the tables that it has used: a new table or column is
+//! only set aside then, and a step back that would rewrite their rows waits until the block ends. What an instance leaves
 //! that ends in between stays, and so does what cannot be taken back ([`reversal`]), of which the client is warned.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::adoption::{Unvalidated, not_to_be_repeated};
 use super::conversation::Conversation;
 use super::engine::{Engine, Notice};
 use super::inverse::{Inverse, may_have_inverse};
+use super::planning::Patience;
 use super::reversal::{self, Reversal, qualified};
 use super::temporary::drop_schema;
 use crate::base::schema::{IndexDef, TableDef, TableRef};
@@ -55,6 +59,10 @@ pub(super) enum Step {
     ColumnsEnded(TableId, Vec<ColumnAside>),
     /// A query that sets a sequence back.
     Restarted(String),
+    /// A constraint that is to be validated if the block commits.
+    Checked(Unvalidated),
+    /// The block has committed.
+    Satisfied(Unvalidated),
 }
 
 /// A column that is set aside.
@@ -75,6 +83,8 @@ impl Step {
             | Step::Changed(..)
             | Step::Ended(_)
             | Step::ColumnsEnded(..)
+            | Step::Checked(_)
+            | Step::Satisfied(_)
             | Step::Restarted(_) => false,
         }
     }
@@ -84,6 +94,7 @@ impl Step {
         match self {
             Step::SetAside { schema, .. } => Some(Step::Ended(schema)),
             Step::Altered { table, columns, .. } => Some(Step::ColumnsEnded(table, columns)),
+            Step::Checked(constraint) => Some(Step::Satisfied(constraint)),
             _ => None,
         }
     }
@@ -260,8 +271,11 @@ impl<E: Engine> Conversation<E> {
                     _ => Vec::new(),
                 };
                 let now = self.engine.definition(table.id).filter(|_| drops_new_parts);
-                let new_parts = now.map_or(Vec::new(), |now| drops_of_new_parts(&table, &now));
-                let back: Vec<String> = back.into_iter().chain(new_parts).collect();
+                let stays = self.block.as_ref().is_some_and(|block| !block.is_new(table.id));
+                let new_parts = now.iter().flat_map(|now| drops_of_new_parts(&table, now));
+                let new_key =
+                    now.iter().filter(|_| stays).flat_map(|now| drop_of_new_key(&table, now));
+                let back: Vec<String> = new_parts.chain(new_key).chain(back).collect();
                 let has_changed = !back.is_empty() || !columns.is_empty();
                 has_changed.then_some(Step::Altered { table: table.id, columns, back })
             }
@@ -407,12 +421,137 @@ impl<E: Engine> Conversation<E> {
                     let done = self.change_back(oid, *inverse).await;
                     self.warn_of_remains(done);
                 }
+                Step::Checked(_) => {}
+                Step::Satisfied(constraint) => self.validate(&constraint).await,
                 Step::Restarted(back) => {
                     let done = self.run_apart(&back).await.map(drop);
                     self.warn_of_remains(done);
                 }
             }
         }
+    }
+
+    /// Validates a constraint whose transaction has committed.
+    async fn validate(&mut self, constraint: &Unvalidated) {
+        let Some(table) = self.engine.definition(constraint.table) else { return };
+        if let Err(error) = self.alter_apart(table.id, constraint.validation(&table)).await {
+            let message = format!(
+                "a new constraint of \"{}\" stays NOT VALID: {}",
+                table.name, error.message
+            );
+            self.client.notice(&Notice::warning(SqlError::new(SqlState::Warning, message)));
+        }
+    }
+
+    /// Takes back the steps behind a savepoint, in a transaction that goes on.
+    ///
+    /// # Errors
+    /// The transaction cannot go on; all steps are taken back when the block ends.
+    pub(super) async fn undo_behind_savepoint(&mut self, mut behind: Vec<Step>) -> SqlResult<()> {
+        let Some(block) = &self.block else { return Ok(()) };
+        if behind.is_empty() && block.checked_against.is_none() {
+            return Ok(());
+        }
+        let (used, has_written) = (block.used.clone(), block.transaction().has_written());
+        let is_used = |step: &Step| step.concerns(|table| used.contains(&table));
+        if block.checked_against.is_none() && !behind.iter().any(is_used) {
+            self.undone.extend(behind);
+            return Ok(());
+        }
+        let mut expected = self.expect_change().await;
+        let mut patience = Patience::default();
+        while let Err(doubt) = &expected
+            && patience.lasts(doubt, self.engine.now(), None)
+            && self.renew_catalog(doubt).await.is_ok()
+        {
+            expected = self.expect_change().await;
+        }
+        // The tables with a step that has to wait: those before it have to as well.
+        let mut waiting = if expected.is_ok() { BTreeSet::new() } else { used.clone() };
+        let mut left = Vec::new();
+        while let Some(step) = behind.pop() {
+            let rest = match step {
+                step if step.concerns(|table| waiting.contains(&table)) => Some(step),
+                step if is_used(&step) => self.undo_keeping_rows(step).await,
+                step => self.undo_now(step).await,
+            };
+            if let Some(rest) = rest {
+                waiting.extend(used.iter().filter(|id| rest.concerns(|table| table == **id)));
+                left.push(rest);
+            }
+        }
+        if !left.is_empty() {
+            self.client.notice(&Notice::warning(undone_later()));
+        }
+        if let Some(block) = &mut self.block {
+            block.doomed.extend(left.into_iter().rev());
+        }
+        match expected {
+            Ok(()) => {
+                // A unique index that is still there may have counted on writes that are gone now.
+                let engine = self.engine.clone();
+                let is_doubted = |table: TableId, name: &str| {
+                    let table = engine.definition(table).filter(|_| waiting.contains(&table));
+                    table.is_some_and(|table| table.indexes.iter().any(|index| index.name == name))
+                };
+                self.adopt_and_check(is_doubted).await.map(drop)
+            }
+            // It has adopted none of these steps, or has no rows that could be wrong.
+            Err(error) if error.state == SqlState::FeatureNotSupported || !has_written => Ok(()),
+            Err(error) => Err(not_to_be_repeated(error)),
+        }
+    }
+
+    /// Takes a step back; nothing is left of it.
+    async fn undo_now(&mut self, step: Step) -> Option<Step> {
+        self.undone.push(step);
+        self.undo_changes().await;
+        None
+    }
+
+    /// Takes a step back as far as the rows of the used tables stay as they are; gives what is left of it.
+    async fn undo_keeping_rows(&mut self, step: Step) -> Option<Step> {
+        match step {
+            Step::Made(made) => {
+                let Ok(Some(what)) = self.ask_apart(&named(made)).await else { return Some(step) };
+                let drop = format!("DROP {what} CASCADE");
+                (!self.run_keeping_rows(TableId(made.oid), &drop).await).then_some(step)
+            }
+            Step::Altered { table, columns, mut back } => {
+                self.undo_now(Step::Altered { table, columns, back: Vec::new() }).await;
+                while let Some(statement) = back.first() {
+                    if !self.run_keeping_rows(table, statement).await {
+                        return Some(Step::Altered { table, columns: Vec::new(), back });
+                    }
+                    back.remove(0);
+                }
+                None
+            }
+            step => self.undo_now(step).await,
+        }
+    }
+
+    /// Runs a statement about a table if the transaction can adopt it; what it drops is set aside until the block ends.
+    /// Whether it has run.
+    async fn run_keeping_rows(&mut self, table: TableId, sql: &str) -> bool {
+        let Some(block) = &self.block else { return false };
+        let number = block.transaction().id().number;
+        let aside = format!("{DROPPED_PREFIX}{number}_undone_{}", block.doomed.len());
+        let context = self.context_apart();
+        let Ok(prepared) = self.engine.prepare(&context, sql, &[]) else { return false };
+        let end = match dropped_objects(&prepared) {
+            Some(_) => Step::Ended(aside.clone()),
+            None => Step::ColumnsEnded(table, set_columns_aside(&mut prepared.clone(), &aside)),
+        };
+        let prepared = setting_aside(&prepared, &aside);
+        let is_about_it = prepared.touches.alters.first() == Some(&table);
+        if !is_about_it || !matches!(self.rehearse(&context, &prepared), Ok(Some(_))) {
+            return false;
+        }
+        if let Some(block) = &mut self.block {
+            block.doomed.push(end);
+        }
+        self.run_prepared_apart(&context, &prepared).await.is_ok()
     }
 
     /// Runs a statement that alters this table back, unless another one has its name by now.
@@ -491,7 +630,14 @@ impl<E: Engine> Conversation<E> {
     }
 }
 
-fn request_of(prepared: &Prepared) -> Option<&DdlRequest> {
+/// `01000`.
+fn undone_later() -> SqlError {
+    let message = "a schema change behind the savepoint stays until the transaction ends";
+    SqlError::new(SqlState::Warning, message)
+        .with_detail("It cannot be undone while the transaction uses the rows of its table.")
+}
+
+pub(super) fn request_of(prepared: &Prepared) -> Option<&DdlRequest> {
     let Plan::Ddl(change, _) = &prepared.plan else { return None };
     change.request.as_ref()
 }
@@ -518,8 +664,18 @@ fn set_columns_aside(prepared: &mut Arc<Prepared>, prefix: &str) -> Vec<ColumnAs
     columns
 }
 
+/// The same statement, but what it drops is set aside under this name.
+pub(super) fn setting_aside(prepared: &Arc<Prepared>, aside: &str) -> Arc<Prepared> {
+    if let Some(drop) = dropped_objects(prepared).cloned() {
+        return Arc::new(asking_for(prepared, DdlRequest::SetAside { drop, schema: aside.into() }));
+    }
+    let mut prepared = prepared.clone();
+    set_columns_aside(&mut prepared, aside);
+    prepared
+}
+
 /// The same statement, but it asks for another change.
-fn asking_for(prepared: &Prepared, request: DdlRequest) -> Prepared {
+pub(super) fn asking_for(prepared: &Prepared, request: DdlRequest) -> Prepared {
     let mut prepared = prepared.clone();
     if let Plan::Ddl(change, _) = &mut prepared.plan {
         change.request = Some(request);
@@ -530,8 +686,9 @@ fn asking_for(prepared: &Prepared, request: DdlRequest) -> Prepared {
 /// Statements that drop the constraints and indexes that a table has got.
 fn drops_of_new_parts(then: &TableDef, now: &TableDef) -> Vec<String> {
     let name = qualified(&now.schema, &now.name);
-    let new = now.constraint_names().filter(|new| then.constraint_names().all(|old| old != *new));
-    let constraints = new.map(|constraint| {
+    let known = constraints_of(then);
+    let new = constraints_of(now).into_iter().filter(|new| !known.contains(new));
+    let constraints = new.map(|(_, constraint)| {
         format!(
             "ALTER TABLE {name} DROP CONSTRAINT IF EXISTS {} CASCADE",
             quote_identifier(constraint)
@@ -544,6 +701,31 @@ fn drops_of_new_parts(then: &TableDef, now: &TableDef) -> Vec<String> {
     let indexes = indexes
         .map(|index| format!("DROP INDEX IF EXISTS {}", qualified(&now.schema, &index.name)));
     constraints.chain(indexes).collect()
+}
+
+/// The oids and names of a table's constraints but for its primary key, foreign keys first.
+fn constraints_of(table: &TableDef) -> Vec<(u32, &str)> {
+    let keys = table.constraints.foreign_keys.iter().map(|key| (key.id.0, &*key.name));
+    let checks = table.constraints.checks.iter().map(|check| (check.id.0, &*check.name));
+    let unique = table.indexes.iter().filter(|index| index.is_constraint);
+    keys.chain(checks).chain(unique.map(|index| (index.id.0, &*index.name))).collect()
+}
+
+/// Statements that drop the primary key that a table has got, and the `NOT NULL` that came with it.
+fn drop_of_new_key(then: &TableDef, now: &TableDef) -> Vec<String> {
+    let is_same = then.has_primary_key() && then.primary_key_name == now.primary_key_name;
+    if is_same || !now.has_primary_key() {
+        return Vec::new();
+    }
+    let table = qualified(&now.schema, &now.name);
+    let key = quote_identifier(&now.primary_key_name);
+    let columns = now.primary_key.iter().map(|at| &now.columns[usize::from(*at)].name);
+    let was_nullable = |name: &&String| then.columns.iter().any(|c| c.name == **name && c.nullable);
+    let nullable = columns
+        .filter(was_nullable)
+        .map(|name| format!("ALTER TABLE {table} ALTER {} DROP NOT NULL", quote_identifier(name)));
+    let drop = format!("ALTER TABLE {table} DROP CONSTRAINT IF EXISTS {key} CASCADE");
+    [drop].into_iter().chain(nullable).collect()
 }
 
 /// The query for what a `DROP` calls an object, by its present name.

@@ -37,7 +37,9 @@
 //!
 //! A table that gets an index, or a column, may be written to by transactions that began before: what they keep gets it, too.
 //! Where their rows might not be right under the new definition, they fail when they go on
-//! ([`is_compatible_with`](crate::base::schema::TableDef::is_compatible_with)).
+//! ([`is_compatible_with`](crate::base::schema::TableDef::is_compatible_with)), unless the change is their own ([`adoption`]).
+
+mod adoption;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -137,6 +139,10 @@ struct Open {
     has_part: bool,
     /// [`Store::incompatible_since`] each table it has used, when it first did: another value now means an incompatible definition.
     table_versions: BTreeMap<TableId, Option<u64>>,
+    /// [`Store::born`] of its tables when it last began to change one: another value now means other rows.
+    born: BTreeMap<TableId, Option<u64>>,
+    /// Its client waits for a schema change, which therefore must not wait for it.
+    is_changing_tables: bool,
     /// Counts what it keeps.
     memory: Memory,
     /// When a statement of it came last, or its instance was asked about it.
@@ -547,6 +553,8 @@ impl Transactions {
                     last: 0,
                     has_part: false,
                     table_versions: BTreeMap::new(),
+                    born: BTreeMap::new(),
+                    is_changing_tables: false,
                     memory: memory(),
                     heard: now,
                     unanswered: 0,
@@ -565,6 +573,7 @@ impl Transactions {
             (first_void..end_void).contains(&open.attempt) || progress.attempt == open.attempt;
         open.attempt = progress.attempt;
         (open.heard, open.unanswered) = (now, 0);
+        open.is_changing_tables = false;
         open.settle_reads(progress);
         // A statement that runs again, as somebody has changed a row before it got the lock, keeps it: others would be
         // faster each time.
@@ -780,10 +789,10 @@ impl Transactions {
         self.open.get(&id).map_or(&[], |open| &open.orphans)
     }
 
-    /// Whether one has written to any of these tables.
+    /// Whether one has written to any of these tables, and is not changing them itself.
     pub fn are_writing_to(&self, tables: &BTreeSet<TableId>) -> bool {
         let writes = |open: &Open| tables.iter().any(|table| open.writes.table(*table).is_some());
-        self.open.values().any(writes)
+        self.open.values().any(|open| !open.is_changing_tables && writes(open))
     }
 
     pub fn has_written(&self, id: TransactionId) -> bool {

@@ -385,6 +385,11 @@ impl Store {
         hits.into_iter().flatten()
     }
 
+    /// The index of a table that was begun and is not in force yet.
+    pub fn index_being_built(&self, table: TableId) -> Option<IndexId> {
+        Some(self.tables.get(&table)?.building()?.index().def().id)
+    }
+
     /// Gives up the index being built.
     pub fn abandon_index(&mut self, table: TableId) {
         let gone = self.change(table, Table::abandon_index);

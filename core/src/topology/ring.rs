@@ -510,20 +510,9 @@ impl RingState {
 
     /// Makes a request the pending change; it is finished at once if no shard has anything to do.
     fn start_ddl(&mut self, ticket: LogIndex, by: UserId, request: &DdlRequest) -> SqlResult<()> {
-        let version = CatalogVersion(self.catalog.version.0 + 1);
-        let global_owner = self.global_owner();
-        let mut resolver = Resolver {
-            catalog: &self.catalog,
-            tiers: &self.tiers,
-            is_spread: self.buckets.values().any(|range| range.owner != global_owner),
-            has_several_sets: self.replicasets.len() > 1,
-            by,
-            version,
-            next_oid: self.catalog.next_oid,
-            notices: Vec::new(),
-        };
+        let mut resolver = self.resolver(by);
         let op = resolver.resolve(request)?;
-        let Resolver { next_oid, notices, .. } = resolver;
+        let Resolver { version, next_oid, notices, .. } = resolver;
         let (op, next) = match op {
             Some(SchemaOp::Stages(mut stages)) if !stages.is_empty() => {
                 (Some(stages.remove(0)), stages)
@@ -557,6 +546,22 @@ impl RingState {
         let change = SchemaChange { previous, version, op };
         self.ddl.pending = Some(PendingDdl { ticket, by, change, next, notices });
         Ok(())
+    }
+
+    /// Resolves the next schema change of a user.
+    pub fn resolver(&self, by: UserId) -> Resolver<'_> {
+        let version = CatalogVersion(self.catalog.version.0 + 1);
+        let global_owner = self.global_owner();
+        Resolver {
+            catalog: &self.catalog,
+            tiers: &self.tiers,
+            is_spread: self.buckets.values().any(|range| range.owner != global_owner),
+            has_several_sets: self.replicasets.len() > 1,
+            by,
+            version,
+            next_oid: self.catalog.next_oid,
+            notices: Vec::new(),
+        }
     }
 
     /// The pending change, if it is the one of this version.

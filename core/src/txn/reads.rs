@@ -18,6 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use crate::base::schema::TableDef;
 use crate::base::{BucketId, IndexId, RowWrite, TableId, Timestamp};
 use crate::storage::Store;
 use crate::storage::key::Key;
@@ -119,6 +120,16 @@ impl ReadSet {
     pub fn has_read(&self, table: TableId) -> bool {
         let looked = self.presences.range((table, BucketId(0), Key::new(&[]))..).next();
         self.of_table(table).next().is_some() || looked.is_some_and(|(found, ..)| *found == table)
+    }
+
+    /// Counts the whole table as read if it was read by an index that this definition lacks.
+    pub fn widen_dropped_indexes(&mut self, table: &TableDef) {
+        let is_dropped = |id: IndexId| table.indexes.iter().all(|index| index.id != id);
+        let count = self.of.len();
+        self.of.retain(|(of, index), _| *of != table.id || !index.is_some_and(is_dropped));
+        if self.of.len() < count {
+            self.add_range(table.id, None, &[], None);
+        }
     }
 
     /// Takes over what another one has.

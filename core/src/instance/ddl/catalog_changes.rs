@@ -20,7 +20,7 @@ use crate::session::{Call, Done, Interrupt, Notice, Outcome, Tag, writing};
 use crate::sql::parse::DdlOptions;
 use crate::sql::plan::{Ddl, Plan};
 use crate::topology::RingEntry;
-use crate::topology::ddl::{DdlRequest, DdlResult, DdlStatus, TableAlteration};
+use crate::topology::ddl::{DdlRequest, DdlResult, DdlStatus, SchemaOp, TableAlteration};
 
 /// Proposes an entry to the ring, and waits until this instance has applied it. Errors say whether the
 /// entry may have been made all the same, also when the statement is interrupted.
@@ -174,6 +174,17 @@ pub async fn schema_change(
 }
 
 impl State {
+    /// What a schema change would come to by the catalog as it is here.
+    pub fn rehearse_change(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
+        let Plan::Ddl(Ddl { request: Some(request), .. }, _) = &call.prepared.plan else {
+            return Ok(None);
+        };
+        let mut request = request.clone();
+        self.evaluate_stable_defaults(call, &mut request);
+        let ring = self.ring.as_ref().ok_or_else(starting)?;
+        ring.state.resolver(call.context.user).resolve(&request)
+    }
+
     /// Evaluates the defaults of new columns that are the same for all existing rows, like `now()`, so that the rows need
     /// not be rewritten.
     fn evaluate_stable_defaults(&self, call: &Call<'_>, request: &mut DdlRequest) {

@@ -5,9 +5,8 @@
 
 use std::time::Duration;
 
-use crate::base::schema::{ColumnIndex, ForeignKeyDef, IndexDef, TableDef, TableRef};
-use crate::base::{CatalogVersion, Datum, SqlError, SqlResult, SqlState, quote_identifier};
-use crate::exec::violation;
+use crate::base::{CatalogVersion, Datum, SqlError, SqlResult, SqlState};
+use crate::exec::validation::{Constraint, ConstraintKind};
 use crate::instance::message::Forwarded;
 use crate::instance::state::{Shared, State};
 use crate::instance::statement::access::{ClusterAccess, Statement};
@@ -26,7 +25,7 @@ pub async fn decide(me: &Shared, version: CatalogVersion, check: &RowCheck) -> O
         let constraints = me.borrow().constraints_of(version, check)?;
         let mut checked = Ok(());
         for constraint in &constraints {
-            checked = constraint.check(me).await;
+            checked = check_rows(me, constraint).await;
             if checked.is_err() {
                 break;
             }
@@ -61,96 +60,23 @@ impl State {
         let catalog = &ring.state.catalog;
         let Some(table) = catalog.by_id(check.table) else { return Some(Vec::new()) };
         let indexes = table.indexes.iter().filter(|index| check.indexes.contains(&index.id));
-        let indexes = indexes.map(|index| Kind::Unique(index.clone()));
+        let indexes = indexes.map(|index| ConstraintKind::Unique(index.clone()));
         let keys = table.constraints.foreign_keys.iter().filter(|key| check.is_about(key));
         let keys = keys.filter_map(|key| {
             let parent = catalog.by_id(key.references)?.clone();
-            Some(Kind::ForeignKey { key: key.clone(), parent })
+            Some(ConstraintKind::ForeignKey { key: key.clone(), parent })
         });
         Some(indexes.chain(keys).map(|kind| Constraint { table: table.clone(), kind }).collect())
     }
 }
 
-/// A constraint that the rows there were may violate.
-struct Constraint {
-    table: TableRef,
-    kind: Kind,
-}
-
-enum Kind {
-    Unique(IndexDef),
-    ForeignKey { key: ForeignKeyDef, parent: TableRef },
-}
-
-impl Constraint {
-    /// Whether all rows satisfy it.
-    ///
-    /// # Errors
-    /// `23503`, `23505`; those of the query.
-    async fn check(&self, me: &Shared) -> SqlResult<()> {
-        let (sql, columns) = self.query();
-        let Some(values) = first_row(me, sql).await? else { return Ok(()) };
-        let mut row = vec![Datum::Null; self.table.columns.len()];
-        for (column, value) in columns.iter().zip(values) {
-            row[usize::from(*column)] = value;
-        }
-        Err(match &self.kind {
-            Kind::Unique(index) => violation::duplicated(&self.table, &index.name, &columns, &row),
-            Kind::ForeignKey { key, parent } => {
-                violation::no_parent(&self.table, parent, &key.name, &columns, &row)
-            }
-        })
-    }
-
-    /// A query for the key of a row that violates the constraint, and the columns that it gives.
-    fn query(&self) -> (String, Vec<ColumnIndex>) {
-        let table = relation(&self.table);
-        match &self.kind {
-            Kind::Unique(index) => {
-                let columns = index.declared_columns().iter().map(|c| c.column);
-                let columns: Vec<ColumnIndex> = columns.collect();
-                let predicate: Vec<ColumnIndex> = index.predicate().into_iter().collect();
-                let is_in_it = self::names(&self.table, &predicate, "c");
-                let names = names(&self.table, &columns, "c").join(", ");
-                let there = there(&self.table, &columns, "c").into_iter().chain(is_in_it);
-                let there = there.collect::<Vec<String>>().join(" AND ");
-                let sql = format!(
-                    "SELECT {names} FROM {table} c WHERE {there} GROUP BY {names} HAVING count(*) > 1 LIMIT 1"
-                );
-                (sql, columns)
-            }
-            Kind::ForeignKey { key, parent } => {
-                let own = names(&self.table, &key.columns, "c");
-                let other = names(parent, &key.referenced, "p");
-                let pairs = own.iter().zip(&other).map(|(own, other)| format!("{own} = {other}"));
-                let pairs = pairs.collect::<Vec<_>>().join(" AND ");
-                let there = there(&self.table, &key.columns, "c");
-                let there = there.join(if key.match_full { " OR " } else { " AND " });
-                let sql = format!(
-                    "SELECT {} FROM {table} c LEFT JOIN {} p ON {pairs} WHERE ({there}) AND {} IS NULL LIMIT 1",
-                    own.join(", "),
-                    relation(parent),
-                    other[0]
-                );
-                (sql, key.columns.clone())
-            }
-        }
-    }
-}
-
-fn relation(table: &TableDef) -> String {
-    format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name))
-}
-
-fn names(table: &TableDef, columns: &[ColumnIndex], alias: &str) -> Vec<String> {
-    let name = |column: &ColumnIndex| {
-        format!("{alias}.{}", quote_identifier(&table.columns[usize::from(*column)].name))
-    };
-    columns.iter().map(name).collect()
-}
-
-fn there(table: &TableDef, columns: &[ColumnIndex], alias: &str) -> Vec<String> {
-    names(table, columns, alias).iter().map(|name| format!("{name} IS NOT NULL")).collect()
+/// Whether all rows satisfy a constraint.
+///
+/// # Errors
+/// `23503`, `23505`; those of the query.
+async fn check_rows(me: &Shared, constraint: &Constraint) -> SqlResult<()> {
+    let (sql, columns) = constraint.query();
+    first_row(me, sql).await?.map_or(Ok(()), |values| Err(constraint.violation(&columns, values)))
 }
 
 /// Runs a query of nobody's session over all replica sets; gives its first row.

@@ -50,6 +50,10 @@ pub enum PartRequest {
     Prepare { transaction: TransactionProgress, anchor: GroupId },
     /// Say whether everything that a transaction has read here is as it was.
     Validate { transaction: TransactionProgress },
+    /// A transaction is about to change some of these tables, which have these versions.
+    ExpectChange { transaction: TransactionProgress, tables: Vec<(TableId, CatalogVersion)> },
+    /// It has changed them, and goes on with these versions.
+    Adopt { transaction: TransactionProgress, tables: Vec<(TableId, CatalogVersion)> },
     /// As the anchor: commit. `others` have prepared.
     Decide { transaction: TransactionId, others: Vec<GroupId> },
     /// Carry out what was decided; or give up what is kept.
@@ -253,6 +257,8 @@ impl Wire for PartRequest {
             PartRequest::Thaw { transaction } => put!(w, 15, transaction),
             PartRequest::Prepare { transaction, anchor } => put!(w, 3, transaction, anchor),
             PartRequest::Validate { transaction } => put!(w, 4, transaction),
+            PartRequest::ExpectChange { transaction, tables } => put!(w, 22, transaction, tables),
+            PartRequest::Adopt { transaction, tables } => put!(w, 23, transaction, tables),
             PartRequest::Decide { transaction, others } => put!(w, 5, transaction, others),
             PartRequest::End { transaction, commit } => put!(w, 6, transaction, commit),
             PartRequest::Outcome { transaction } => put!(w, 7, transaction),
@@ -288,6 +294,8 @@ impl Wire for PartRequest {
             },
             3 => PartRequest::Prepare { transaction: Wire::read(r)?, anchor: Wire::read(r)? },
             4 => PartRequest::Validate { transaction: Wire::read(r)? },
+            22 => PartRequest::ExpectChange { transaction: Wire::read(r)?, tables: Wire::read(r)? },
+            23 => PartRequest::Adopt { transaction: Wire::read(r)?, tables: Wire::read(r)? },
             5 => PartRequest::Decide { transaction: Wire::read(r)?, others: Wire::read(r)? },
             6 => PartRequest::End { transaction: Wire::read(r)?, commit: Wire::read(r)? },
             7 => PartRequest::Outcome { transaction: Wire::read(r)? },
@@ -348,6 +356,8 @@ pub fn examples(transaction: TransactionProgress) -> Vec<PartRequest> {
         PartRequest::Refuse { transaction: id, wait: 3 },
         PartRequest::Prepare { transaction, anchor: other },
         PartRequest::Validate { transaction },
+        PartRequest::ExpectChange { transaction, tables: vec![(TableId(9), CatalogVersion(3))] },
+        PartRequest::Adopt { transaction, tables: vec![(TableId(9), CatalogVersion(4))] },
         PartRequest::Decide { transaction: id, others: vec![other] },
         PartRequest::End { transaction: id, commit: true },
         PartRequest::Outcome { transaction: id },

@@ -162,6 +162,8 @@ fn queries_over_replica_sets_script() {
         ("indexes.txt", include_str!("scripts/indexes.txt")),
         ("undone.txt", include_str!("scripts/undone.txt")),
         ("undone_drops.txt", include_str!("scripts/undone_drops.txt")),
+        ("migrations.txt", include_str!("scripts/migrations.txt")),
+        ("migrations_refused.txt", include_str!("scripts/migrations_refused.txt")),
         ("alter_keys.txt", include_str!("scripts/alter_keys.txt")),
         ("alter_domains.txt", include_str!("scripts/alter_domains.txt")),
         ("functions.txt", include_str!("scripts/functions.txt")),
@@ -413,6 +415,16 @@ fn undone_script() {
 #[test]
 fn undone_drops_script() {
     check("undone_drops.txt", include_str!("scripts/undone_drops.txt"));
+}
+
+#[test]
+fn migrations_script() {
+    check("migrations.txt", include_str!("scripts/migrations.txt"));
+}
+
+#[test]
+fn migrations_refused_script() {
+    check("migrations_refused.txt", include_str!("scripts/migrations_refused.txt"));
 }
 
 #[test]

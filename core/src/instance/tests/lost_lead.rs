@@ -66,6 +66,52 @@ fn it_is_refused_if_the_next_leader_has_another_entry_in_its_place() {
     assert!(world.says(old, CONN, UPDATE, "UPDATE 1"), "the client tries again where it is");
 }
 
+/// The old leader is cut off while it commits a transaction that has added one column and dropped another. `is_sent`: the
+/// others have its entry by then.
+fn commits_a_migration(is_sent: bool) -> (World, usize) {
+    let (mut world, old) = three_with_a_row();
+    world.expect(
+        old,
+        CONN,
+        &[
+            ("begin", "BEGIN"),
+            ("alter table t add column w int", "ALTER TABLE"),
+            ("update t set w = v + 1", "UPDATE 1"),
+            ("alter table t drop column v", "ALTER TABLE"),
+        ],
+    );
+    world.query(old, CONN, "commit");
+    if is_sent {
+        world.run(Duration::from_micros(500));
+    }
+    cut(&mut world, old);
+    (world, old)
+}
+
+#[test]
+fn schema_changes_are_undone_with_the_commit() {
+    let (mut world, old) = commits_a_migration(false);
+    world.run(Duration::from_secs(1));
+    heal(&mut world);
+    world.run(Duration::from_secs(3));
+    assert!(world.said(old, CONN, "40001"), "{:?}", world.answer(old, CONN));
+    world.expect(old, CONN, &[("select v, 'v' from t", "D1v"), ("select w from t", "42703")]);
+}
+
+#[test]
+fn schema_changes_stay_where_nobody_knows_the_outcome() {
+    let (mut world, old) = commits_a_migration(true);
+    for _ in 0..600 {
+        if !world.said(old, CONN, "08007") {
+            world.run(Duration::from_millis(100));
+        }
+    }
+    assert!(world.said(old, CONN, "08007"), "{:?}", world.answer(old, CONN));
+    heal(&mut world);
+    world.run(Duration::from_secs(3));
+    world.expect(old, CONN, &[("select w, 'w' from t", "D2w")]);
+}
+
 /// Somebody else, who writes what the transaction of [`CONN`] reads.
 const OTHER: ConnId = ConnId(8);
 

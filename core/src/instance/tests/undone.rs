@@ -80,3 +80,14 @@ fn a_table_that_took_the_name_is_left_alone() {
          b: select count(more) from t => 0",
     );
 }
+
+#[test]
+fn a_new_primary_key_goes_again() {
+    everywhere(
+        "a: create table keyless (id int) => CREATE TABLE
+         a: begin => BEGIN
+         a: alter table keyless add primary key (id) => ALTER TABLE
+         a: rollback => ROLLBACK
+         b: insert into keyless values (1), (1), (null) => INSERT 0 3",
+    );
+}

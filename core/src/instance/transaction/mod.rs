@@ -1,6 +1,7 @@
 //! Transactions: what this instance keeps of them as the leader of their rows, what they wait for, and how those with rows in
 //! several replica sets commit.
 
+pub mod adoption;
 pub mod deadlocks;
 pub mod global_snapshot;
 pub mod held_back;

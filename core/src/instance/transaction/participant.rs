@@ -92,6 +92,17 @@ pub async fn answer(me: &Shared, what: PartRequest, interrupt: &Interrupt) -> Re
             // What it was compared with may not be committed yet.
             state.validate(transaction).map(|()| state.newest_unsettled())
         }
+        PartRequest::ExpectChange { transaction, tables } => {
+            let state = &mut *me.borrow_mut();
+            let kept = state.kept_transactions();
+            kept.and_then(|(kept, shard)| kept.expect_change(shard, transaction, &tables))
+                .map(|()| None)
+        }
+        PartRequest::Adopt { transaction, tables } => {
+            let state = &mut *me.borrow_mut();
+            let kept = state.kept_transactions();
+            kept.and_then(|(kept, shard)| kept.adopt(shard, transaction, &tables)).map(|()| None)
+        }
         PartRequest::Decide { transaction, others } => {
             held_back::until_thawed(me).await;
             if !me.borrow().leads_rows() {

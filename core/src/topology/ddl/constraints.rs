@@ -10,8 +10,11 @@ use super::names::{Names, choose_name};
 use super::resolve::check_index_count;
 use super::{CheckRequest, ConstraintRequest, Resolver, check_name};
 use crate::base::schema::{CheckDef, ColumnDef, ColumnIndex, IndexDef, TableDef};
-use crate::base::{ConstraintId, IndexId, SqlError, SqlResult, SqlState};
+use crate::base::{ConstraintId, IndexId, SqlError, SqlResult, SqlState, SqlType};
 use crate::expr::Expr;
+
+/// The prefix of the names of `CHECK` constraints that stand in for `NOT NULL`.
+const NOT_NULL_PREFIX: &str = "pg_not_null_";
 
 impl Resolver<'_> {
     /// Gives a table more `CHECK` constraints.
@@ -56,6 +59,9 @@ impl Resolver<'_> {
                 let mut names = Names::new(&self.catalog.tables, &schema);
                 draft.table.indexes.iter().for_each(|index| names.reserve(&index.name));
                 let index = self.unique_constraint(&draft.table, unique, &mut names)?;
+                if let Some(name) = &unique.name {
+                    free_name(&draft.table, name)?;
+                }
                 let deferrable = unique.is_deferrable.then_some(index.id);
                 draft.table.constraints.deferrable.extend(deferrable);
                 draft.new_indexes.push(index.id);
@@ -215,6 +221,24 @@ pub(super) fn forget_expressions(table: &mut TableDef) {
             column.generated = None;
             column.calls.clear();
         }
+    }
+}
+
+/// A `CHECK` that stands in for `NOT NULL` of the column at this position: unlike that, it can be `NOT VALID`.
+pub fn not_null_check(at: usize, ty: SqlType) -> CheckRequest {
+    let condition = Expr::IsNull { input: Box::new(Expr::column(at, ty)), negated: true };
+    let name = Some(format!("{NOT_NULL_PREFIX}{}", at + 1));
+    CheckRequest { name, condition: condition.to_bytes(), calls: Vec::new() }
+}
+
+/// The column for whose `NOT NULL` the constraint of this name [stands in](not_null_check).
+pub fn not_null_column(table: &TableDef, name: &str) -> Option<ColumnIndex> {
+    name.strip_prefix(NOT_NULL_PREFIX)?;
+    let check = table.constraints.checks.iter().find(|check| check.name == name)?;
+    let Expr::IsNull { input, negated: true } = condition_of(check).ok()? else { return None };
+    match *input {
+        Expr::Column { index, .. } if index < table.columns.len() => Some(index as ColumnIndex),
+        _ => None,
     }
 }
 

@@ -75,7 +75,10 @@ pub use comments::{
     Comment, CommentRequest, Commented, Comments, PG_AUTHID, PG_CLASS, PG_CONSTRAINT, PG_DATABASE,
     PG_EXTENSION, PG_NAMESPACE, PG_PROC, PG_TYPE,
 };
-pub use constraints::{condition_of, generated_from, generation_of, parts_of_column, with_columns};
+pub use constraints::{
+    condition_of, generated_from, generation_of, not_null_check, not_null_column, parts_of_column,
+    with_columns,
+};
 pub use drop::needed_by_constraint;
 pub use foreign_keys::check_truncated;
 pub use functions::Functions;
@@ -188,6 +191,15 @@ impl SchemaOp {
             | SchemaOp::CreateTable(table)
             | SchemaOp::AlterTable(table)
             | SchemaOp::CreateIndex { table, .. } => Some(table),
+            _ => None,
+        }
+    }
+
+    /// The table whose rows it removes, or puts others in the place of.
+    pub fn replaces_rows(&self) -> Option<TableId> {
+        match self {
+            SchemaOp::DropTable(table) | SchemaOp::Truncate(table) => Some(*table),
+            SchemaOp::ChangeRows(change) => change.copy.map(|_| change.table.id),
             _ => None,
         }
     }
