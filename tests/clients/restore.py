@@ -61,6 +61,8 @@ def steps(url, postgres):
     yield compared("definitions restored into PostgreSQL", original_definitions, definitions(judge))
     run("pg_restore", "--clean", "--if-exists", f"--dbname={url}", archive)
     yield compared("own archive restored over what is there", original_rows, rows(url))
+    run("pg_restore", "--single-transaction", "--clean", "--if-exists", f"--dbname={url}", archive)
+    yield compared("the same in a single transaction", original_rows, rows(url))
 
 
 def check(url):
