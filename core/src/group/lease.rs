@@ -19,7 +19,8 @@
 //! the term, because a transfer forces votes and its message may arrive late.
 //!
 //! Where answers take longer than 0.8 election timeouts there is never a lease, though the followers hear the
-//! leader and elect nobody else. Such a leader steps down after some election timeouts.
+//! leader and elect nobody else. Such a leader steps down after some election timeouts, and so does one whose lossy links
+//! leave it without a lease for much of the time ([`LeaseGaps`]).
 
 use std::time::Duration;
 
@@ -80,6 +81,32 @@ impl Lease {
     }
 }
 
+/// A leaky bucket of the time that a leader is without a lease. Time with a lease drains it at half the rate, so it fills up
+/// where the lease is missing for more than a third of the time.
+#[derive(Debug, Default)]
+pub struct LeaseGaps {
+    half_ticks: u64,
+    /// Ticks that are not yet accounted for.
+    unsettled: u64,
+}
+
+impl LeaseGaps {
+    pub fn count(&mut self, ticks: u64) {
+        self.unsettled += ticks;
+    }
+
+    /// Accounts for the ticks counted since the last call. Returns the level of the bucket in ticks.
+    pub fn settle(&mut self, has_lease: bool) -> u64 {
+        let ticks = std::mem::take(&mut self.unsettled);
+        self.half_ticks = if has_lease {
+            self.half_ticks.saturating_sub(ticks)
+        } else {
+            self.half_ticks + 2 * ticks
+        };
+        self.half_ticks / 2
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -93,6 +120,23 @@ mod tests {
         assert!(lease.is_valid(Term(3), Mono(1_079_999_999)));
         assert!(!lease.is_valid(Term(3), Mono(1_080_000_000)));
         assert!(!lease.is_valid(Term(4), Mono(1_000_000_001)), "a lease is of one term");
+    }
+
+    #[test]
+    fn gaps_add_up_where_the_lease_is_missing_for_more_than_a_third_of_the_time() {
+        let level_after = |ticks_without: u64, ticks_with: u64| {
+            let mut gaps = LeaseGaps::default();
+            for _ in 0..100 {
+                gaps.count(ticks_without);
+                gaps.settle(false);
+                gaps.count(ticks_with);
+                gaps.settle(true);
+            }
+            gaps.settle(true)
+        };
+        assert_eq!(level_after(1, 0), 100);
+        assert_eq!(level_after(5, 5), 250);
+        assert_eq!(level_after(3, 6), 0);
     }
 
     #[test]

@@ -30,7 +30,7 @@ use crate::raft::{
     RecoveredLog, Role, SnapshotMeta,
 };
 use crate::seam::Mono;
-use lease::Lease;
+use lease::{Lease, LeaseGaps};
 
 /// Times of a group, all multiples of a tick.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -93,8 +93,7 @@ pub struct Group {
     led_since: Option<(Term, Mono)>,
     /// Whom this leader hands its lead to once its log is committed, and until when it tries.
     lead_transferee: Option<(InstanceId, Mono)>,
-    /// Ticks counted since this member leads and its lease was valid last.
-    ticks_without_lease: u64,
+    lease_gaps: LeaseGaps,
     /// Up to where this leader could apply its log last, and the ticks counted since with more to apply.
     waits_behind: (LogIndex, u64),
 }
@@ -105,7 +104,7 @@ const APPEND_BYTES: u64 = 64 << 10;
 /// must stay far below the limit of a link's send queue.
 const INFLIGHT_APPENDS_MAX: usize = 256;
 
-/// A leader without a lease for so many election timeouts leads no more.
+/// A leader whose [`LeaseGaps`] add up to so many election timeouts leads no more.
 const LEASELESS_TIMEOUTS: u64 = 8;
 
 /// A leader that could apply nothing for so many election timeouts, with entries that wait, is stalled.
@@ -159,7 +158,7 @@ impl Group {
             heard: BTreeMap::new(),
             led_since: None,
             lead_transferee: None,
-            ticks_without_lease: 0,
+            lease_gaps: LeaseGaps::default(),
             waits_behind: (LogIndex(0), 0),
         }
     }
@@ -327,7 +326,7 @@ impl Group {
     /// Counts `count` ticks for `passed` that have passed.
     fn count(&mut self, count: u64, passed: u64) {
         self.ticked = Mono(self.ticked.0 + passed * self.times.tick.as_nanos() as u64);
-        self.ticks_without_lease += count;
+        self.lease_gaps.count(count);
         self.waits_behind.1 += count;
         for _ in 0..count {
             self.node.tick();
@@ -371,19 +370,21 @@ impl Group {
         }
     }
 
-    /// Steps down where answers keep coming too late for a lease. Followers hear such a leader all the same,
+    /// Steps down where answers keep coming too late, or too seldom, for a lease. Followers hear such a leader all the same,
     /// so nobody else would ever lead, and nobody serve; one with faster links may win the next election.
     fn give_up_without_lease(&mut self, now: Mono) {
         // Nothing can be asked before the first entry of the term is committed, which may take as long as
         // a snapshot does.
         let can_ask = self.is_leader() && self.node.committed_in_term();
-        if !can_ask || self.has_lease(now) {
-            self.ticks_without_lease = 0;
+        if !can_ask {
+            self.lease_gaps = LeaseGaps::default();
         }
-        if self.ticks_without_lease > LEASELESS_TIMEOUTS * self.times.election_ticks as u64 {
+        let has_lease = self.has_lease(now);
+        if self.lease_gaps.settle(has_lease) > LEASELESS_TIMEOUTS * self.times.election_ticks as u64
+        {
             crate::sometimes!("group: a leader whose answers come too late for a lease gives up");
             tracing::warn!(group = %self.id(), "answers come too late for a lease: leads no more");
-            self.ticks_without_lease = 0;
+            self.lease_gaps = LeaseGaps::default();
             self.node.step_down();
         }
     }
