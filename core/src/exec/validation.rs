@@ -1,4 +1,4 @@
-//! Queries that look for a row which violates a new constraint, for where no replica set can tell from its committed rows.
+//! Queries that look for a row which violates a new constraint, among uncommitted rows or those of several replica sets.
 
 use super::violation;
 use crate::base::schema::{CheckDef, ColumnIndex, ForeignKeyDef, IndexDef, TableDef, TableRef};
@@ -79,10 +79,11 @@ impl Constraint {
                 let predicate: Vec<ColumnIndex> = index.predicate().into_iter().collect();
                 let is_in_it = self::names(&self.table, &predicate, "c");
                 let names = names(&self.table, &columns, "c").join(", ");
-                let there = there(&self.table, &columns, "c").into_iter().chain(is_in_it);
-                let there = there.collect::<Vec<String>>().join(" AND ");
+                let conditions =
+                    not_null_conditions(&self.table, &columns, "c").into_iter().chain(is_in_it);
+                let conditions = conditions.collect::<Vec<String>>().join(" AND ");
                 let sql = format!(
-                    "SELECT {names} FROM {table} c WHERE {there} GROUP BY {names} HAVING count(*) > 1 LIMIT 1"
+                    "SELECT {names} FROM {table} c WHERE {conditions} GROUP BY {names} HAVING count(*) > 1 LIMIT 1"
                 );
                 (sql, columns)
             }
@@ -91,10 +92,10 @@ impl Constraint {
                 let other = names(parent, &key.referenced, "p");
                 let pairs = own.iter().zip(&other).map(|(own, other)| format!("{own} = {other}"));
                 let pairs = pairs.collect::<Vec<_>>().join(" AND ");
-                let there = there(&self.table, &key.columns, "c");
-                let there = there.join(if key.match_full { " OR " } else { " AND " });
+                let conditions = not_null_conditions(&self.table, &key.columns, "c");
+                let conditions = conditions.join(if key.match_full { " OR " } else { " AND " });
                 let sql = format!(
-                    "SELECT {} FROM {table} c LEFT JOIN {} p ON {pairs} WHERE ({there}) AND {} IS NULL LIMIT 1",
+                    "SELECT {} FROM {table} c LEFT JOIN {} p ON {pairs} WHERE ({conditions}) AND {} IS NULL LIMIT 1",
                     own.join(", "),
                     relation(parent),
                     other[0]
@@ -116,6 +117,6 @@ fn names(table: &TableDef, columns: &[ColumnIndex], alias: &str) -> Vec<String> 
     columns.iter().map(name).collect()
 }
 
-fn there(table: &TableDef, columns: &[ColumnIndex], alias: &str) -> Vec<String> {
+fn not_null_conditions(table: &TableDef, columns: &[ColumnIndex], alias: &str) -> Vec<String> {
     names(table, columns, alias).iter().map(|name| format!("{name} IS NOT NULL")).collect()
 }

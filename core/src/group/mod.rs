@@ -383,7 +383,7 @@ impl Group {
         if self.lease_gaps.settle(has_lease) > LEASELESS_TIMEOUTS * self.times.election_ticks as u64
         {
             crate::sometimes!("group: a leader whose answers come too late for a lease gives up");
-            tracing::warn!(group = %self.id(), "answers come too late for a lease: leads no more");
+            tracing::warn!(group = %self.id(), "answers come too late or too seldom for a lease: leads no more");
             self.lease_gaps = LeaseGaps::default();
             self.node.step_down();
         }

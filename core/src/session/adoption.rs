@@ -39,8 +39,8 @@ use crate::exec::Memory;
 use crate::exec::validation::{Constraint, ConstraintKind};
 use crate::sql::plan::Prepared;
 use crate::topology::ddl::{
-    AlterTableRequest, ConstraintRequest, DROPPED_PREFIX, DdlRequest, SchemaOp, TableAlteration,
-    not_null_check, not_null_column,
+    AlterTableRequest, ConstraintRequest, DROPPED_PREFIX, DdlRequest, ForeignKeyRequest, SchemaOp,
+    TableAlteration, not_null_check, not_null_column,
 };
 
 /// Definitions of tables, by their ids.
@@ -96,20 +96,13 @@ impl<E: Engine> Conversation<E> {
         Box::pin(self.end_adoption(prepared, &adoption)).await.map(|()| tag)
     }
 
-    /// The tables that the block has written to and that the new foreign keys of an `ALTER TABLE` refer to.
+    /// The tables that the block has written to and that the new foreign keys of a statement refer to.
     pub(super) fn written_parents(&self, prepared: &Prepared) -> Vec<TableId> {
-        let (Some(block), Some(DdlRequest::AlterTable(request))) =
-            (&self.block, request_of(prepared))
-        else {
-            return Vec::new();
-        };
+        let Some(block) = &self.block else { return Vec::new() };
+        let keys = request_of(prepared).map_or(Vec::new(), new_foreign_keys);
         let is_parent = |table: &TableRef| {
-            request.alterations.iter().any(|alteration| match alteration {
-                TableAlteration::AddConstraint(ConstraintRequest::ForeignKey { key, .. }) => {
-                    key.references.schema == table.schema && key.references.name == table.name
-                }
-                _ => false,
-            })
+            let mut parents = keys.iter().map(|key| &key.references);
+            parents.any(|parent| parent.schema == table.schema && parent.name == table.name)
         };
         let written = block.written.keys().filter_map(|table| self.engine.definition(*table));
         written.filter(is_parent).map(|table| table.id).collect()
@@ -224,7 +217,8 @@ impl<E: Engine> Conversation<E> {
         let expected = self.engine.expect_change(&transaction, &versions(&tables)).await;
         let Some(block) = &mut self.block else { return Ok(()) };
         match &mut block.checked_against {
-            // They still expect a change that has failed, and the definitions from before that one count.
+            // The leaders still expect a change that has failed, so their answer now is of no account; the definitions from
+            // before that change count.
             Some(older) => *older = tables.into_iter().chain(std::mem::take(older)).collect(),
             None => block.checked_against = Some(expected.map(|()| tables)?),
         }
@@ -345,8 +339,11 @@ impl<E: Engine> Conversation<E> {
     /// Looks for a row that violates a constraint, as a statement of the transaction.
     async fn check_rows(&mut self, constraint: &Constraint) -> SqlResult<()> {
         let (sql, columns) = constraint.query();
-        // The client's functions must not take the place of ours.
-        let context = SessionContext { search_path: Arc::new([]), ..self.context.clone() };
+        // The client's functions must not take the place of ours, but a condition names its types without their schemas.
+        let first = ["pg_catalog".to_owned(), constraint.table.schema.clone()];
+        let search_path =
+            first.into_iter().chain(self.context.search_path.iter().cloned()).collect();
+        let context = SessionContext { search_path, ..self.context.clone() };
         let prepared = self.engine.prepare(&context, &sql, &[])?;
         if let Some(block) = &mut self.block {
             block.used.extend(&prepared.touches.reads);
@@ -486,6 +483,22 @@ fn without_validation(
     }
     let planned_with = request.planned_with.or(Some(table.version));
     Some(AlterTableRequest { alterations, planned_with, ..request.clone() })
+}
+
+fn new_foreign_keys(request: &DdlRequest) -> Vec<&ForeignKeyRequest> {
+    match request {
+        DdlRequest::CreateTable(create) => create.foreign_keys.iter().collect(),
+        DdlRequest::AlterTable(alter) => {
+            let keys = alter.alterations.iter().filter_map(|alteration| match alteration {
+                TableAlteration::AddConstraint(ConstraintRequest::ForeignKey { key, .. }) => {
+                    Some(key)
+                }
+                _ => None,
+            });
+            keys.collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 fn is_not_valid(table: &TableDef, name: &str) -> bool {

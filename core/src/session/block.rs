@@ -33,7 +33,7 @@ use super::output::outcome_unknown;
 use super::rows::ResultFormats;
 use super::settings::Given;
 use super::temporary;
-use super::undo::Step;
+use super::undo::{Step, written_before_undo};
 use crate::base::{Datum, SqlError, SqlResult, SqlState, TableId};
 use crate::exec::Memory;
 use crate::sql::parse::{
@@ -53,7 +53,7 @@ pub(super) struct Block {
     settings: Given,
     /// Tables whose rows it has read or changed.
     pub(super) used: BTreeSet<TableId>,
-    /// Tables whose rows it has changed, and how many statements were done before it last did.
+    /// Tables whose rows it has changed, each with the number of statements completed before its last write to it.
     pub(super) written: BTreeMap<TableId, u64>,
     /// The definitions that its rows are known to satisfy, from the beginning of a change that it is to adopt until its rows
     /// were checked against the new ones. It must not commit meanwhile.
@@ -315,7 +315,7 @@ impl<E: Engine> Conversation<E> {
     ///
     /// # Errors
     /// `25P02` in a failed block; `25001` for what runs in none, `0A000` for a lasting change of a table whose rows the
-    /// block has used.
+    /// block has used, and for a write to one whose change it has yet to undo.
     pub(super) fn check_block(&mut self, prepared: &Prepared) -> SqlResult<()> {
         // What a statement that has failed said about channels.
         self.context.channels.said.borrow_mut().clear();
@@ -329,6 +329,9 @@ impl<E: Engine> Conversation<E> {
         let Touches { reads, writes, alters, .. } = &prepared.touches;
         match finality(&prepared.plan) {
             Finality::None => {
+                if writes.iter().any(|table| block.doomed.iter().any(|step| step.alters(*table))) {
+                    return Err(written_before_undo());
+                }
                 block.used.extend(reads.iter().chain(writes));
                 let done = block.transaction.done();
                 block.written.extend(writes.iter().map(|table| (*table, done)));

@@ -96,14 +96,14 @@ fn of_alteration(
         }
         TableAlteration::SetType(new) => {
             let old = known(&new.column)?;
-            if !keeps_values(table, old, new) {
+            if !converts_back(table, old, new) {
                 return None;
             }
             let (name, ty) = (quote_identifier(&old.name), format_type(old.ty, old.typmod));
-            vec![
-                alter(format!("ALTER {name} TYPE {ty} USING {name}::{ty}")),
-                alter(default_of(old)),
-            ]
+            // An explicit cast would cut longer texts that were committed meanwhile; an assignment refuses them.
+            let has_length = matches!(old.ty, SqlType::Varchar | SqlType::Bpchar);
+            let using = if has_length { String::new() } else { format!(" USING {name}::{ty}") };
+            vec![alter(format!("ALTER {name} TYPE {ty}{using}")), alter(default_of(old))]
         }
         TableAlteration::AddIdentity { column, .. } => {
             vec![alter(format!("ALTER {} DROP IDENTITY", quote_identifier(column)))]
@@ -186,7 +186,7 @@ fn default_of(column: &ColumnDef) -> String {
 }
 
 /// Whether the values of a column can be converted back from its new type.
-fn keeps_values(table: &TableDef, old: &ColumnDef, new: &NewType) -> bool {
+fn converts_back(table: &TableDef, old: &ColumnDef, new: &NewType) -> bool {
     if old.domain.is_some() || old.identity.is_some() {
         return false;
     }

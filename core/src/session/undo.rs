@@ -61,7 +61,7 @@ pub(super) enum Step {
     Restarted(String),
     /// A constraint that is to be validated if the block commits.
     Checked(Unvalidated),
-    /// The block has committed.
+    /// A constraint to validate now that the block has committed.
     Satisfied(Unvalidated),
 }
 
@@ -97,6 +97,10 @@ impl Step {
             Step::Checked(constraint) => Some(Step::Satisfied(constraint)),
             _ => None,
         }
+    }
+
+    pub fn alters(&self, table: TableId) -> bool {
+        matches!(self, Step::Altered { table: altered, .. } if *altered == table)
     }
 
     pub fn makes_table(&self, table: TableId) -> bool {
@@ -635,6 +639,14 @@ fn undone_later() -> SqlError {
     let message = "a schema change behind the savepoint stays until the transaction ends";
     SqlError::new(SqlState::Warning, message)
         .with_detail("It cannot be undone while the transaction uses the rows of its table.")
+}
+
+/// `0A000`: the rows would be checked against a definition that is about to be rolled back.
+pub(super) fn written_before_undo() -> SqlError {
+    SqlError::unsupported(
+        "a write to a table whose change is rolled back only with the end of the transaction",
+    )
+    .with_hint("End the transaction first.")
 }
 
 pub(super) fn request_of(prepared: &Prepared) -> Option<&DdlRequest> {

@@ -476,12 +476,12 @@ impl RingState {
         if set.state == ReplicasetState::NotReady {
             return refuse("it was never complete", "Expel its instances one by one.".into());
         }
-        if !self.has_taker(id) {
+        if self.owns_buckets(id) && !self.has_taker(id) {
             let hint = "Add instances until another replica set is ready.";
             return refuse("no other one can take its buckets", hint.into());
         }
         if self.owns_buckets(id) && !self.config_bool(config::MOVE_BUCKETS) {
-            let hint = format!("ALTER SYSTEM SET {} = true lets them.", config::MOVE_BUCKETS);
+            let hint = format!("Run ALTER SYSTEM SET {} = true first.", config::MOVE_BUCKETS);
             return refuse("buckets may not move", hint);
         }
         self.replicaset_mut(id)?.weight = 0;

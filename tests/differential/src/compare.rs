@@ -266,6 +266,13 @@ pub fn may_be_order_of_errors(difference: &Difference) -> Vec<&str> {
     if states.iter().all(is_about_value) { states } else { Vec::new() }
 }
 
+/// Whether a statement calls the mathematical library, whose last digits differ between implementations.
+pub fn calls_math_library(statement: &str) -> bool {
+    const CALLS: [&str; 11] =
+        ["cot", "cbrt", "||/", "exp(", "ln(", "log", "pow", "^", "sin", "cos", "tan"];
+    CALLS.iter().any(|call| statement.contains(call))
+}
+
 /// PostgreSQL's answer as a literal, where both answer with one float and these differ in their last digits only.
 pub fn nearby_float([postgres, basalt]: &[Answer; 2]) -> Option<String> {
     let ([column], [row]) = (postgres.columns.as_slice(), postgres.rows.as_slice()) else {
@@ -274,7 +281,8 @@ pub fn nearby_float([postgres, basalt]: &[Answer; 2]) -> Option<String> {
     let ty = ["float4", "float8"][FLOATS.iter().position(|oid| *oid == column.type_oid)?];
     let is_near = postgres.rows != basalt.rows && normal_rows(postgres) == normal_rows(basalt);
     let value = Answer::values(row).pop().flatten().filter(|_| is_near)?;
-    Some(format!("'{value}'::{ty}"))
+    // The sign of a zero is no last digit.
+    (value.trim_start_matches('-') != "0").then(|| format!("'{value}'::{ty}"))
 }
 
 /// Why a difference is none, if there is a reason.
@@ -295,7 +303,9 @@ pub fn explanation(
             "the last digit of a cube root is the mathematical library's, also within a text",
         );
     }
-    if overflows_last_bucket(statement, postgres) {
+    if overflows_last_bucket(statement, postgres)
+        && basalt.sqlstate().is_none_or(|state| state.starts_with("22"))
+    {
         return Some(
             "PostgreSQL 15's width_bucket() rounds a numeric in the last bucket up to the one behind it, which is no integer",
         );

@@ -317,6 +317,7 @@ fn is_by_last_digit(servers: &mut Servers, case: &Case, difference: &Difference)
     let parts = selection.ask_parts(servers)?;
     let floats: Vec<(&Tree, String)> = parts
         .iter()
+        .filter(|(part, _)| compare::calls_math_library(&selection.with(part)))
         .filter_map(|(part, both)| Some((*part, compare::nearby_float(both)?)))
         .collect();
     if floats.is_empty() {

@@ -1,6 +1,7 @@
 //! What `ROLLBACK` undoes of changes of the schema, while others change the same tables.
 
 use super::transactions::everywhere;
+use super::{ConnId, three};
 
 #[test]
 fn an_interrupted_drop_is_undone() {
@@ -90,4 +91,18 @@ fn a_new_primary_key_goes_again() {
          a: rollback => ROLLBACK
          b: insert into keyless values (1), (1), (null) => INSERT 0 3",
     );
+}
+
+#[test]
+fn rolling_back_a_wider_column_cuts_no_text_that_another_session_has_committed() {
+    let mut world = three();
+    let (migrates, writes) = (ConnId(3), ConnId(4));
+    world.connect(0, migrates);
+    world.connect(0, writes);
+    assert!(world.says(0, migrates, "create table t (name varchar(3))", "CREATE TABLE"));
+    assert!(world.says(0, migrates, "begin", "BEGIN"));
+    assert!(world.says(0, migrates, "alter table t alter name type varchar(9)", "ALTER TABLE"));
+    assert!(world.says(0, writes, "insert into t values ('abcdef')", "INSERT 0 1"));
+    assert!(world.says(0, migrates, "rollback", "WARNING"));
+    assert!(world.says(0, writes, "select name from t", "abcdef"));
 }

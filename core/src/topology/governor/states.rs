@@ -95,7 +95,7 @@ fn replicaset_state(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEnt
     }
 }
 
-/// Expels the next instance of a replica set that was to end, has no buckets any more, and has nothing to tell others.
+/// Expels the next instance of a replica set that is leaving, owns no buckets, and is no longer needed by other sets.
 fn member_of_drained(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEntry> {
     let is_done = |set: &Replicaset| {
         !view.ring.owns_buckets(set.id)
