@@ -129,8 +129,22 @@ fn rank(id: &TransactionId) -> u64 {
     (id.number ^ id.instance.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// Chooses one transaction of each cycle: without these no cycle is left.
+/// Chooses transactions without which no cycle is left, and none in vain: one that only stands in the queue for a row is
+/// on a cycle through those behind it, but its end frees nobody.
 fn victims(mut waits: WaitsFor) -> BTreeSet<TransactionId> {
+    keep_cycles(&mut waits);
+    let mut victims = one_of_each_cycle(waits.clone());
+    for candidate in victims.clone() {
+        let mut survivors = waits.clone();
+        survivors.retain(|id, _| *id == candidate || !victims.contains(id));
+        if !reaches(&survivors, candidate) {
+            victims.remove(&candidate);
+        }
+    }
+    victims
+}
+
+fn one_of_each_cycle(mut waits: WaitsFor) -> BTreeSet<TransactionId> {
     let mut victims = BTreeSet::new();
     loop {
         keep_cycles(&mut waits);
@@ -200,6 +214,11 @@ mod tests {
         assert!(matches!(two[..], [1 | 2, 3 | 4]), "{two:?}");
         let with_a_common_one = victims(&[(1, &[2, 3]), (2, &[1]), (3, &[1])]);
         assert!(matches!(with_a_common_one[..], [1] | [2, 3]), "{with_a_common_one:?}");
+        // A third one stands in the queue for the row of 1, ahead of 2, and holds nothing.
+        for queued in 3..20 {
+            let chosen = victims(&[(1, &[2]), (queued, &[1]), (2, &[1, queued])]);
+            assert!(matches!(chosen[..], [1 | 2]), "{chosen:?}");
+        }
     }
 
     #[test]
