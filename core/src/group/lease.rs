@@ -81,11 +81,11 @@ impl Lease {
     }
 }
 
-/// A leaky bucket of the time that a leader is without a lease. Time with a lease drains it at half the rate, so it fills up
-/// where the lease is missing for more than a third of the time.
+/// A leaky bucket of the time that a leader is without a lease. Time with a lease drains it at a third of the rate, so it fills up
+/// where the lease is missing for more than a quarter of the time.
 #[derive(Debug, Default)]
 pub struct LeaseGaps {
-    half_ticks: u64,
+    thirds_of_ticks: u64,
     /// Ticks that are not yet accounted for.
     unsettled: u64,
 }
@@ -95,15 +95,13 @@ impl LeaseGaps {
         self.unsettled += ticks;
     }
 
-    /// Accounts for the ticks counted since the last call. Returns the level of the bucket in ticks.
-    pub fn settle(&mut self, has_lease: bool) -> u64 {
+    /// Accounts for the ticks counted since the last call, given for how many the lease has been missing now. Returns the
+    /// level of the bucket in ticks.
+    pub fn settle(&mut self, lapsed_ticks: u64) -> u64 {
         let ticks = std::mem::take(&mut self.unsettled);
-        self.half_ticks = if has_lease {
-            self.half_ticks.saturating_sub(ticks)
-        } else {
-            self.half_ticks + 2 * ticks
-        };
-        self.half_ticks / 2
+        let without = ticks.min(lapsed_ticks);
+        self.thirds_of_ticks = self.thirds_of_ticks.saturating_sub(ticks - without) + 3 * without;
+        self.thirds_of_ticks / 3
     }
 }
 
@@ -123,20 +121,18 @@ mod tests {
     }
 
     #[test]
-    fn gaps_add_up_where_the_lease_is_missing_for_more_than_a_third_of_the_time() {
+    fn gaps_add_up_where_the_lease_is_missing_for_more_than_a_quarter_of_the_time() {
         let level_after = |ticks_without: u64, ticks_with: u64| {
             let mut gaps = LeaseGaps::default();
             for _ in 0..100 {
-                gaps.count(ticks_without);
-                gaps.settle(false);
-                gaps.count(ticks_with);
-                gaps.settle(true);
+                gaps.count(ticks_with + ticks_without);
+                gaps.settle(ticks_without);
             }
-            gaps.settle(true)
+            gaps.settle(0)
         };
         assert_eq!(level_after(1, 0), 100);
-        assert_eq!(level_after(5, 5), 250);
-        assert_eq!(level_after(3, 6), 0);
+        assert_eq!(level_after(3, 6), 102);
+        assert_eq!(level_after(2, 6), 2);
     }
 
     #[test]

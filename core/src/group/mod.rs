@@ -379,14 +379,19 @@ impl Group {
         if !can_ask {
             self.lease_gaps = LeaseGaps::default();
         }
-        let has_lease = self.has_lease(now);
-        if self.lease_gaps.settle(has_lease) > LEASELESS_TIMEOUTS * self.times.election_ticks as u64
-        {
+        if self.settle_lease_gaps(now) > LEASELESS_TIMEOUTS * self.times.election_ticks as u64 {
             crate::sometimes!("group: a leader whose answers come too late for a lease gives up");
             tracing::warn!(group = %self.id(), "answers come too late or too seldom for a lease: leads no more");
             self.lease_gaps = LeaseGaps::default();
             self.node.step_down();
         }
+    }
+
+    /// Brings the [`LeaseGaps`] up to date, which has to precede a renewal: a gap may lie between two wake-ups.
+    fn settle_lease_gaps(&mut self, now: Mono) -> u64 {
+        let lapsed =
+            if self.has_lease(now) { Duration::ZERO } else { now.since(self.lease.until()) };
+        self.lease_gaps.settle((lapsed.as_nanos() / self.times.tick.as_nanos()) as u64)
     }
 
     /// Makes way where the others commit what this leader's own disk does not take: it could apply none of
@@ -564,6 +569,7 @@ impl Group {
             let Ok(asked) = <[u8; 8]>::try_from(context.as_ref()) else { continue };
             let timeout = self.times.election_timeout();
             let asked = Mono(u64::from_le_bytes(asked));
+            self.settle_lease_gaps(self.now);
             self.lease.renew(self.node.term(), asked, timeout);
         }
         Some(ready)

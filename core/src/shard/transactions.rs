@@ -450,7 +450,12 @@ impl Transactions {
         let last = open.min_by_key(|(_, open)| open.at);
         let Some((id, open)) = last else { return };
         let most = match is_short_of_memory {
-            _ if crate::buggify!("transactions: hardly any may be behind") => 16,
+            // Not for all: a statement that queues for a busy row would be given up at each attempt.
+            _ if crate::buggify!("transactions: hardly any may be behind")
+                && id.number % 3 == 0 =>
+            {
+                16
+            }
             true => BEHIND_MAX_SHORT,
             false => BEHIND_MAX,
         };
