@@ -84,7 +84,7 @@ pub struct StatusArguments {
 #[derive(Args, Debug)]
 pub struct ExpelArguments {
     /// The instance's uuid, as _pico_instance shows it
-    #[arg(value_name = "UUID", required_unless_present_any = ["instance_uuid", "replicaset"])]
+    #[arg(value_name = "UUID", value_parser = instance_uuid, required_unless_present_any = ["instance_uuid", "replicaset"])]
     pub uuid: Option<Uuid>,
     /// The same, as a flag
     #[arg(long, value_name = "UUID", conflicts_with = "uuid")]
@@ -97,6 +97,11 @@ pub struct ExpelArguments {
     /// Also if the instance is online
     #[arg(long)]
     pub force: bool,
+}
+
+fn instance_uuid(text: &str) -> Result<Uuid, &'static str> {
+    text.parse()
+        .map_err(|_| "`basalt status` shows the uuids of instances; --replicaset takes a name")
 }
 
 #[derive(Args, Debug)]

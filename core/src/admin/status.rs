@@ -5,7 +5,7 @@ use super::attention::{self, Concern};
 use super::table::Table;
 use crate::base::{GroupId, InstanceId};
 use crate::storage::MemoryUse;
-use crate::topology::model::{Instance, Replicaset};
+use crate::topology::model::{Instance, Replicaset, ReplicasetState};
 
 /// The cluster in four parts: a summary, what needs attention, replica sets, instances. Ends with a newline.
 pub fn status_text(view: &ClusterView<'_>) -> String {
@@ -70,7 +70,7 @@ fn name(view: &ClusterView<'_>, id: InstanceId) -> String {
 
 fn replicasets(view: &ClusterView<'_>) -> String {
     let mut table = Table::new(&["REPLICA SET", "TIER", "STATE", "LEADER", "ONLINE", "BUCKETS"]);
-    for set in view.ring.replicasets.values() {
+    for set in view.ring.replicasets.values().filter(|set| set.state != ReplicasetState::Expelled) {
         let factor = view.ring.tiers.get(&set.tier).map_or(0, |t| t.replication_factor);
         let online = view.ring.members(set.id).filter(|i| i.is_online()).count();
         table.row(vec![
