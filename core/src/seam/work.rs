@@ -76,6 +76,11 @@ impl WorkMeter {
         count.set(count.get().saturating_add(units as u64));
     }
 
+    /// The units of one kind that were not [taken](WorkMeter::take) yet.
+    pub fn units(&self, kind: WorkKind) -> u64 {
+        self.0[kind as usize].get()
+    }
+
     /// What was counted since the last call.
     pub fn take(&self) -> TurnWork {
         TurnWork(std::array::from_fn(|kind| self.0[kind].take()))

@@ -8,6 +8,7 @@ use crate::base::schema::{Deferral, TableRef};
 use crate::base::{LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId};
 use crate::exec::{ConstraintName, Memory, When};
 use crate::instance::state::State;
+use crate::seam::WorkKind;
 use crate::session::TransactionProgress;
 use crate::shard::ShardMember;
 use crate::shard::reader::Own;
@@ -39,7 +40,13 @@ impl State {
     ) -> SqlResult<Timestamp> {
         let shard = self.shard.as_mut().ok_or_else(lost)?;
         let memory = || Memory::new(self.config.limits.statement_memory, &self.workbench.memory);
-        self.transactions.begin_statement(shard, progress, tables, (self.now.mono, memory))
+        let before = shard.store.work().units(WorkKind::Validate);
+        let at =
+            self.transactions.begin_statement(shard, progress, tables, (self.now.mono, memory));
+        // A refresh looks at all writes since the snapshot. Those who have waited for one large commit take turns at that.
+        let compared = shard.store.work().units(WorkKind::Validate) - before;
+        self.slices.looked_at.update(|rows| rows.saturating_add(compared as usize));
+        at
     }
 
     /// Fixes what a transaction reads here to this moment.
