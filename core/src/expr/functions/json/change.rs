@@ -1,6 +1,7 @@
 //! Values of `jsonb` made of others: `jsonb_set`, `jsonb_insert`, `||`, `-`, `#-`, ….
 
-use super::super::{elements, invalid_parameter, text};
+use super::super::{array, elements, invalid_parameter, text};
+use super::make::{WRONG_DIMENSIONS, wrong_shape};
 use super::{BOOL, INT4, JSON, JSONB, TEXT, TEXTS, scan};
 use crate::base::array::check_count;
 use crate::base::json::{JSON_DEPTH_MAX, Json, parse, parse_canonical};
@@ -12,7 +13,7 @@ use crate::expr::function::{Function, row};
 pub(super) static ROWS: &[Function] = &[
     row(3301, "jsonb_concat", &[JSONB, JSONB], JSONB, |a, _| concat(jsonb(a, 0)?, jsonb(a, 1)?)),
     row(3302, "jsonb_delete", &[JSONB, TEXT], JSONB, |a, _| delete_names(jsonb(a, 0)?, &a[1..])),
-    row(3343, "jsonb_delete", &[JSONB, TEXTS], JSONB, |a, _| delete_names(jsonb(a, 0)?, elements(a, 1)?)),
+    row(3343, "jsonb_delete", &[JSONB, TEXTS], JSONB, |a, _| delete_names(jsonb(a, 0)?, names(a, 1)?)),
     row(3303, "jsonb_delete", &[JSONB, INT4], JSONB, |a, _| delete_element(jsonb(a, 0)?, super::integer(a, 1)?)),
     row(3304, "jsonb_delete_path", &[JSONB, TEXTS], JSONB, |a, _| at_path(a, &Change::Delete, "cannot delete path in scalar")),
     row(3305, "jsonb_set", &[JSONB, TEXTS, JSONB, BOOL], JSONB, |a, _| {
@@ -42,6 +43,14 @@ const SCALAR: &str = "cannot set path in scalar";
 
 fn jsonb(args: &[Datum], at: usize) -> SqlResult<Json> {
     parse_canonical(text(args, at)?)
+}
+
+/// Keys, or the steps of a path: an array of one dimension at most.
+fn names(args: &[Datum], at: usize) -> SqlResult<&[Datum]> {
+    if array(args, at)?.is_nested() {
+        return Err(wrong_shape(WRONG_DIMENSIONS));
+    }
+    elements(args, at)
 }
 
 /// Fields of two objects, of which the right one's win; else elements, where what is no array counts as one.
@@ -239,7 +248,7 @@ enum Change {
 ///
 /// Errors: 22023 for a scalar, 22004 for a NULL in the path, 22P02 for a step into an array that is no number.
 fn at_path(args: &[Datum], change: &Change, of_scalar: &str) -> SqlResult<Datum> {
-    let (mut value, path) = (jsonb(args, 0)?, elements(args, 1)?);
+    let (mut value, path) = (jsonb(args, 0)?, names(args, 1)?);
     if value.is_scalar() {
         return Err(invalid_parameter(of_scalar));
     }

@@ -170,9 +170,9 @@ fn build_array(args: &[Datum]) -> SqlResult<String> {
 
 type Pairs<'a> = Vec<(&'a Datum, &'a Datum)>;
 
-const WRONG_DIMENSIONS: &str = "wrong number of array subscripts";
+pub(super) const WRONG_DIMENSIONS: &str = "wrong number of array subscripts";
 
-fn wrong_shape(message: &str) -> SqlError {
+pub(super) fn wrong_shape(message: &str) -> SqlError {
     SqlError::new(SqlState::ArraySubscriptError, message)
 }
 
