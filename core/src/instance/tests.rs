@@ -83,6 +83,8 @@ struct Node {
     /// Nor for another file of the log.
     no_room_for_log: bool,
     refused: Vec<u64>,
+    /// How long a write to its disk takes, and a sync.
+    write_time: u64,
     /// Nor for temporary files.
     no_room_for_statements: bool,
     /// The disk does not give the list of members.
@@ -179,6 +181,7 @@ impl World {
             no_room: false,
             no_room_for_log: false,
             refused: Vec::new(),
+            write_time: MS / 5,
             no_room_for_statements: false,
             no_members: false,
             asked: BTreeMap::new(),
@@ -280,7 +283,7 @@ impl World {
             Effect::Disk { op, what } => {
                 let slow = matches!(what, DiskOp::WriteAt { .. } | DiskOp::Sync { .. });
                 let result = self.nodes[from].disk(self.now, what);
-                let delay = if slow { MS / 5 } else { MS / 50 };
+                let delay = if slow { self.nodes[from].write_time } else { MS / 50 };
                 self.push(from, delay, Happening::Event(Box::new(Event::DiskDone { op, result })));
             }
             Effect::Wake { at } => {

@@ -443,7 +443,9 @@ impl ShardMember {
     pub fn is_at_rest(&self) -> bool {
         let is_prepared = || self.store.has_open_intents() && self.ledger.has_settled_intents();
         let is_half_written = self.store.has_intents() && !is_prepared();
-        self.has_replayed() && self.building.is_none() && !is_half_written
+        // A leader resolves intents once a majority has the decision, which may be before its own disk has them all.
+        let is_half_applied = self.applied < self.store.last_resolved_decision();
+        self.has_replayed() && self.building.is_none() && !is_half_written && !is_half_applied
     }
 
     /// Whether everything is applied that was known to be committed when this member started. A large transaction in it

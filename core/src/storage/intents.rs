@@ -158,12 +158,20 @@ impl Store {
         decision.is_some_and(|decision| decision.at <= self.committed)
     }
 
+    /// The entry with the newest decision by which intents were resolved.
+    pub fn last_resolved_decision(&self) -> LogIndex {
+        self.last_resolved_decision
+    }
+
     /// Resolves up to `budget` intents, if the decision about them is committed; gives how many.
     pub fn resolve_intents(&mut self, budget: usize) -> usize {
         if !self.can_resolve_intents() {
             return 0;
         }
         let Some(mut intents) = self.intents.take() else { return 0 };
+        if let Some(decision) = intents.decision {
+            self.last_resolved_decision = decision.at;
+        }
         let commit = intents.commit();
         let mut resolved = 0;
         while resolved < budget

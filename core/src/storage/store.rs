@@ -159,6 +159,8 @@ pub struct Store {
     replaced: BTreeMap<TableId, TableId>,
     /// Of a transaction that commits in several entries of the log.
     pub(super) intents: Option<Intents>,
+    /// See [`Store::last_resolved_decision`].
+    pub(super) last_resolved_decision: LogIndex,
     /// What such transactions have written, with something to collect, in log order.
     pub(super) large_writes: VecDeque<LargeWrite>,
     /// Bytes of the keys in all queues.

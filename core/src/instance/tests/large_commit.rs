@@ -271,3 +271,31 @@ fn a_large_change_keeps_the_row_that_it_has_waited_for() {
     let one = format!("select 'v', v from t where id = {free}");
     assert!(world.says(leader, SHORT, &one, "v22"), "{:?}", world.answer(leader, SHORT));
 }
+
+/// The followers commit it, and the leader resolves its intents, while the leader's own log has only a part of them.
+#[test]
+fn a_leader_with_a_slow_disk_takes_no_snapshot_in_the_middle_of_it() {
+    let mut world = filled();
+    let leader = world.leaders(GroupId(1))[0];
+    let applied = |world: &World| world.state(leader, |s| s.shard.as_ref().unwrap().applied);
+    let before = applied(&world);
+    world.nodes[leader].write_time = 50 * MS;
+    world.query(leader, LONG, "update t set v = 2");
+    while applied(&world) == before {
+        world.run(Duration::from_millis(1));
+    }
+    assert!(world.said(leader, LONG, "UPDATE 5000"), "{:?}", world.answer(leader, LONG));
+    assert!(!has_intents(&world, leader));
+    assert!(world.state(leader, |s| s.shard.as_ref().unwrap().is_ahead()));
+    let me = world.nodes[leader].instance.as_ref().unwrap().state.clone();
+    let spawner = me.borrow().spawner.clone();
+    spawner.spawn(taking::take(me, GroupId(1)));
+    world.push(leader, 0, Happening::Event(Box::new(Event::Tick)));
+    world.nodes[leader].write_time = MS / 5;
+    world.run(Duration::from_secs(2));
+    world.kill(leader);
+    world.start(leader);
+    world.run(Duration::from_secs(3));
+    let hashes = [0, 1, 2].map(|at| world.state(at, |s| s.shard.as_ref().unwrap().state_hash()));
+    assert_eq!(hashes, [hashes[0]; 3]);
+}
