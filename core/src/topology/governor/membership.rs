@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use super::view::{GovernorView, GroupFacts};
 use super::{MembershipChange, Step};
 use crate::base::{GroupId, InstanceId};
-use crate::topology::model::{Presence, ReplicasetState};
+use crate::topology::model::{Instance, Presence, ReplicasetState};
 use crate::topology::placement::{VoterCandidate, choose_ring_voters};
 
 /// Who is to be in a group.
@@ -71,9 +71,19 @@ fn ring_members(view: &GovernorView<'_>, facts: &GroupFacts) -> Wanted {
         })
         .collect();
     let voters = choose_ring_voters(&candidates);
-    let members = view.ring.instances.values().filter(|i| i.is_member()).map(|i| i.id);
+    let stays = |i: &&Instance| i.is_member() || has_lead_to_hand_over(view, i);
+    let members = view.ring.instances.values().filter(stays).map(|i| i.id);
     let learners = members.filter(|id| !voters.contains(id)).collect();
     Wanted { voters, learners }
+}
+
+/// Whether an instance that is being expelled still leads a replica set that goes on without it. It needs the ring to learn
+/// where its successors are.
+fn has_lead_to_hand_over(view: &GovernorView<'_>, instance: &Instance) -> bool {
+    let set = instance.replicaset;
+    view.is_reachable(instance.id)
+        && view.groups.get(&set).is_some_and(|facts| facts.leader == Some(instance.id))
+        && view.ring.members(set).next().is_some()
 }
 
 fn plan_group(

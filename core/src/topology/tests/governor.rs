@@ -501,3 +501,25 @@ fn nobody_is_sent_buckets_who_lacks_some_only_because_others_are_full() {
     world.full.extend([InstanceId(2), InstanceId(3)]);
     assert_eq!(spread(&mut world), [(1, 1700), (2, 1000), (3, 300)]);
 }
+
+/// Only the ring tells it where its successor is.
+#[test]
+fn an_expelled_founder_follows_the_ring_until_its_successor_leads() {
+    let mut world = World::new(2);
+    for line in ["join", "join", "rest", "join", "down 4", "down 3", "expel 3", "rest"] {
+        world.line(line, &mut String::new());
+    }
+    let founder = InstanceId(3);
+    let is_in_ring = |world: &World| {
+        let ring = &world.groups[&GroupId::RING];
+        ring.voters.contains(&founder) || ring.learners.contains(&founder)
+    };
+    assert!(!is_in_ring(&world), "while it is down: {}", world.show());
+    world.up.insert(founder, true);
+    world.settle();
+    assert!(is_in_ring(&world), "{}", world.show());
+    world.up.insert(InstanceId(4), true);
+    world.settle();
+    assert_eq!(world.groups[&GroupId(2)].leader, Some(InstanceId(4)));
+    assert_eq!(world.ring.instances[&founder].current.presence, Presence::Expelled);
+}
