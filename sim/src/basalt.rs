@@ -37,7 +37,7 @@ fn of_operator(body: Body) -> Bytes {
 impl<W> Basalt<W> {
     /// A request of a member, encoded.
     fn request(&self, id: u64, what: RequestKind) -> Bytes {
-        let body = Body::Request(Request { id, what });
+        let body = Body::Request(Request { id, boot: Some(self.instance.boot_id()), what });
         let mut bytes = Vec::new();
         Msg { cluster: self.instance.cluster_tag(), body }.encode(&mut bytes);
         Bytes::from(bytes)

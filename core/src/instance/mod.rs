@@ -250,6 +250,10 @@ impl Instance {
                 state.spawner.spawn(accepting::answer_join(shared.clone(), from, *join));
             }
             Body::JoinReply(reply) => state.join_replied(reply),
+            Body::Request(request) if request.boot != Some(state.arrived.boot) => {
+                let what = ResponseKind::OtherBoot(state.arrived.boot);
+                state.send(from, Lane::Fast, Body::Response(Response { id: request.id, what }));
+            }
             Body::Request(request) => {
                 if !state.arrived.is_new(&from, request.id) {
                     return;
@@ -257,17 +261,9 @@ impl Instance {
                 let me = shared.clone();
                 state.spawner.spawn(serve::answer(me, from, request.id, request.what));
             }
-            Body::Response(Response { id, what }) => {
-                let sender = state.instance_at(&from);
-                if what == ResponseKind::StillRunning {
-                    let deadline = state.now.mono + state.config.times.statement_patience;
-                    state.requests.goes_on(id, sender, deadline);
-                } else {
-                    state.requests.answered(id, sender, what);
-                }
-            }
+            Body::Response(response) => state.response_arrived(from, response),
             Body::SnapshotPull(pull) => {
-                state.spawner.spawn(sending::send_chunk(shared.clone(), from, pull));
+                state.spawner.spawn(sending::send_chunks(shared.clone(), from, pull));
             }
             Body::SnapshotChunk(chunk) => state.snapshots.arrived(chunk),
             Body::Report(report) => {
@@ -327,6 +323,22 @@ impl State {
         }
     }
 
+    fn response_arrived(&mut self, from: PeerAddr, Response { id, what }: Response) {
+        let Some(sender) = self.instance_at(&from) else { return };
+        match what {
+            ResponseKind::StillRunning => {
+                let deadline = self.now.mono + self.config.times.statement_patience;
+                self.requests.goes_on(id, sender, deadline);
+            }
+            ResponseKind::OtherBoot(boot) => {
+                if let Some(request) = self.requests.readdress(id, sender, boot) {
+                    self.send(from, Lane::Fast, Body::Request(request));
+                }
+            }
+            what => self.requests.answered(id, sender, what),
+        }
+    }
+
     fn link_down(&mut self, peer: &PeerAddr) {
         if !peer.is_only_for_answers() {
             self.broken_links.insert(peer.clone());
@@ -335,6 +347,7 @@ impl State {
             self.serving.link_down(peer);
         }
         let Some(id) = self.instance_at(peer) else { return };
+        self.requests.forget_boot(id);
         if self.reach.detour(peer).is_none() {
             let deadline = self.now.mono + self.config.times.group.heartbeat();
             self.requests.link_down(id, deadline);

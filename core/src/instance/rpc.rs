@@ -166,9 +166,9 @@ fn begin(
     if state.broken_links.contains(&address) && state.reach.detour(&address).is_none() {
         return None;
     }
-    let is_change = matches!(what, RequestKind::Ring { .. });
-    let (id, waiting) = state.requests.open(&state.spawner, (to, group), is_change, deadline);
-    state.send_to(to, Lane::Fast, Body::Request(super::message::Request { id, what }));
+    let (request, waiting) = state.requests.open(&state.spawner, (to, group), what, deadline);
+    let id = request.id;
+    state.send_to(to, Lane::Fast, Body::Request(request));
     Some((Asked { me, to, id }, waiting))
 }
 

@@ -256,8 +256,8 @@ impl World {
                 let Some(at) = self.nodes.iter().position(|n| *n.config.address == *to.0) else {
                     return;
                 };
-                if let Body::Request(Request { what: RequestKind::RingReached { .. }, .. }) =
-                    msg.body
+                if let Body::Request(Request { boot: Some(_), what, .. }) = &msg.body
+                    && matches!(what, RequestKind::RingReached { .. })
                 {
                     *self.nodes[from].asked.entry(at).or_default() += 1;
                 }

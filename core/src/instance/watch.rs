@@ -136,6 +136,11 @@ impl Instance {
         }
     }
 
+    /// What a request has to name to be carried out by this process.
+    pub fn boot_id(&self) -> super::message::BootId {
+        self.state.borrow().arrived.boot
+    }
+
     /// Bytes of its store that are neither newest rows nor their index entries. It looks at all rows.
     pub fn surplus_bytes(&self) -> u64 {
         let state = self.state.borrow();

@@ -84,7 +84,7 @@ fn bodies() -> Vec<(&'static str, Body)> {
         lane: Lane::Fast,
         message: Bytes::from_static(b"a message"),
     };
-    let request = |what| Body::Request(Request { id: 7, what });
+    let request = |what| Body::Request(Request { id: 7, boot: None, what });
     let response = |what| Body::Response(Response { id: 7, what });
     let transaction = TransactionId { instance: id, number: 1 << 60 };
     let begun = Transaction::begin(transaction, -1);

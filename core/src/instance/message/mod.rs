@@ -16,7 +16,7 @@ pub mod signal;
 
 pub use membership::{Envelope, GroupReport, Hello, HelloRow, Join, JoinReply, Report};
 pub use part::{Found, Lookup, LookupKind, PartRequest, Waiter};
-pub use request::{Forwarded, Page, Request, RequestKind, Response, ResponseKind};
+pub use request::{BootId, Forwarded, Page, Request, RequestKind, Response, ResponseKind};
 pub use signal::{Signal, Signalled};
 
 use bytes::Bytes;
@@ -141,6 +141,7 @@ impl Msg {
             Body::Request(request) => {
                 w.u8(4);
                 w.varint(request.id);
+                w.option(request.boot.map(|boot| boot.0), Writer::u64);
                 request.what.write(w);
             }
             Body::Response(response) => {
@@ -233,7 +234,11 @@ impl Msg {
             }
             2 => Body::Join(Box::new(Join::read(&mut r)?)),
             3 => Body::JoinReply(JoinReply::read(&mut r)?),
-            4 => Body::Request(Request { id: r.varint()?, what: RequestKind::read(&mut r)? }),
+            4 => Body::Request(Request {
+                id: r.varint()?,
+                boot: r.option(|r| Ok(BootId(r.u64()?)))?,
+                what: RequestKind::read(&mut r)?,
+            }),
             5 => Body::Response(Response { id: r.varint()?, what: ResponseKind::read(&mut r)? }),
             6 => Body::SnapshotPull(SnapshotPull {
                 group: GroupId(r.varint()?),
@@ -396,6 +401,7 @@ mod tests {
         }));
         round_trip(Body::Request(Request {
             id: 4,
+            boot: Some(BootId(u64::MAX)),
             what: RequestKind::Statement {
                 group: GroupId(1),
                 statement: Forwarded {
@@ -416,6 +422,7 @@ mod tests {
         }));
         round_trip(Body::Request(Request {
             id: 5,
+            boot: None,
             what: RequestKind::Membership {
                 group: GroupId(0),
                 changes: vec![raft::Change::AddLearner(InstanceId(2))],
@@ -460,29 +467,29 @@ mod tests {
             }],
         }));
         let what = RequestKind::Finish { group: GroupId(1), transaction: progress(), commit: true };
-        round_trip(Body::Request(Request { id: 6, what }));
+        round_trip(Body::Request(Request { id: 6, boot: None, what }));
         let what = RequestKind::IsOpen { transaction: progress().id };
-        round_trip(Body::Request(Request { id: 6, what }));
+        round_trip(Body::Request(Request { id: 6, boot: None, what }));
         let what = RequestKind::Describe(Page::Cluster);
-        round_trip(Body::Request(Request { id: 6, what }));
+        round_trip(Body::Request(Request { id: 6, boot: None, what }));
         let what = ResponseKind::Text("two instances".into());
         round_trip(Body::Response(Response { id: 6, what }));
         let signal = Signal::Terminate { by: UserId(10), wait_ms: 300 };
         let what = RequestKind::Signal { pid: 1 << 18 | 1, signal };
-        round_trip(Body::Request(Request { id: 6, what }));
+        round_trip(Body::Request(Request { id: 6, boot: None, what }));
         let signal = Signal::CancelByKey { secret: Bytes::from_static(b"1234") };
         let what = RequestKind::Signal { pid: 1, signal };
-        round_trip(Body::Request(Request { id: 6, what }));
+        round_trip(Body::Request(Request { id: 6, boot: None, what }));
         let what = ResponseKind::Signalled(Signalled::NotEnded);
         round_trip(Body::Response(Response { id: 6, what }));
-        round_trip(Body::Request(Request { id: 6, what: RequestKind::Activity }));
+        round_trip(Body::Request(Request { id: 6, boot: None, what: RequestKind::Activity }));
         advisory::examples().into_iter().for_each(|what| {
             let what = RequestKind::Advisory(what);
-            round_trip(Body::Request(Request { id: 6, what }));
+            round_trip(Body::Request(Request { id: 6, boot: None, what }));
         });
         for what in part::examples(progress()) {
             let what = RequestKind::Part { group: GroupId(2), what };
-            round_trip(Body::Request(Request { id: 6, what }));
+            round_trip(Body::Request(Request { id: 6, boot: None, what }));
         }
         let after = Some((BucketId(4), b"key".to_vec()));
         let rows = vec![Bytes::from_static(b"row")];
@@ -514,6 +521,7 @@ mod tests {
         round_trip(Body::ExpelReplicaset { request: 9, name: "default_2".into() });
         round_trip(Body::Expelled(InstanceId(4)));
         round_trip(Body::Withdraw { request: 9 });
+        round_trip(Body::Response(Response { id: 9, what: ResponseKind::OtherBoot(BootId(3)) }));
         round_trip(Body::Response(Response { id: 9, what: ResponseKind::StillRunning }));
         let outcome = Err(SqlError::new(SqlState::UndefinedObject, "no such instance"));
         round_trip(Body::ExpelReply { request: 9, outcome });

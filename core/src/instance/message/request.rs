@@ -22,8 +22,14 @@ use crate::topology::users::ADMIN;
 pub struct Request {
     /// Chosen by the sender, unique in its process.
     pub id: u64,
+    /// The process that may carry it out; `None` while the sender does not know which one runs there.
+    pub boot: Option<BootId>,
     pub what: RequestKind,
 }
+
+/// Tells one process of an instance from those before and after it. Drawn at random at each start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BootId(pub u64);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestKind {
@@ -264,6 +270,8 @@ pub enum ResponseKind {
     NotLeader(Option<InstanceId>),
     /// Not an answer yet: it is being worked on.
     StillRunning,
+    /// The request does not name the process that runs here, which is this one and has done nothing.
+    OtherBoot(BootId),
     /// What was to be described. Since format 2.
     Text(String),
     Activity(Box<Activity>),
@@ -321,6 +329,10 @@ impl ResponseKind {
                 w.option(leader.map(|id| id.0), Writer::varint);
             }
             ResponseKind::StillRunning => w.u8(6),
+            ResponseKind::OtherBoot(boot) => {
+                w.u8(19);
+                w.u64(boot.0);
+            }
             ResponseKind::Text(text) => {
                 w.u8(7);
                 w.str(text);
@@ -405,6 +417,7 @@ impl ResponseKind {
             16 => ResponseKind::Claims(Wire::read(r)?),
             17 => ResponseKind::Registered(Wire::read(r)?),
             18 => ResponseKind::Taken(Wire::read(r)?),
+            19 => ResponseKind::OtherBoot(BootId(r.u64()?)),
             tag => return r.unknown_tag(tag),
         })
     }

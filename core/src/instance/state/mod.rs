@@ -40,7 +40,7 @@ use std::rc::Rc;
 use crate::base::{CatalogVersion, GroupId, InstanceId, TransactionId};
 use crate::group::Group;
 use crate::instance::config::Config;
-use crate::instance::message::{Body, Envelope, JoinReply, Msg, RequestKind, ResponseKind};
+use crate::instance::message::{Body, BootId, Envelope, JoinReply, Msg, RequestKind, ResponseKind};
 use crate::raft;
 use crate::seam::{
     Completion, Effect, Effects, Lane, Mono, Now, PeerAddr, Resolver, Rng, Spawner, StopReason,
@@ -181,7 +181,8 @@ impl State {
         let disk = DiskHandle::new(spawner.clone());
         let temporary = TemporarySpace::new(&disk, config.limits.temporary);
         let work = WorkMeter::default();
-        let requests = Requests::new(rng.fork("requests").next_u64());
+        let boot = BootId(rng.fork("requests").next_u64());
+        let requests = Requests::new(boot.0);
         let transactions = Transactions::new(rng.fork("transactions").next_u64(), &work);
         State {
             workbench,
@@ -230,7 +231,7 @@ impl State {
             waits: Waits::default(),
             advisory: AdvisoryClaims::default(),
             advisory_table: AdvisoryTable::default(),
-            arrived: Arrived::default(),
+            arrived: Arrived::new(boot),
             timers: Timers::default(),
             clients: Clients::default(),
             snapshots: Snapshots::default(),

@@ -3,11 +3,22 @@
 //! A request has three ends: the leader answered; nobody did anything (ask again, it is safe); or
 //! nobody knows (the link broke or the time ran out after the request had left). Only the asker can
 //! tell whether repeating an unknown one is harmless.
+//!
+//! A request is carried out at most once, however often it is delivered. Its receiver remembers what has arrived, but
+//! only until it restarts, so a request also names the process it is for:
+//!
+//! ```text
+//!   request for nobody  ──►               the first one after a link has come up
+//!                       ◄──  "I am B"
+//!   request for B       ──►  carried out
+//!   request for B       ──►               a copy, after a restart
+//!                       ◄──  "I am C"     outcome unknown, if the asker still waits
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::base::{GroupId, InstanceId};
-use crate::instance::message::ResponseKind;
+use crate::instance::message::{BootId, Request, RequestKind, ResponseKind};
 use crate::seam::{Completion, Mono, PeerAddr, Resolver, Spawner};
 
 /// How a request ended.
@@ -26,8 +37,17 @@ struct Waiting {
     group: GroupId,
     /// Whether it changes the catalog.
     is_change: bool,
+    addressee: Addressee,
     deadline: Mono,
     resolver: Resolver<Answer>,
+}
+
+/// The process that a request names.
+#[derive(Debug)]
+enum Addressee {
+    Known(BootId),
+    /// None, so nobody has carried it out. It is kept to be sent again.
+    Unknown(Box<RequestKind>),
 }
 
 /// Requests that have left and not ended.
@@ -35,13 +55,17 @@ struct Waiting {
 pub struct Requests {
     waiting: BTreeMap<u64, Waiting>,
     next: u64,
+    /// The process that each instance last said it is.
+    boots: BTreeMap<InstanceId, BootId>,
 }
 
 /// Requests that arrived, so that a message delivered twice is carried out once.
 ///
 /// Remembers the newest [`SEEN_MAX`] ids of each sender. Ids start at random in each life of a sender.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Arrived {
+    /// This process. It carries out only the requests that name it.
+    pub boot: BootId,
     seen: BTreeMap<PeerAddr, (BTreeSet<u64>, VecDeque<u64>)>,
 }
 
@@ -49,6 +73,10 @@ pub struct Arrived {
 const SEEN_MAX: usize = 16_384;
 
 impl Arrived {
+    pub fn new(boot: BootId) -> Arrived {
+        Arrived { boot, seen: BTreeMap::new() }
+    }
+
     /// Whether request `id` of `from` arrives for the first time.
     pub fn is_new(&mut self, from: &PeerAddr, id: u64) -> bool {
         if !self.seen.contains_key(from) {
@@ -72,21 +100,48 @@ impl Arrived {
 impl Requests {
     /// `first` is drawn at random: a sender that restarted must not use ids again.
     pub fn new(first: u64) -> Requests {
-        Requests { waiting: BTreeMap::new(), next: first >> 1 }
+        Requests { waiting: BTreeMap::new(), next: first >> 1, boots: BTreeMap::new() }
     }
 
-    /// A new request to `to` as the leader of `group`: its id for the message, and its end.
+    /// A new request to `to` as the leader of `group`: the message, and its end.
     pub fn open(
         &mut self,
         spawner: &Spawner,
         (to, group): (InstanceId, GroupId),
-        is_change: bool,
+        what: RequestKind,
         deadline: Mono,
-    ) -> (u64, Completion<Answer>) {
+    ) -> (Request, Completion<Answer>) {
         self.next += 1;
         let (completion, resolver) = spawner.completion();
-        self.waiting.insert(self.next, Waiting { to, group, is_change, deadline, resolver });
-        (self.next, completion)
+        let is_change = matches!(what, RequestKind::Ring { .. });
+        let boot = self.boots.get(&to).copied();
+        let addressee =
+            boot.map_or_else(|| Addressee::Unknown(Box::new(what.clone())), Addressee::Known);
+        let waiting = Waiting { to, group, is_change, addressee, deadline, resolver };
+        self.waiting.insert(self.next, waiting);
+        (Request { id: self.next, boot, what }, completion)
+    }
+
+    /// Instance `from` has refused request `id` because its process is `boot`. Returns the request to send instead, if
+    /// this one named no process. If it named another one, that may have carried it out: its outcome is unknown.
+    pub fn readdress(&mut self, id: u64, from: InstanceId, boot: BootId) -> Option<Request> {
+        let waiting = self.waiting.get_mut(&id).filter(|waiting| waiting.to == from)?;
+        self.boots.insert(from, boot);
+        match std::mem::replace(&mut waiting.addressee, Addressee::Known(boot)) {
+            Addressee::Unknown(what) => return Some(Request { id, boot: Some(boot), what: *what }),
+            Addressee::Known(named) if named != boot => {
+                crate::sometimes!("requests: one for a process that has been replaced");
+                self.end(id, Answer::Unknown);
+            }
+            // The refusal came twice.
+            Addressee::Known(_) => {}
+        }
+        None
+    }
+
+    /// `peer` may be restarting: the next request asks which process it is.
+    pub fn forget_boot(&mut self, peer: InstanceId) {
+        self.boots.remove(&peer);
     }
 
     /// Nobody waits for request `id` any more; `false` if it has ended already.
@@ -95,18 +150,17 @@ impl Requests {
     }
 
     /// Request `id` is being worked on by `from`: its end is waited for until `deadline` now.
-    pub fn goes_on(&mut self, id: u64, from: Option<InstanceId>, deadline: Mono) {
+    pub fn goes_on(&mut self, id: u64, from: InstanceId, deadline: Mono) {
         if let Some(waiting) = self.waiting.get_mut(&id)
-            && Some(waiting.to) == from
+            && waiting.to == from
         {
             waiting.deadline = waiting.deadline.max(deadline);
         }
     }
 
     /// The answer to request `id`; a late or foreign one is dropped.
-    pub fn answered(&mut self, id: u64, from: Option<InstanceId>, response: ResponseKind) {
-        let asked = self.waiting.get(&id).map(|w| w.to);
-        if asked.is_some() && asked == from {
+    pub fn answered(&mut self, id: u64, from: InstanceId, response: ResponseKind) {
+        if self.waiting.get(&id).is_some_and(|waiting| waiting.to == from) {
             self.end(id, Answer::Response(response));
         }
     }
@@ -162,7 +216,7 @@ mod tests {
 
     #[test]
     fn a_request_that_arrives_twice_is_new_once() {
-        let mut arrived = Arrived::default();
+        let mut arrived = Arrived::new(BootId(1));
         let (a, b) = (PeerAddr::new("a:1"), PeerAddr::new("b:1"));
         assert!(arrived.is_new(&a, 7));
         assert!(arrived.is_new(&b, 7));

@@ -51,3 +51,29 @@ fn one_without_rows_serves_and_may_lose_its_disk() {
     assert_eq!((set(&world, AWAY), world.online(0)), (4, 3), "alone in a new replica set");
     serves(&mut world, 2);
 }
+
+#[test]
+fn a_statement_that_arrives_again_after_a_restart_is_not_run_again() {
+    let mut world = three_of_factor_one();
+    world.connect(AWAY, CONN);
+    assert!(world.says(AWAY, CONN, "create table t (id int primary key, v int)", "CREATE TABLE"));
+    assert!(world.says(AWAY, CONN, "insert into t values (1, 0)", "INSERT 0 1"));
+    world.nodes[AWAY].slow_to = Some(0);
+    world.query(AWAY, CONN, "update t set v = v + 1");
+    world.run(Duration::from_millis(10));
+    let copy = |(to, event): &(usize, Event<Msg>)| match event {
+        Event::Peer { from, msg } => (*to, Event::Peer { from: from.clone(), msg: msg.clone() }),
+        other => panic!("{other:?} is no message"),
+    };
+    let copies: Vec<_> = world.late.iter().map(copy).collect();
+    world.deliver_late();
+    world.run(Duration::from_millis(50));
+    assert!(world.said(AWAY, CONN, "UPDATE 1"), "{:?}", world.answer(AWAY, CONN));
+    world.kill(0);
+    world.start(0);
+    world.run(Duration::from_secs(3));
+    world.late = copies;
+    world.deliver_late();
+    world.run(Duration::from_millis(50));
+    assert!(world.says(AWAY, CONN, "select 'v', v from t where v = 1", "SELECT 1"));
+}
