@@ -104,24 +104,32 @@ impl State {
         self.memory_use().admit(Wanted { bytes: SESSION_BYTES, demand: Demand::Delete })
     }
 
+    /// Whether a write was refused a moment ago.
+    pub fn is_short_of_memory(&self) -> bool {
+        self.now.mono < self.measured.wanted_until
+    }
+
     /// Bytes of a group's log in memory beyond which a snapshot is taken and the log cut: fewer where rows have
     /// no room.
     pub fn log_limit(&self) -> u64 {
         let limits = &self.config.limits;
-        let short = self.now.mono < self.measured.wanted_until;
-        let part = if short { limits.memory / SHORT_LOG_PART } else { u64::MAX };
+        let part =
+            if self.is_short_of_memory() { limits.memory / SHORT_LOG_PART } else { u64::MAX };
         limits.log_before_snapshot.min(part)
     }
 
     /// Whether memory is being given back: by a snapshot, behind which the log is cut, or by garbage collection.
     pub fn frees_memory(&self) -> bool {
         let limit = self.log_limit();
-        let is_long = |group: &Group| group.node().log_bytes_to_free() as u64 > limit;
+        let will_be_cut = |group: &Group| {
+            group.node().log_bytes_to_free() as u64 > limit
+                && !self.snapshots.failures.contains_key(&group.id())
+        };
         let has_garbage = |shard: &ShardMember| {
             shard.store.superseded() > GARBAGE_ROWS && shard.store.holds() == 0
         };
         self.snapshots.under_way() > 0
-            || self.groups().any(is_long)
+            || self.groups().any(will_be_cut)
             || self.shard.as_ref().is_some_and(has_garbage)
     }
 }

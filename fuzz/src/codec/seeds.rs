@@ -147,7 +147,7 @@ fn bodies() -> Vec<(&'static str, Body)> {
             }),
         ),
         ("not-leader", response(ResponseKind::NotLeader(Some(id)))),
-        ("snapshot-pull", Body::SnapshotPull(SnapshotPull { group, index, chunk: 1 })),
+        ("snapshot-pull", Body::SnapshotPull(SnapshotPull { group, index, chunk: 1, count: 8 })),
         ("snapshot-chunk", Body::SnapshotChunk(chunk)),
         (
             "report",

@@ -89,12 +89,15 @@ pub enum Body {
     },
 }
 
-/// The follower asks for one chunk of the snapshot it was offered.
+/// The follower asks for consecutive chunks of the snapshot it was offered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotPull {
     pub group: GroupId,
     pub index: LogIndex,
+    /// The first one.
     pub chunk: u32,
+    /// How many, if there are so many.
+    pub count: u8,
 }
 
 /// One chunk; an empty one says that the snapshot is not there any more.
@@ -154,6 +157,7 @@ impl Msg {
                 w.varint(pull.group.0);
                 w.varint(pull.index.0);
                 w.u32(pull.chunk);
+                w.u8(pull.count);
             }
             Body::SnapshotChunk(chunk) => {
                 w.u8(7);
@@ -244,6 +248,7 @@ impl Msg {
                 group: GroupId(r.varint()?),
                 index: LogIndex(r.varint()?),
                 chunk: r.u32()?,
+                count: r.u8()?,
             }),
             7 => Body::SnapshotChunk(SnapshotChunk {
                 group: GroupId(r.varint()?),

@@ -1,8 +1,7 @@
 //! The snapshots that are being taken, sent and fetched, and those that a start would need.
 
 use std::collections::{BTreeMap, BTreeSet};
-
-use bytes::Bytes;
+use std::ops::Range;
 
 use super::receivers::Receivers;
 use crate::base::{GroupId, LogIndex, Term};
@@ -21,6 +20,8 @@ pub struct Snapshots {
     pub taking: BTreeMap<GroupId, ()>,
     /// After a failure, when the next one may be tried.
     pub not_before: BTreeMap<GroupId, Mono>,
+    /// Attempts that have failed since the last one that did not.
+    pub failures: BTreeMap<GroupId, u32>,
     pub fetching: BTreeMap<GroupId, Fetch>,
     /// The one whose log is kept on disk besides the newest.
     pub older: BTreeMap<GroupId, LogIndex>,
@@ -82,11 +83,16 @@ impl Snapshots {
     /// Takes out a reader that is to be closed. Who asks for more goes on where it was.
     pub fn give_up_reader(&mut self, key: &ReaderKey) -> Option<SnapshotReader> {
         let open = self.readers.remove(key)?;
+        self.keep_place(key.clone(), open.place);
+        Some(open.reader)
+    }
+
+    /// Remembers where to read on for who pulls a file that is not open any more.
+    pub fn keep_place(&mut self, key: ReaderKey, place: ChunkPosition) {
         if self.places.len() >= PLACES_KEPT {
             self.places.pop_first();
         }
-        self.places.insert(key.clone(), open.place);
-        Some(open.reader)
+        self.places.insert(key, place);
     }
 
     /// A chunk arrived.
@@ -97,6 +103,11 @@ impl Snapshots {
             .is_some_and(|(index, number, _)| *index == chunk.index && *number == chunk.chunk);
         if expected && let Some((_, _, resolver)) = self.waiting.remove(&chunk.group) {
             resolver.resolve(chunk);
+        } else if let Some(fetch) = self.fetching.get_mut(&chunk.group)
+            && fetch.index == chunk.index
+            && fetch.asked.contains(&chunk.chunk)
+        {
+            fetch.early.insert(chunk.chunk, chunk);
         }
     }
 }
@@ -105,6 +116,11 @@ impl Snapshots {
 pub struct Fetch {
     /// The term in which its leader offered it.
     pub term: Term,
+    pub index: LogIndex,
+    /// The chunks that were asked for and are still to be loaded.
+    pub asked: Range<u32>,
+    /// Those of them that have arrived.
+    pub early: BTreeMap<u32, SnapshotChunk>,
     /// What the leader of a later term offers, to be fetched instead.
     pub next: Option<(raft::SnapshotMeta, raft::Message)>,
 }
@@ -121,8 +137,7 @@ pub type ReaderKey = (GroupId, LogIndex, PeerAddr);
 /// A snapshot's file that a follower is being sent.
 pub struct OpenReader {
     pub reader: SnapshotReader,
-    /// The chunk before the reader's next one, should it get lost on its way, and where it begins.
-    pub sent: Bytes,
+    /// Where the chunks begin that were sent last, should one get lost on its way.
     pub place: ChunkPosition,
     pub used: Mono,
 }

@@ -65,3 +65,17 @@ fn followers_apply_what_they_would_not_take_as_leaders() {
     let applied = |at| world.state(at, |s| s.shard.as_ref().unwrap().applied);
     assert!((0..3).all(|at| applied(at) == applied(leader)));
 }
+
+/// Its log stays in memory for as long as no snapshot can be written.
+#[test]
+fn a_leader_whose_memory_and_disk_are_full_refuses_at_once_and_makes_way() {
+    let (mut world, leader) = three_with_little_room();
+    (0..3).filter(|at| *at != leader).for_each(|at| set_memory(&world, at, 1 << 30));
+    world.nodes[leader].no_room = true;
+    fill(&mut world, leader);
+    let insert = "insert into t values (1000, repeat('z', 50000))";
+    let refusals = (0..20).take_while(|_| world.says(leader, CONN, insert, "C53200")).count();
+    assert!((1..10).contains(&refusals), "{refusals}");
+    assert!(world.said(leader, CONN, "INSERT 0 1"), "{:?}", world.answer(leader, CONN));
+    assert_ne!(world.leaders(GroupId(1)), [leader]);
+}

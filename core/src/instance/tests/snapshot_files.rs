@@ -53,7 +53,7 @@ fn a_snapshot_that_fails_is_tried_again_after_a_pause_and_holds_nothing_back() {
 fn ask_chunk(world: &mut World, group: GroupId, chunk: u32) {
     let cluster = world.state(0, State::cluster_tag);
     let index = world.state(0, |s| s.group(group).unwrap().node().snapshot().index);
-    let body = Body::SnapshotPull(SnapshotPull { group, index, chunk });
+    let body = Body::SnapshotPull(SnapshotPull { group, index, chunk, count: 1 });
     let event = Event::Peer { from: PeerAddr::new("x:1"), msg: Msg { cluster, body } };
     world.push(0, MS, Happening::Event(Box::new(event)));
 }
@@ -287,10 +287,12 @@ fn a_snapshot_that_is_fetched_is_not_swept_away_at_the_end_of_the_own_one() {
     while world.state(away, |s| s.phase) != Phase::Running {
         world.run(Duration::from_millis(1));
     }
-    // One chunk is fetched in every two milliseconds.
     take(&world, away, 2_000);
-    world.run(Duration::from_millis(300));
-    let fetching = world.nodes[away].disk.paths().into_iter().any(|path| path.ends_with(".part"));
+    let part = format!("{}.part", path_of(self::newest(&world, leader)));
+    let fetching = (0..300).any(|_| {
+        world.run(Duration::from_millis(1));
+        world.nodes[away].disk.paths().contains(&part)
+    });
     assert!(fetching, "{:?}", world.nodes[away].disk.paths());
     // Less than it takes the leader to offer one again.
     world.run(Duration::from_secs(3));
@@ -817,4 +819,22 @@ fn writes_wait_while_the_log_has_no_room_and_not_for_ever() {
             (!has_room_again, has_room_again)
         );
     }
+}
+
+#[test]
+fn a_round_trip_brings_several_chunks() {
+    let (mut world, leader, away) = three_with_one_far_behind();
+    world.start(away);
+    while !is_fetching(&world, away) {
+        world.run(Duration::from_millis(1));
+    }
+    let mut most = 0;
+    while is_fetching(&world, away) {
+        let early = |s: &State| s.snapshots.fetching[&GroupId(1)].early.len();
+        most = most.max(world.state(away, early));
+        world.run(Duration::from_micros(100));
+    }
+    assert!((4..8).contains(&most), "{most} chunks waited for the disk");
+    world.run(Duration::from_secs(1));
+    assert_eq!(applied(&world, away), applied(&world, leader));
 }

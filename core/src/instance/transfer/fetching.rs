@@ -3,6 +3,7 @@
 //! Raft takes nothing from a leader of an earlier term: what one has offered is given up as soon as a later term is
 //! known.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +24,8 @@ use crate::topology::RingState;
 const CHUNK_PATIENCE: Duration = Duration::from_secs(1);
 /// Times a follower asks for one chunk.
 const CHUNK_TRIES: usize = 3;
+/// Chunks that one round trip brings. With one, a follower in another data centre could fall behind faster than it fetches.
+const CHUNKS_A_PULL: u8 = 8;
 
 /// The leader offers a snapshot: fetch it, then let raft take the message.
 pub fn offered(
@@ -50,7 +53,8 @@ pub fn offered(
     }
     let leader = message.from();
     let Some(address) = state.address_of(leader) else { return };
-    state.snapshots.fetching.insert(group, Fetch { term, next: None });
+    let begun = Fetch { term, index: offer.index, asked: 0..0, early: BTreeMap::new(), next: None };
+    state.snapshots.fetching.insert(group, begun);
     let me = shared.clone();
     state.spawner.spawn(async move {
         match fetch(&me, group, offer.index, &address).await {
@@ -152,7 +156,7 @@ async fn fetch_rows(
         writer.append(bytes).await?;
         chunk += 1;
     }
-    Ok(SnapshotPull { group, index, chunk })
+    Ok(SnapshotPull { group, index, chunk, count: 1 })
 }
 
 /// Puts the rows into their indexes. That may take long, and a leader takes a follower that asks for nothing for one that
@@ -191,9 +195,10 @@ async fn pull(
 ) -> Result<Option<Bytes>, SnapshotDamage> {
     for attempt in 0..CHUNK_TRIES {
         me.borrow().check_wanted(group)?;
-        let waiting = ask_chunk(me, SnapshotPull { group, index, chunk }, from);
-        match waiting.await {
-            Some(_) if attempt == 0 && crate::buggify!("snapshots: a chunk asked for twice") => {}
+        let pull = SnapshotPull { group, index, chunk, count: CHUNKS_A_PULL };
+        let early = me.borrow_mut().take_or_ask(pull, from, attempt > 0);
+        let arrived = if early.is_some() { early } else { wait_for_chunk(me, pull).await };
+        match arrived {
             Some(arrived) if arrived.last => return Ok(None),
             Some(arrived) if arrived.data.is_empty() => break,
             Some(arrived) => return Ok(Some(arrived.data)),
@@ -203,12 +208,11 @@ async fn pull(
     Err(SnapshotDamage::Corrupt(format!("chunk {chunk} did not come")))
 }
 
-/// Sends a pull; the completion ends without a value when the chunk does not come in time.
-fn ask_chunk(me: &Shared, pull: SnapshotPull, from: &PeerAddr) -> Completion<SnapshotChunk> {
+/// Waits for the first chunk of a pull; the completion ends without a value when it does not come in time.
+fn wait_for_chunk(me: &Shared, pull: SnapshotPull) -> Completion<SnapshotChunk> {
     let state = &mut *me.borrow_mut();
     let (completion, resolver) = state.spawner.completion();
     state.snapshots.waiting.insert(pull.group, (pull.index, pull.chunk, resolver));
-    state.send(from.clone(), Lane::Bulk, Body::SnapshotPull(pull));
     let at = state.now.mono + CHUNK_PATIENCE;
     let late = state.sleep_until(at);
     let me = me.clone();
@@ -226,6 +230,30 @@ fn ask_chunk(me: &Shared, pull: SnapshotPull, from: &PeerAddr) -> Completion<Sna
 }
 
 impl State {
+    /// The first chunk of a pull, if it has arrived. If not, sends the pull, unless the chunk is on its way and not
+    /// `is_late`.
+    fn take_or_ask(
+        &mut self,
+        pull: SnapshotPull,
+        from: &PeerAddr,
+        is_late: bool,
+    ) -> Option<SnapshotChunk> {
+        let fetch = self.snapshots.fetching.get_mut(&pull.group)?;
+        let must_ask = is_late || !fetch.asked.contains(&pull.chunk);
+        // What came twice is dropped.
+        fetch.early.retain(|chunk, _| *chunk >= pull.chunk);
+        fetch.asked.start = pull.chunk;
+        let early = fetch.early.remove(&pull.chunk);
+        if early.is_none() && must_ask {
+            fetch.asked.end = pull.chunk.saturating_add(pull.count.into());
+            self.send(from.clone(), Lane::Bulk, Body::SnapshotPull(pull));
+            if crate::buggify!("snapshots: a chunk asked for twice") {
+                self.send(from.clone(), Lane::Bulk, Body::SnapshotPull(pull));
+            }
+        }
+        early
+    }
+
     /// An error once the leader that offered the snapshot being fetched is known to be replaced.
     fn check_wanted(&self, group: GroupId) -> Result<(), SnapshotDamage> {
         let (fetch, member) = (self.snapshots.fetching.get(&group), self.group(group));
@@ -260,6 +288,7 @@ impl State {
         let Some(meta) = &ready.snapshot else { return };
         // The log begins with this one.
         self.snapshots.older.remove(&group);
+        self.snapshots.failures.remove(&group);
         self.snapshots.unswept.insert(group);
         match self.snapshots.staged.remove(&group) {
             Some((index, Staged::Ring(state))) if index == meta.index => {

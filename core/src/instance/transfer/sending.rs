@@ -6,6 +6,7 @@ use crate::base::{GroupId, LogIndex};
 use crate::instance::message::{Body, SnapshotChunk, SnapshotPull};
 use crate::instance::state::snapshots::OpenReader;
 use crate::instance::state::{Shared, State};
+use crate::instance::wait;
 use crate::seam::{Lane, PeerAddr};
 use crate::storage::DiskHandle;
 use crate::storage::snapshot::{ChunkPosition, SnapshotDamage, SnapshotReader};
@@ -14,7 +15,7 @@ use crate::storage::snapshot::{ChunkPosition, SnapshotDamage, SnapshotReader};
 const PIECE_BYTES: usize = 512 << 10;
 
 /// Answers a follower that pulls.
-pub async fn send_chunk(me: Shared, to: PeerAddr, pull: SnapshotPull) {
+pub async fn send_chunks(me: Shared, to: PeerAddr, pull: SnapshotPull) {
     let key = (pull.group, pull.index, to.clone());
     let (disk, open, place, receiver) = {
         let state = &mut *me.borrow_mut();
@@ -33,77 +34,89 @@ pub async fn send_chunk(me: Shared, to: PeerAddr, pull: SnapshotPull) {
     };
     // Files nobody reads from any more: an open one keeps its place on the disk.
     let mut done = Vec::new();
-    let read = read_chunk(&disk, &pull, (open, place), &mut done).await;
+    let mut chunk = pull.chunk;
+    let read = async {
+        let Some(mut reader) = seek(&disk, &pull, (open, place), &mut done).await? else {
+            return Ok(None);
+        };
+        let place = reader.place().clone();
+        let last = pull.chunk.saturating_add(u32::from(pull.count.saturating_sub(1)));
+        loop {
+            match reader.next_chunk().await {
+                Ok(Some(data)) if chunk == last => return Ok(Some((reader, place, data))),
+                Ok(Some(data)) => me.borrow_mut().send_chunk(&to, &pull, chunk, Some(data)),
+                ended => {
+                    me.borrow_mut().snapshots.keep_place(key.clone(), place);
+                    done.push(reader);
+                    return ended.map(|_| None);
+                }
+            }
+            chunk += 1;
+            wait::next_turn(&me).await;
+        }
+    }
+    .await;
     {
         let state = &mut *me.borrow_mut();
         let now = state.now.mono;
-        let is_end = matches!(read, Ok(None));
         let data = match read {
             Ok(Some((reader, place, data))) => {
-                let open = OpenReader { reader, sent: data.clone(), place, used: now };
+                let open = OpenReader { reader, place, used: now };
                 done.extend(state.snapshots.keep_open(key.clone(), open));
-                data
+                Some(data)
             }
-            Ok(None) => Bytes::new(),
+            Ok(None) => None,
             Err(damage) => {
                 tracing::warn!(group = %pull.group, index = %pull.index, %damage, "no chunk to send");
                 state.found_unreadable(pull.group, pull.index);
                 if let Some(id) = receiver {
                     state.snapshots.receivers.was_sent_nothing(pull.group, id, pull.index, now);
                 }
-                Bytes::new()
+                Some(Bytes::new())
             }
         };
+        // Before the last chunk leaves: it brings the next pull.
         state.snapshots.answering.remove(&key);
-        let SnapshotPull { group, index, chunk } = pull;
-        let body = Body::SnapshotChunk(SnapshotChunk { group, index, chunk, last: is_end, data });
-        state.send(to, Lane::Bulk, body);
+        state.send_chunk(&to, &pull, chunk, data);
     }
     for reader in done {
         close(reader).await;
     }
 }
 
-/// The chunk asked for and where it begins, from the reader that is at it or a new one; `None` behind the last. Readers
-/// that are of no use any more go to `done`.
-async fn read_chunk(
+/// A reader whose next chunk is the first one asked for: the one that is open, or a new one; `None` behind the last chunk.
+/// Readers that are of no use any more go to `done`.
+async fn seek(
     disk: &DiskHandle,
     pull: &SnapshotPull,
     (open, place): (Option<OpenReader>, Option<ChunkPosition>),
     done: &mut Vec<SnapshotReader>,
-) -> Result<Option<(SnapshotReader, ChunkPosition, Bytes)>, SnapshotDamage> {
+) -> Result<Option<SnapshotReader>, SnapshotDamage> {
     let wanted = u64::from(pull.chunk);
-    let mut reader = match open {
-        Some(open) if open.reader.place().chunk == wanted => open.reader,
-        Some(open) if open.place.chunk == wanted => {
+    let place = match open {
+        Some(open) if open.reader.place().chunk == wanted => return Ok(Some(open.reader)),
+        Some(open) => {
             crate::sometimes!("snapshots: a chunk sent again");
-            return Ok(Some((open.reader, open.place, open.sent)));
+            done.push(open.reader);
+            Some(open.place)
         }
-        other => {
-            done.extend(other.map(|open| open.reader));
-            let snapshot = (pull.group, pull.index);
-            let place = place.filter(|place| place.chunk <= wanted).unwrap_or_default();
-            let reader =
-                SnapshotReader::open_at(disk.clone(), snapshot, PIECE_BYTES, place).await?;
-            if wanted >= reader.chunks() {
-                // Who asks for the end anew has had all that is before.
-                done.push(reader);
-                return Ok(None);
-            }
-            reader
-        }
+        None => place,
     };
-    loop {
-        let place = reader.place().clone();
-        match reader.next_chunk().await {
-            Ok(Some(_)) if place.chunk < wanted => {}
-            Ok(Some(data)) => return Ok(Some((reader, place, data))),
-            ended => {
-                done.push(reader);
-                return ended.map(|_| None);
-            }
+    let place = place.filter(|place| place.chunk <= wanted).unwrap_or_default();
+    let snapshot = (pull.group, pull.index);
+    let mut reader = SnapshotReader::open_at(disk.clone(), snapshot, PIECE_BYTES, place).await?;
+    if wanted >= reader.chunks() {
+        // Who asks for the end anew has had all that is before.
+        done.push(reader);
+        return Ok(None);
+    }
+    while reader.place().chunk < wanted {
+        if let ended @ (Ok(None) | Err(_)) = reader.next_chunk().await {
+            done.push(reader);
+            return ended.map(|_| None);
         }
     }
+    Ok(Some(reader))
 }
 
 /// What cannot be closed is open until the process ends; there is nobody to tell.
@@ -112,6 +125,14 @@ pub async fn close(reader: SnapshotReader) {
 }
 
 impl State {
+    /// Sends chunk number `chunk` of the snapshot that is pulled; `None` says that it is behind the last.
+    fn send_chunk(&mut self, to: &PeerAddr, pull: &SnapshotPull, chunk: u32, data: Option<Bytes>) {
+        let (group, index) = (pull.group, pull.index);
+        let (last, data) = (data.is_none(), data.unwrap_or_default());
+        let body = Body::SnapshotChunk(SnapshotChunk { group, index, chunk, last, data });
+        self.send(to.clone(), Lane::Bulk, body);
+    }
+
     /// The file of a snapshot could not be read.
     fn found_unreadable(&mut self, group: GroupId, index: LogIndex) {
         if self.group(group).is_some_and(|member| member.node().snapshot().index == index) {

@@ -17,17 +17,16 @@ use crate::storage::snapshot::{
 
 /// Pause after a snapshot that failed: the disk is full, perhaps.
 const AFTER_FAILURE: Duration = Duration::from_secs(1);
+/// A leader that is short of memory makes way each time so many snapshots in a row have failed. Where all members fare
+/// alike, the lead changes no more often than that.
+const FAILURES_OF_A_LEADER: u32 = 5;
 
 /// Takes a snapshot of a group and cuts its log.
 pub async fn take(me: Shared, group: GroupId) {
     if let Err(damage) = write_snapshot(&me, group).await {
         // The log stays as it is; with more room on the disk a later attempt works.
         tracing::warn!(%group, %damage, "no snapshot was taken");
-        let state = &mut *me.borrow_mut();
-        let again = state.now.mono + AFTER_FAILURE;
-        state.snapshots.not_before.insert(group, again);
-        // There may be files that nobody needs, in whose place the next attempt has room.
-        state.snapshots.unswept.insert(group);
+        me.borrow_mut().snapshot_failed(group);
     }
     me.borrow_mut().snapshots.taking.remove(&group);
 }
@@ -153,8 +152,28 @@ impl State {
         Some((meta, raft::SnapshotMeta { index, term, membership }, Some(scan)))
     }
 
+    /// Plans the next attempt. A log that cannot be cut stays in memory: where writes are refused for that, another member
+    /// may be able to take them.
+    fn snapshot_failed(&mut self, group: GroupId) {
+        self.snapshots.not_before.insert(group, self.now.mono + AFTER_FAILURE);
+        // There may be files that nobody needs, in whose place the next attempt has room.
+        self.snapshots.unswept.insert(group);
+        let failures = self.snapshots.failures.entry(group).or_default();
+        *failures += 1;
+        if failures.is_multiple_of(FAILURES_OF_A_LEADER)
+            && group != GroupId::RING
+            && self.is_short_of_memory()
+            && let Some(member) = self.group_mut(group).filter(|member| member.is_leader())
+            && let Some(successor) = member.successor()
+        {
+            tracing::warn!(%group, "memory is full and the log cannot be cut: another member is to lead");
+            member.transfer_leader(successor);
+        }
+    }
+
     /// A snapshot is durable: marks it in the log and forgets what it covers.
     fn snapshot_taken(&mut self, group: GroupId, position: raft::SnapshotMeta) {
+        self.snapshots.failures.remove(&group);
         let Some(member) = self.group(group) else { return };
         if position.index <= member.node().snapshot().index {
             return;
