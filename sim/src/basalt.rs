@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use crate::node::{
     BUCKETS_LEAVING, GroupView, Identity, Inspectable, Node, Ownership, PREPARED, SCHEMA_BEHIND,
-    SNAPSHOTS_READ, Votes,
+    SNAPSHOTS_READ, SURPLUS, Votes,
 };
 use crate::workload::{NoWire, PgWire, Wire};
 
@@ -227,7 +227,7 @@ impl<W> Inspectable for Basalt<W> {
             ("holds on old versions", kept.holds, 0),
             ("superseded rows", kept.superseded, 0),
             ("dropped tables and indexes not freed", kept.doomed, 0),
-            ("bytes beyond the newest rows", self.instance.surplus_bytes(), 0),
+            (SURPLUS, self.instance.surplus_bytes(), 0),
             (SCHEMA_BEHIND, kept.schema_behind, asks),
             ("indexes under way", kept.indexes_under_way, 0),
             ("snapshots under way", kept.snapshots_under_way, 0),

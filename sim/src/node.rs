@@ -40,6 +40,8 @@ pub const SCHEMA_BEHIND: &str = "changes of the schema that rows do not have";
 pub const PREPARED: &str = "prepared transactions";
 /// The resource that counts buckets between two owners; a member that is cut off never hears of their arrival.
 pub const BUCKETS_LEAVING: &str = "buckets on their way";
+/// The resource that counts intents, among others; a member that is cut off never hears of their decision.
+pub const SURPLUS: &str = "bytes beyond the newest rows";
 
 /// A state machine under test.
 pub trait Node: Inspectable + Sized {

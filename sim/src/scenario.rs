@@ -664,7 +664,8 @@ fn draw_slices(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String, u64)> {
     let has_changes = ops.any(|op| matches!(op, Op::Schema { .. }));
     let least = rows_at_most(clients).div_ceil(SLICES_MAX);
     let drawn = rng.below(if has_changes { 2 } else { 3 }) == 0;
-    drawn.then(|| ("slice_rows".to_owned(), rng.range(least, least * 8)))
+    // A sorted row counts twice: with slices of one row, the last reads would take longer than a client waits.
+    drawn.then(|| ("slice_rows".to_owned(), rng.range(least, least * 8).max(2)))
 }
 
 /// Lets an instance take fewer clients than there are, in every other seed. Two instances together take them all, so

@@ -324,6 +324,8 @@ impl<N: Node> World<'_, N> {
         if let Some(process) = &machine.process {
             machine.expulsion = process.node.expulsion().or(machine.expulsion.take());
         }
+        // Nobody will look for it any more: it learns of its end from the peers that it is started with.
+        machine.identity.may_bootstrap = false;
         let of_instance = machine.expulsion.clone();
         let Some(bytes) = self.replicaset_expulsion(victim).or(of_instance) else { return };
         let others = (0..self.hosts.len() as u16)

@@ -21,7 +21,7 @@ use super::{Happening, SAMPLE_NS, World};
 use crate::check::Check;
 use crate::faults::Kind;
 use crate::node::{
-    BUCKETS_LEAVING, FILES, GroupView, Node, PREPARED, SCHEMA_BEHIND, SNAPSHOTS_READ,
+    BUCKETS_LEAVING, FILES, GroupView, Node, PREPARED, SCHEMA_BEHIND, SNAPSHOTS_READ, SURPLUS,
 };
 use crate::plan::{ClientPlan, Fault, Plan};
 use crate::workload::{ANSWER_NS_MAX, Client, REGISTERS, Request, Role, Wire};
@@ -394,7 +394,7 @@ impl<N: Node> World<'_, N> {
             if lost.contains(&host.identity.node) {
                 // It may have heard how something began in one log, and not how it ended.
                 resources.retain(|(name, ..)| {
-                    ![SCHEMA_BEHIND, PREPARED, BUCKETS_LEAVING].contains(name)
+                    ![SCHEMA_BEHIND, PREPARED, BUCKETS_LEAVING, SURPLUS].contains(name)
                 });
             }
             let by_others = |name: &str| {
