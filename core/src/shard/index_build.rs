@@ -17,8 +17,8 @@
 //! the same until it has judged for itself. So what is written behind the change obeys the rule that the
 //! judgement, once it is made, puts in force.
 //!
-//! A schema change that follows ends the building at once. A snapshot waits for it: what it says of
-//! tables and schema must be of one moment.
+//! A schema change that follows waits for its end. So does a snapshot: what it says of tables and schema must be of one
+//! moment. Where the index is unique, a change of buckets waits too, as it drops rows whatever holds them.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

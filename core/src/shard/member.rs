@@ -12,6 +12,8 @@
 //!   emitted by raft            gates open up to here   gates wait
 //! ```
 //!
+//! `applied` trails `committed` where the leader's own disk is slower than those of a majority. A snapshot is of `applied`.
+//!
 //! Schema entries are never speculated: they take effect when they are committed, and writes behind
 //! one wait for that. An index takes its time beyond that: see [`index_build`](super::index_build).
 //!
@@ -439,7 +441,7 @@ impl ShardMember {
     }
 
     /// Whether what is applied is a state for a snapshot: the log from before the start is replayed, no index is half
-    /// built, and no transaction half written, unless it is prepared: its anchor may be away for long.
+    /// built, and no transaction half applied or half written, unless it is prepared: its anchor may be away for long.
     pub fn is_at_rest(&self) -> bool {
         let is_prepared = || self.store.has_open_intents() && self.ledger.has_settled_intents();
         let is_half_written = self.store.has_intents() && !is_prepared();

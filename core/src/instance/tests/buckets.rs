@@ -10,6 +10,7 @@ use crate::instance::transaction::recovery::DECISIONS_A_TURN;
 use crate::instance::transfer::buckets;
 use crate::instance::wait;
 use crate::topology::RingEntry;
+use crate::txn::ledger::BucketChange;
 use crate::txn::ledger::{HoldingState, Prepared};
 
 const A: ConnId = ConnId(1);
@@ -417,4 +418,41 @@ fn an_expelled_replica_set_keeps_all_its_copies_until_its_last_bucket_has_left()
     let last = RingEntry::ExpelReplicaset { id: GroupId(1) };
     let refused = ring.apply(LogIndex(ring.applied.0 + 1), &last).unwrap_err();
     assert!(refused.message.ends_with("no other one can take its buckets"), "{refused}");
+}
+
+/// Otherwise the verdict would depend on how fast each replica builds.
+#[test]
+fn a_bucket_that_leaves_while_a_unique_index_is_built_is_judged() {
+    let mut world = sets(2);
+    world.expect(
+        0,
+        A,
+        &[
+            ("alter system set governor_move_buckets = false", "ALTER SYSTEM"),
+            (
+                "create table t (w int, id int, v int, primary key (w, id)) distributed by (w)",
+                "CREATE TABLE",
+            ),
+            ("insert into t select 1, g, least(g, 9999) from generate_series(1, 10000) g", "10000"),
+        ],
+    );
+    let bucket = world.state(0, |s| {
+        let tables = &s.ring.as_ref().unwrap().state.catalog.tables;
+        let table = tables.iter().find(|table| table.name == "t").unwrap();
+        crate::exec::key::bucket(table, || 3000, |_| &Datum::Int4(1)).unwrap()
+    });
+    let from = world.state(0, |s| s.routes.owner(bucket)).0 as usize - 1;
+    world.turn_time = MS;
+    world.query(0, A, "create unique index on t (w, v)");
+    while world.state(from, |s| s.shard.as_ref().unwrap().building().is_none()) {
+        world.run(Duration::from_micros(100));
+    }
+    let me = world.nodes[from].instance.as_ref().unwrap().state.clone();
+    let leave = BucketChange::Leave { buckets: vec![bucket], to: GroupId(2 - from as u64) };
+    for change in [leave, BucketChange::Given { buckets: vec![bucket], attempt: 1 }] {
+        let state = &mut *me.borrow_mut();
+        state.shard.as_mut().unwrap().change_buckets(state.now, change).unwrap();
+    }
+    world.run(Duration::from_secs(1));
+    assert!(world.said(0, A, "C23505"), "{:?}", world.answer(0, A));
 }

@@ -6,6 +6,7 @@ use super::{ShardMember, Uncommitted};
 use crate::base::LogIndex;
 use crate::raft::{Entry, EntryKind};
 use crate::seam::{Mono, WorkKind};
+use crate::shard::index_build::IndexBuild;
 use crate::topology::ddl::SchemaChange;
 use crate::txn::ShardEntry;
 use crate::txn::ledger::{Arrival, BucketChange, Prepared};
@@ -72,6 +73,12 @@ impl ShardMember {
         let begins = ShardEntry::is_intents(&next.data) && !self.store.has_intents();
         if is_change && self.building.is_some() {
             // It goes on in every turn, and is not left half done.
+            return false;
+        }
+        let judges = self.building.as_ref().and_then(IndexBuild::closed_to_writers).is_some();
+        if judges && ShardEntry::is_buckets(&next.data) {
+            // It may drop rows, and every replica has to judge the same ones.
+            crate::sometimes!("shard: a change of buckets waits for a unique index");
             return false;
         }
         if begins && self.snapshot_is_due && next.index > self.speculated {
