@@ -121,6 +121,7 @@ pub async fn ask_once_unless(
     }
     let late = {
         let state = &mut *me.borrow_mut();
+        state.requests.end_if_unnamed(asked.id);
         state.send_to(asked.to, Lane::Fast, Body::Withdraw { request: asked.id });
         let at = state.now.mono + WITHDRAWAL_PATIENCE;
         state.deadline(at)

@@ -270,7 +270,7 @@ pub enum ResponseKind {
     NotLeader(Option<InstanceId>),
     /// Not an answer yet: it is being worked on.
     StillRunning,
-    /// The request does not name the process that runs here, which is this one and has done nothing.
+    /// The request was not carried out: it names another process, or none. Carries this process's id.
     OtherBoot(BootId),
     /// What was to be described. Since format 2.
     Text(String),

@@ -45,9 +45,9 @@ struct Waiting {
 /// The process that a request names.
 #[derive(Debug)]
 enum Addressee {
-    Known(BootId),
+    Named(BootId),
     /// None, so nobody has carried it out. It is kept to be sent again.
-    Unknown(Box<RequestKind>),
+    Unnamed(Box<RequestKind>),
 }
 
 /// Requests that have left and not ended.
@@ -116,7 +116,7 @@ impl Requests {
         let is_change = matches!(what, RequestKind::Ring { .. });
         let boot = self.boots.get(&to).copied();
         let addressee =
-            boot.map_or_else(|| Addressee::Unknown(Box::new(what.clone())), Addressee::Known);
+            boot.map_or_else(|| Addressee::Unnamed(Box::new(what.clone())), Addressee::Named);
         let waiting = Waiting { to, group, is_change, addressee, deadline, resolver };
         self.waiting.insert(self.next, waiting);
         (Request { id: self.next, boot, what }, completion)
@@ -127,14 +127,14 @@ impl Requests {
     pub fn readdress(&mut self, id: u64, from: InstanceId, boot: BootId) -> Option<Request> {
         let waiting = self.waiting.get_mut(&id).filter(|waiting| waiting.to == from)?;
         self.boots.insert(from, boot);
-        match std::mem::replace(&mut waiting.addressee, Addressee::Known(boot)) {
-            Addressee::Unknown(what) => return Some(Request { id, boot: Some(boot), what: *what }),
-            Addressee::Known(named) if named != boot => {
+        match std::mem::replace(&mut waiting.addressee, Addressee::Named(boot)) {
+            Addressee::Unnamed(what) => return Some(Request { id, boot: Some(boot), what: *what }),
+            Addressee::Named(named) if named != boot => {
                 crate::sometimes!("requests: one for a process that has been replaced");
                 self.end(id, Answer::Unknown);
             }
             // The refusal came twice.
-            Addressee::Known(_) => {}
+            Addressee::Named(_) => {}
         }
         None
     }
@@ -189,7 +189,16 @@ impl Requests {
         let late: Vec<u64> =
             self.waiting.iter().filter(|(_, w)| w.deadline <= now).map(|(id, _)| *id).collect();
         for id in late {
+            self.end_if_unnamed(id);
             self.end(id, Answer::Unknown);
+        }
+    }
+
+    /// Ends request `id` as not done if it names no process yet, so that it is not sent again.
+    pub fn end_if_unnamed(&mut self, id: u64) {
+        let is_unnamed = |waiting: &Waiting| matches!(waiting.addressee, Addressee::Unnamed(_));
+        if self.waiting.get(&id).is_some_and(is_unnamed) {
+            self.end(id, Answer::NotDone);
         }
     }
 
