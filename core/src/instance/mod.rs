@@ -265,7 +265,7 @@ impl Instance {
             Body::SnapshotPull(pull) => {
                 state.spawner.spawn(sending::send_chunks(shared.clone(), from, pull));
             }
-            Body::SnapshotChunk(chunk) => state.snapshots.arrived(chunk),
+            Body::SnapshotChunk(chunk) => state.snapshots.arrived(&from, chunk),
             Body::Report(report) => {
                 if state.is_member(report.from, &from) {
                     state.learned(report.from, &from);

@@ -159,7 +159,7 @@ pub struct Store {
     replaced: BTreeMap<TableId, TableId>,
     /// Of a transaction that commits in several entries of the log.
     pub(super) intents: Option<Intents>,
-    /// See [`Store::last_resolved_decision`].
+    /// The newest decision by which intents were resolved; never above `committed`.
     pub(super) last_resolved_decision: LogIndex,
     /// What such transactions have written, with something to collect, in log order.
     pub(super) large_writes: VecDeque<LargeWrite>,

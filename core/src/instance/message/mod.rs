@@ -96,8 +96,15 @@ pub struct SnapshotPull {
     pub index: LogIndex,
     /// The first one.
     pub chunk: u32,
-    /// How many, if there are so many.
+    /// The number of chunks wanted; fewer come at the end of the file. With 0 it only reports that the follower has come as
+    /// far as `chunk`.
     pub count: u8,
+}
+
+impl SnapshotPull {
+    /// The most chunks that one round trip brings. With one, a follower in another data centre could fall behind faster than
+    /// it fetches.
+    pub const COUNT_MAX: u8 = 8;
 }
 
 /// One chunk; an empty one says that the snapshot is not there any more.

@@ -25,9 +25,9 @@ const OFFER_PATIENCE: Duration = Duration::from_secs(1);
 /// A follower in need of a snapshot.
 struct Receiver {
     offered: LogIndex,
-    /// When it was offered, or when a chunk was first asked for.
+    /// When it was offered, or when a pull last showed progress.
     progress: Mono,
-    /// The first chunk that was never asked for.
+    /// Behind the highest chunk at which a pull has begun.
     next_chunk: u32,
     /// Raft knows, or is being told: it is sent entries then.
     has_it: bool,

@@ -20,7 +20,7 @@ pub struct Snapshots {
     pub taking: BTreeMap<GroupId, ()>,
     /// After a failure, when the next one may be tried.
     pub not_before: BTreeMap<GroupId, Mono>,
-    /// Attempts that have failed since the last one that did not.
+    /// Consecutive failed attempts.
     pub failures: BTreeMap<GroupId, u32>,
     pub fetching: BTreeMap<GroupId, Fetch>,
     /// The one whose log is kept on disk besides the newest.
@@ -87,7 +87,7 @@ impl Snapshots {
         Some(open.reader)
     }
 
-    /// Remembers where to read on for who pulls a file that is not open any more.
+    /// Remembers the read position of a closed file.
     pub fn keep_place(&mut self, key: ReaderKey, place: ChunkPosition) {
         if self.places.len() >= PLACES_KEPT {
             self.places.pop_first();
@@ -95,18 +95,19 @@ impl Snapshots {
         self.places.insert(key, place);
     }
 
-    /// A chunk arrived.
-    pub fn arrived(&mut self, chunk: SnapshotChunk) {
-        let expected = self
-            .waiting
-            .get(&chunk.group)
-            .is_some_and(|(index, number, _)| *index == chunk.index && *number == chunk.chunk);
+    /// A chunk arrived. Only the leader that offered the snapshot counts: another member's file of the same index may be cut
+    /// into other chunks.
+    pub fn arrived(&mut self, from: &PeerAddr, chunk: SnapshotChunk) {
+        let Some(fetch) = self.fetching.get_mut(&chunk.group) else { return };
+        if fetch.from != *from || fetch.index != chunk.index {
+            return;
+        }
+        fetch.is_arriving = true;
+        let expected =
+            self.waiting.get(&chunk.group).is_some_and(|(_, number, _)| *number == chunk.chunk);
         if expected && let Some((_, _, resolver)) = self.waiting.remove(&chunk.group) {
             resolver.resolve(chunk);
-        } else if let Some(fetch) = self.fetching.get_mut(&chunk.group)
-            && fetch.index == chunk.index
-            && fetch.asked.contains(&chunk.chunk)
-        {
+        } else if fetch.asked.contains(&chunk.chunk) {
             fetch.early.insert(chunk.chunk, chunk);
         }
     }
@@ -116,13 +117,26 @@ impl Snapshots {
 pub struct Fetch {
     /// The term in which its leader offered it.
     pub term: Term,
-    pub index: LogIndex,
+    index: LogIndex,
+    from: PeerAddr,
+    /// When the last pull was sent.
+    pub asked_at: Mono,
+    /// Whether any chunk has arrived since the wait for the next one began.
+    pub is_arriving: bool,
     /// The chunks that were asked for and are still to be loaded.
     pub asked: Range<u32>,
     /// Those of them that have arrived.
     pub early: BTreeMap<u32, SnapshotChunk>,
     /// What the leader of a later term offers, to be fetched instead.
     pub next: Option<(raft::SnapshotMeta, raft::Message)>,
+}
+
+impl Fetch {
+    /// Of the snapshot at `index` that the leader at `from` has offered in `term`.
+    pub fn new(term: Term, index: LogIndex, from: PeerAddr, now: Mono) -> Fetch {
+        let (asked, early) = (0..0, BTreeMap::new());
+        Fetch { term, index, from, asked_at: now, is_arriving: false, asked, early, next: None }
+    }
 }
 
 /// What a snapshot brought, ready to take the place of what is there.

@@ -68,7 +68,7 @@ fn followers_apply_what_they_would_not_take_as_leaders() {
 
 /// Its log stays in memory for as long as no snapshot can be written.
 #[test]
-fn a_leader_whose_memory_and_disk_are_full_refuses_at_once_and_makes_way() {
+fn a_leader_whose_memory_and_disk_are_full_refuses_at_once_and_transfers_leadership() {
     let (mut world, leader) = three_with_little_room();
     (0..3).filter(|at| *at != leader).for_each(|at| set_memory(&world, at, 1 << 30));
     world.nodes[leader].no_room = true;

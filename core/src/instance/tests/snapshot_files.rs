@@ -1,6 +1,6 @@
 //! Snapshots that fail, and files of those that are sent.
 
-use super::message::SnapshotPull;
+use super::message::{SnapshotChunk, SnapshotPull};
 use super::*;
 use crate::base::{RowWrite, Timestamp};
 use crate::instance::state::snapshots::Staged;
@@ -837,4 +837,25 @@ fn a_round_trip_brings_several_chunks() {
     assert!((4..8).contains(&most), "{most} chunks waited for the disk");
     world.run(Duration::from_secs(1));
     assert_eq!(applied(&world, away), applied(&world, leader));
+}
+
+#[test]
+fn the_end_of_another_members_file_does_not_end_a_fetch() {
+    let (mut world, leader, away) = three_with_one_far_behind();
+    let (group, index) = (GroupId(1), newest(&world, leader));
+    let from = PeerAddr::new(world.nodes[3 - leader - away].config.address.as_str());
+    let cluster = world.state(leader, State::cluster_tag);
+    world.start(away);
+    while !is_fetching(&world, away) {
+        world.run(Duration::from_micros(500));
+    }
+    while is_fetching(&world, away) {
+        let end = SnapshotChunk { group, index, chunk: 20, last: true, data: Bytes::new() };
+        let msg = Msg { cluster, body: Body::SnapshotChunk(end) };
+        world.push(away, 0, Happening::Event(Box::new(Event::Peer { from: from.clone(), msg })));
+        world.run(Duration::from_micros(500));
+    }
+    world.run(Duration::from_secs(1));
+    let hash = |at| world.state(at, |s| s.shard.as_ref().unwrap().state_hash());
+    assert_eq!(hash(away), hash(leader));
 }

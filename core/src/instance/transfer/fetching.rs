@@ -3,7 +3,6 @@
 //! Raft takes nothing from a leader of an earlier term: what one has offered is given up as soon as a later term is
 //! known.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,8 +23,6 @@ use crate::topology::RingState;
 const CHUNK_PATIENCE: Duration = Duration::from_secs(1);
 /// Times a follower asks for one chunk.
 const CHUNK_TRIES: usize = 3;
-/// Chunks that one round trip brings. With one, a follower in another data centre could fall behind faster than it fetches.
-const CHUNKS_A_PULL: u8 = 8;
 
 /// The leader offers a snapshot: fetch it, then let raft take the message.
 pub fn offered(
@@ -53,7 +50,7 @@ pub fn offered(
     }
     let leader = message.from();
     let Some(address) = state.address_of(leader) else { return };
-    let begun = Fetch { term, index: offer.index, asked: 0..0, early: BTreeMap::new(), next: None };
+    let begun = Fetch::new(term, offer.index, address.clone(), now);
     state.snapshots.fetching.insert(group, begun);
     let me = shared.clone();
     state.spawner.spawn(async move {
@@ -156,11 +153,11 @@ async fn fetch_rows(
         writer.append(bytes).await?;
         chunk += 1;
     }
-    Ok(SnapshotPull { group, index, chunk, count: 1 })
+    Ok(SnapshotPull { group, index, chunk, count: 0 })
 }
 
 /// Puts the rows into their indexes. That may take long, and a leader takes a follower that asks for nothing for one that
-/// has stopped: so it is asked for what is behind the end.
+/// has stopped: so it is told of progress behind the end.
 async fn fill_indexes(
     me: &Shared,
     load: &mut SnapshotLoad,
@@ -193,16 +190,22 @@ async fn pull(
     chunk: u32,
     from: &PeerAddr,
 ) -> Result<Option<Bytes>, SnapshotDamage> {
-    for attempt in 0..CHUNK_TRIES {
+    let pull = SnapshotPull { group, index, chunk, count: SnapshotPull::COUNT_MAX };
+    let (mut tries, mut is_lost) = (0, false);
+    while tries < CHUNK_TRIES {
         me.borrow().check_wanted(group)?;
-        let pull = SnapshotPull { group, index, chunk, count: CHUNKS_A_PULL };
-        let early = me.borrow_mut().take_or_ask(pull, from, attempt > 0);
+        let early = me.borrow_mut().take_or_ask(pull, from, is_lost);
         let arrived = if early.is_some() { early } else { wait_for_chunk(me, pull).await };
         match arrived {
             Some(arrived) if arrived.last => return Ok(None),
             Some(arrived) if arrived.data.is_empty() => break,
             Some(arrived) => return Ok(Some(arrived.data)),
-            None => {}
+            None => {
+                // While other chunks arrive, this one may be queued behind them.
+                let fetching = &me.borrow().snapshots.fetching;
+                is_lost = fetching.get(&group).is_none_or(|fetch| !fetch.is_arriving);
+                tries += usize::from(is_lost);
+            }
         }
     }
     Err(SnapshotDamage::Corrupt(format!("chunk {chunk} did not come")))
@@ -230,27 +233,37 @@ fn wait_for_chunk(me: &Shared, pull: SnapshotPull) -> Completion<SnapshotChunk> 
 }
 
 impl State {
-    /// The first chunk of a pull, if it has arrived. If not, sends the pull, unless the chunk is on its way and not
-    /// `is_late`.
+    /// The first chunk of a pull, if it has arrived. If not, sends the pull, unless the chunk was asked for before and is not
+    /// taken to be lost.
     fn take_or_ask(
         &mut self,
         pull: SnapshotPull,
         from: &PeerAddr,
-        is_late: bool,
+        is_lost: bool,
     ) -> Option<SnapshotChunk> {
+        let now = self.now.mono;
         let fetch = self.snapshots.fetching.get_mut(&pull.group)?;
-        let must_ask = is_late || !fetch.asked.contains(&pull.chunk);
+        let is_due = is_lost || !fetch.asked.contains(&pull.chunk);
         // What came twice is dropped.
         fetch.early.retain(|chunk, _| *chunk >= pull.chunk);
         fetch.asked.start = pull.chunk;
+        fetch.is_arriving = false;
         let early = fetch.early.remove(&pull.chunk);
-        if early.is_none() && must_ask {
+        let count = if early.is_none() && is_due {
             fetch.asked.end = pull.chunk.saturating_add(pull.count.into());
-            self.send(from.clone(), Lane::Bulk, Body::SnapshotPull(pull));
-            if crate::buggify!("snapshots: a chunk asked for twice") {
-                self.send(from.clone(), Lane::Bulk, Body::SnapshotPull(pull));
-            }
+            pull.count
+        } else if now.since(fetch.asked_at) >= CHUNK_PATIENCE {
+            // The leader takes a follower that asks for nothing for one that has stopped.
+            0
+        } else {
+            return early;
+        };
+        fetch.asked_at = now;
+        let body = Body::SnapshotPull(SnapshotPull { count, ..pull });
+        if crate::buggify!("snapshots: a chunk asked for twice") {
+            self.send(from.clone(), Lane::Bulk, body.clone());
         }
+        self.send(from.clone(), Lane::Bulk, body);
         early
     }
 

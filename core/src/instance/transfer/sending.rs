@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::base::{GroupId, LogIndex};
 use crate::instance::message::{Body, SnapshotChunk, SnapshotPull};
-use crate::instance::state::snapshots::OpenReader;
+use crate::instance::state::snapshots::{OpenReader, ReaderKey};
 use crate::instance::state::{Shared, State};
 use crate::instance::wait;
 use crate::seam::{Lane, PeerAddr};
@@ -24,6 +24,9 @@ pub async fn send_chunks(me: Shared, to: PeerAddr, pull: SnapshotPull) {
             let now = state.now.mono;
             state.snapshots.receivers.asks(pull.group, id, pull.index, pull.chunk, now);
         }
+        if pull.count == 0 {
+            return;
+        }
         let snapshots = &mut state.snapshots;
         if !snapshots.answering.insert(key.clone()) {
             crate::sometimes!("snapshots: a chunk asked for again while it is read");
@@ -34,28 +37,10 @@ pub async fn send_chunks(me: Shared, to: PeerAddr, pull: SnapshotPull) {
     };
     // Files nobody reads from any more: an open one keeps its place on the disk.
     let mut done = Vec::new();
-    let mut chunk = pull.chunk;
-    let read = async {
-        let Some(mut reader) = seek(&disk, &pull, (open, place), &mut done).await? else {
-            return Ok(None);
-        };
-        let place = reader.place().clone();
-        let last = pull.chunk.saturating_add(u32::from(pull.count.saturating_sub(1)));
-        loop {
-            match reader.next_chunk().await {
-                Ok(Some(data)) if chunk == last => return Ok(Some((reader, place, data))),
-                Ok(Some(data)) => me.borrow_mut().send_chunk(&to, &pull, chunk, Some(data)),
-                ended => {
-                    me.borrow_mut().snapshots.keep_place(key.clone(), place);
-                    done.push(reader);
-                    return ended.map(|_| None);
-                }
-            }
-            chunk += 1;
-            wait::next_turn(&me).await;
-        }
-    }
-    .await;
+    let (chunk, read) = match seek(&disk, &pull, (open, place), &mut done).await {
+        Ok(Some(reader)) => send_all_but_last(&me, &key, &pull, reader, &mut done).await,
+        ended => (pull.chunk, ended.map(|_| None)),
+    };
     {
         let state = &mut *me.borrow_mut();
         let now = state.now.mono;
@@ -81,6 +66,36 @@ pub async fn send_chunks(me: Shared, to: PeerAddr, pull: SnapshotPull) {
     }
     for reader in done {
         close(reader).await;
+    }
+}
+
+/// A chunk, with the reader that is behind it and the position at which its pull began; `None` behind the last.
+type Read = Result<Option<(SnapshotReader, ChunkPosition, Bytes)>, SnapshotDamage>;
+
+/// Sends the chunks of a pull, one a turn. Returns the last one instead, or the first that is not there, with its number.
+async fn send_all_but_last(
+    me: &Shared,
+    key: &ReaderKey,
+    pull: &SnapshotPull,
+    mut reader: SnapshotReader,
+    done: &mut Vec<SnapshotReader>,
+) -> (u32, Read) {
+    let (place, (_, _, to)) = (reader.place().clone(), key);
+    let count = pull.count.clamp(1, SnapshotPull::COUNT_MAX);
+    let last = pull.chunk.saturating_add(u32::from(count - 1));
+    let mut chunk = pull.chunk;
+    loop {
+        match reader.next_chunk().await {
+            Ok(Some(data)) if chunk == last => return (chunk, Ok(Some((reader, place, data)))),
+            Ok(Some(data)) => me.borrow_mut().send_chunk(to, pull, chunk, Some(data)),
+            ended => {
+                me.borrow_mut().snapshots.keep_place(key.clone(), place);
+                done.push(reader);
+                return (chunk, ended.map(|_| None));
+            }
+        }
+        chunk += 1;
+        wait::next_turn(me).await;
     }
 }
 

@@ -5,8 +5,8 @@
 //!
 //!   leader                                   follower that is too far behind
 //!   MsgSnapshot (position only) ───────────> offered: pull chunk 0, 1, …
-//!   send_chunk, from its file   <─── pull ──   each is checked, written, loaded aside
-//!                               ─── chunk ─>   the last: file durable, then raft takes the message,
+//!   send_chunks, from its file  <─── pull ──   each is checked, written, loaded aside
+//!                               ─ 8 chunks ─>  the last: file durable, then raft takes the message,
 //!                                              and the loaded state takes the place of the old one
 //! ```
 //! A follower acknowledges through raft only, after the file and its mark are durable. A pull that

@@ -17,9 +17,9 @@ use crate::storage::snapshot::{
 
 /// Pause after a snapshot that failed: the disk is full, perhaps.
 const AFTER_FAILURE: Duration = Duration::from_secs(1);
-/// A leader that is short of memory makes way each time so many snapshots in a row have failed. Where all members fare
+/// A leader that is short of memory transfers leadership each time so many snapshots in a row have failed. Where all members fare
 /// alike, the lead changes no more often than that.
-const FAILURES_OF_A_LEADER: u32 = 5;
+const FAILURES_BEFORE_TRANSFER: u32 = 5;
 
 /// Takes a snapshot of a group and cuts its log.
 pub async fn take(me: Shared, group: GroupId) {
@@ -55,7 +55,11 @@ async fn write_snapshot(me: &Shared, group: GroupId) -> Result<(), SnapshotDamag
     let Some(writer) = written? else { return Ok(()) };
     writer.finish().await?;
     me.borrow_mut().snapshot_taken(group, position);
-    sweep(me, group).await
+    if let Err(damage) = sweep(me, group).await {
+        tracing::warn!(%group, %damage, "files of old snapshots could not be removed");
+        me.borrow_mut().snapshots.unswept.insert(group);
+    }
+    Ok(())
 }
 
 /// Writes all that a scan finds; `false` if another snapshot is to take its place, the leader's or one that is newer.
@@ -152,15 +156,15 @@ impl State {
         Some((meta, raft::SnapshotMeta { index, term, membership }, Some(scan)))
     }
 
-    /// Plans the next attempt. A log that cannot be cut stays in memory: where writes are refused for that, another member
-    /// may be able to take them.
+    /// Plans the next attempt, and transfers leadership where writes are refused for want of memory: a log that cannot be cut
+    /// stays in it, and another member may have room.
     fn snapshot_failed(&mut self, group: GroupId) {
         self.snapshots.not_before.insert(group, self.now.mono + AFTER_FAILURE);
         // There may be files that nobody needs, in whose place the next attempt has room.
         self.snapshots.unswept.insert(group);
         let failures = self.snapshots.failures.entry(group).or_default();
         *failures += 1;
-        if failures.is_multiple_of(FAILURES_OF_A_LEADER)
+        if failures.is_multiple_of(FAILURES_BEFORE_TRANSFER)
             && group != GroupId::RING
             && self.is_short_of_memory()
             && let Some(member) = self.group_mut(group).filter(|member| member.is_leader())

@@ -14,7 +14,7 @@
 //! What a large transaction has prepared is in it too, behind the rows, while nothing is decided about it: its anchor may
 //! be away for long.
 //!
-//! Rows written to a table or bucket that is dropped during the scan may be missing; the log after
+//! The rows of a table or bucket that is dropped during the scan are kept for it; the log after
 //! the snapshot's index holds the drop.
 
 pub mod chunk;
