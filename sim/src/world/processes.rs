@@ -123,7 +123,8 @@ impl<N: Node> World<'_, N> {
             // An instance that has its groups waits for room, for seconds by its clock.
             StopReason::DiskFailed(text) if text.contains("no space left") && has_groups => faults
                 .any(|fault| {
-                    let is_long = fault.for_ms.is_none_or(|length| length > LONG_FULL_MS);
+                    let is_long = fault.for_ms.is_none_or(|length| length > LONG_FULL_MS)
+                        || !self.heals(host);
                     let lasts = fault.kind == Kind::DiskFull && is_long;
                     (lasts || fault.kind == Kind::MonoJump) && fault.nodes.contains(&host)
                 }),
