@@ -66,7 +66,6 @@ const HOMES: &[(&str, &[&str])] = &[
             "SnapshotWithoutDrain",
             "VoteBeforeDurable",
             "DecideBeforeDurable",
-            "AbortWithoutAnchor",
             "ForgetDecisionEarly",
             "PresumeCommit",
             "NeverAskAnchor",
@@ -74,6 +73,7 @@ const HOMES: &[(&str, &[&str])] = &[
             "KeepUncommittedPrepare",
         ],
     ),
+    ("membership", &["AbortWithoutAnchor"]),
     ("bulk", &["CommitInOneTurn"]),
     ("storm", &["ReadUncommitted"]),
     // These take statements over many rows.

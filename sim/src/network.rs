@@ -114,6 +114,8 @@ pub struct Network {
     /// No fault touches the links among these.
     healed: Vec<u16>,
     pub messages: u64,
+    /// When the last late replay arrives.
+    pub last_replay_ns: u64,
     /// How often a fault of each kind did something.
     pub struck: Struck,
 }
@@ -139,6 +141,7 @@ impl Network {
             latency_jump_ns: 0,
             healed: Vec::new(),
             messages: 0,
+            last_replay_ns: 0,
             struck: Struck::default(),
         }
     }
@@ -431,6 +434,7 @@ impl Network {
             struck.note(Kind::NetLateReplay);
             again_ns[1] = Some(arrival_ns + link.rng.range(500_000_000, 20_000_000_000));
         }
+        self.last_replay_ns = self.last_replay_ns.max(again_ns[1].unwrap_or(0));
         let copies = again_ns.into_iter().flatten().map(|at_ns| (at_ns, bytes.clone()));
         let copies: Vec<_> = copies.collect();
         self.later(k, arrival_ns, LinkEvent::Deliver { lane, bytes, damage }, queue);

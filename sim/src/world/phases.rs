@@ -232,7 +232,11 @@ impl<N: Node> World<'_, N> {
 
     /// Looks for a client that waits for an answer for too long.
     pub(super) fn watch_answers(&mut self) {
-        let Some(whole_ns) = self.whole_since() else { return };
+        let Some(mut whole_ns) = self.whole_since() else { return };
+        if self.active.iter().any(|(_, fault, _)| super::healing::breaks_links(fault.kind)) {
+            // Replayed word of who hears whom sends messages into the links that stay broken.
+            whole_ns = whole_ns.max(self.network.last_replay_ns);
+        }
         let is_late = |client: &&Client<N::Wire>| {
             let since_ns = client.waits_since().map(|since_ns| since_ns.max(whole_ns));
             since_ns.is_some_and(|since_ns| self.now_ns > since_ns + ANSWER_NS_MAX)

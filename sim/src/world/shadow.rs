@@ -15,8 +15,8 @@ use crate::node::Node;
 
 /// One sample in so many has a shadow, of the machines in turn.
 const EVERY: u64 = 24;
-/// A recovery takes no more turns than this.
-const TURNS_MAX: u32 = 10_000;
+/// A recovery takes no more turns than this, be it of a million rows in slices of a few.
+const TURNS_MAX: u32 = 200_000;
 /// Turns in which a shadow that is back applies what it knows to be committed.
 const SETTLING_TURNS: u32 = 8;
 
