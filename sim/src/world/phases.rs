@@ -94,6 +94,17 @@ fn recovery_ns(plan: &Plan) -> u64 {
     (RECOVERY_MS + RECOVERY_ELECTIONS * election_ms + asked_ms) * 1_000_000
 }
 
+/// Round trips for which a statement over several replica sets keeps the rows that it has waited for.
+const ROUND_TRIPS_LOCKED: u64 = 6;
+
+/// How long the last client waits where all of them queue for the same rows, in replica sets far apart.
+fn queue_ns(plan: &Plan) -> u64 {
+    let topology = &plan.topology;
+    let has_several_sets = topology.nodes.len() > topology.copies();
+    let farthest_us = topology.latency_us.iter().flatten().max().filter(|_| has_several_sets);
+    plan.clients.len() as u64 * ROUND_TRIPS_LOCKED * 2_000 * farthest_us.copied().unwrap_or(0)
+}
+
 impl<N: Node> World<'_, N> {
     /// An instance of the core that ends itself long after everything healed will do so again.
     pub(super) fn stopped_after_healing(&mut self, host: u16, why: &str) {
@@ -237,9 +248,10 @@ impl<N: Node> World<'_, N> {
             // Replayed word of who hears whom sends messages into the links that stay broken.
             whole_ns = whole_ns.max(self.network.last_replay_ns);
         }
+        let longest_ns = ANSWER_NS_MAX.max(queue_ns(self.plan));
         let is_late = |client: &&Client<N::Wire>| {
             let since_ns = client.waits_since().map(|since_ns| since_ns.max(whole_ns));
-            since_ns.is_some_and(|since_ns| self.now_ns > since_ns + ANSWER_NS_MAX)
+            since_ns.is_some_and(|since_ns| self.now_ns > since_ns + longest_ns)
         };
         if let Some(late) = self.clients.iter().find(is_late).map(Client::describe) {
             self.fail(Check::Answers, format!("no answer for ten seconds: {late}"));
