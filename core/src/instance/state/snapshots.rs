@@ -132,7 +132,7 @@ pub struct Fetch {
 }
 
 impl Fetch {
-    /// Of the snapshot at `index` that the leader at `from` has offered in `term`.
+    /// Begins to fetch the snapshot at `index` that the leader at `from` has offered in `term`.
     pub fn new(term: Term, index: LogIndex, from: PeerAddr, now: Mono) -> Fetch {
         let (asked, early) = (0..0, BTreeMap::new());
         Fetch { term, index, from, asked_at: now, is_arriving: false, asked, early, next: None }
