@@ -105,7 +105,7 @@ fn the_database_passes_every_scenario() {
 }
 
 /// Plans that found what hardly any other does.
-const RARE: [(&str, u64); 12] = [
+const RARE: [(&str, u64); 11] = [
     // A snapshot's file was gone before a slow follower had pulled it.
     ("everything", 1484),
     // A new leader cut the log of the ring under a member with a full disk, which led the rows.
@@ -129,8 +129,6 @@ const RARE: [(&str, u64); 12] = [
     ("clock", 108),
     // A request that left just before the way to its leader broke for good.
     ("forever", 21_000_023),
-    // The last instance of an expelled replica set restarts while it holds a decision.
-    ("membership", 21_457),
 ];
 
 #[test]

@@ -1,7 +1,7 @@
 //! States of instances and replica sets, and the cluster's version.
 
 use super::Step;
-use super::view::{GovernorView, InstanceFacts, RESTART_GRACE};
+use super::view::GovernorView;
 use crate::base::{GroupId, InstanceId};
 use crate::topology::entry::RingEntry;
 use crate::topology::model::{Instance, Presence, Replicaset, ReplicasetState};
@@ -73,26 +73,11 @@ fn has_left(view: &GovernorView<'_>, instance: &Instance) -> bool {
         })
     };
     let set_ends = view.ring.members(instance.replicaset).next().is_none();
-    absent(GroupId::RING)
-        && (set_ends && !may_be_needed(view, instance.replicaset) || absent(instance.replicaset))
-}
-
-/// Whether a replica set may hold a decision that others will ask for. Once it has ended they abort what they have prepared,
-/// so one that has no leader, or has not reported to this governor, gets [`RESTART_GRACE`] to come back.
-fn may_be_needed(view: &GovernorView<'_>, set: GroupId) -> bool {
-    let instances = view.ring.instances.values();
-    let left =
-        instances.filter(|i| i.replicaset == set && i.current.presence != Presence::Expelled);
-    let mut left = left.map(|instance| view.instances.get(&instance.id));
-    let is_recent = |facts: &InstanceFacts| facts.for_time < RESTART_GRACE;
-    match view.groups.get(&set) {
-        Some(facts) if facts.leader.is_some() || !facts.is_needed => facts.is_needed,
-        Some(_) => left.all(|facts| facts.is_some_and(|facts| facts.reachable || is_recent(facts))),
-        None => {
-            let has_served = |set: &Replicaset| set.state != ReplicasetState::NotReady;
-            view.ring.replicasets.get(&set).is_some_and(has_served) && left.flatten().any(is_recent)
-        }
-    }
+    let is_needed = view
+        .groups
+        .get(&instance.replicaset)
+        .is_some_and(|facts| facts.leader.is_some() && facts.is_needed);
+    absent(GroupId::RING) && (set_ends && !is_needed || absent(instance.replicaset))
 }
 
 /// Ready once as many instances are Online as the tier asks for; expelled with its last instance.

@@ -21,9 +21,6 @@ pub struct GovernorView<'a> {
     pub groups: BTreeMap<GroupId, GroupFacts>,
 }
 
-/// How long the last instances of a replica set may be away before it ends without the decisions that it holds.
-pub const RESTART_GRACE: Duration = Duration::from_secs(30);
-
 /// What the ring's leader knows about an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InstanceFacts {
