@@ -7,7 +7,7 @@ use crate::base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Term}
 use crate::instance::message::{GroupReport, Report};
 use crate::seam::Mono;
 use crate::storage::MemoryUse;
-use crate::topology::governor::{GroupFacts, InstanceFacts, Step};
+use crate::topology::governor::{GroupFacts, InstanceFacts, RESTART_GRACE, Step};
 
 /// What the leader of the ring has heard, and what it is doing about it.
 #[derive(Debug, Default)]
@@ -139,6 +139,9 @@ impl Governing {
                 heard.lost = lost;
                 self.dirty = true;
             }
+            let is_past_grace = now.since(heard.since) >= RESTART_GRACE;
+            self.dirty |= is_past_grace && !heard.is_past_grace;
+            heard.is_past_grace = is_past_grace;
         }
     }
 
@@ -187,6 +190,8 @@ struct Heard {
     since: Mono,
     /// Silent for longer than the cluster tolerates.
     lost: bool,
+    /// Reachable, or not, for [`RESTART_GRACE`].
+    is_past_grace: bool,
     /// As it was told last.
     memory: MemoryUse,
 }
@@ -195,7 +200,16 @@ impl Heard {
     /// Heard at `now` for the first time.
     fn first(now: Mono, leaving: bool, reachable: bool) -> Heard {
         let memory = MemoryUse::default();
-        Heard { last: now, leaving, silent: false, reachable, since: now, lost: false, memory }
+        Heard {
+            last: now,
+            leaving,
+            silent: false,
+            reachable,
+            since: now,
+            lost: false,
+            is_past_grace: false,
+            memory,
+        }
     }
 }
 

@@ -71,7 +71,9 @@ fn ring_members(view: &GovernorView<'_>, facts: &GroupFacts) -> Wanted {
         })
         .collect();
     let voters = choose_ring_voters(&candidates);
-    let stays = |i: &&Instance| i.is_member() || has_lead_to_hand_over(view, i);
+    let stays = |i: &&Instance| {
+        i.is_member() || has_lead_to_hand_over(view, i) || has_decisions_to_deliver(view, i)
+    };
     let members = view.ring.instances.values().filter(stays).map(|i| i.id);
     let learners = members.filter(|id| !voters.contains(id)).collect();
     Wanted { voters, learners }
@@ -83,7 +85,16 @@ fn has_lead_to_hand_over(view: &GovernorView<'_>, instance: &Instance) -> bool {
     let set = instance.replicaset;
     view.is_reachable(instance.id)
         && view.groups.get(&set).is_some_and(|facts| facts.leader == Some(instance.id))
-        && view.ring.members(set).next().is_some()
+        && !view.is_ending(set)
+}
+
+/// Whether an instance that is being expelled is one of the last of a replica set that others still depend on. After a
+/// restart it serves only once it has caught up with the ring.
+fn has_decisions_to_deliver(view: &GovernorView<'_>, instance: &Instance) -> bool {
+    let set = instance.replicaset;
+    instance.current.presence != Presence::Expelled
+        && view.is_ending(set)
+        && view.may_be_needed(set)
 }
 
 fn plan_group(
@@ -126,8 +137,9 @@ fn choose_change(view: &GovernorView<'_>, facts: &GroupFacts, wanted: &Wanted) -
     // A voter that is merely to be replaced loses its vote to the one that replaces it, not before.
     let expelled = |id: &InstanceId| view.ring.instances.get(id).is_none_or(|i| !i.is_member());
     let strangers = facts.voters.union(&facts.learners).filter(|id| !wanted.contains(**id));
-    change.remove.extend(strangers.filter(|id| complete || expelled(id)));
-    change.demote.extend(facts.voters.intersection(&wanted.learners).filter(|_| complete));
+    let is_due = |id: &&InstanceId| complete || expelled(id);
+    change.remove.extend(strangers.filter(is_due));
+    change.demote.extend(facts.voters.intersection(&wanted.learners).filter(is_due));
     change
 }
 

@@ -32,7 +32,7 @@ use super::ddl::{RowCheck, SchemaChange};
 use super::entry::RingEntry;
 use crate::base::{CatalogVersion, GroupId, InstanceId};
 pub use leaders::{balance_leaders, balancing_period};
-pub use view::{GovernorView, GroupFacts, InstanceFacts, silence_tolerated};
+pub use view::{GovernorView, GroupFacts, InstanceFacts, RESTART_GRACE, silence_tolerated};
 
 use std::collections::BTreeSet;
 use std::fmt;

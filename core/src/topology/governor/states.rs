@@ -72,12 +72,8 @@ fn has_left(view: &GovernorView<'_>, instance: &Instance) -> bool {
                 && !facts.learners.contains(&instance.id)
         })
     };
-    let set_ends = view.ring.members(instance.replicaset).next().is_none();
-    let is_needed = view
-        .groups
-        .get(&instance.replicaset)
-        .is_some_and(|facts| facts.leader.is_some() && facts.is_needed);
-    absent(GroupId::RING) && (set_ends && !is_needed || absent(instance.replicaset))
+    let set = instance.replicaset;
+    absent(GroupId::RING) && (view.is_ending(set) && !view.may_be_needed(set) || absent(set))
 }
 
 /// Ready once as many instances are Online as the tier asks for; expelled with its last instance.

@@ -8,6 +8,7 @@ use crate::seam::Now;
 use crate::storage::MemoryUse;
 use crate::topology::config;
 use crate::topology::entry::RingEntry;
+use crate::topology::model::{Presence, Replicaset, ReplicasetState};
 use crate::topology::ring::RingState;
 
 /// The ring's state and the facts around it.
@@ -20,6 +21,9 @@ pub struct GovernorView<'a> {
     /// Groups without facts are left alone; [`GroupId::RING`] is one of them.
     pub groups: BTreeMap<GroupId, GroupFacts>,
 }
+
+/// How long the last instances of a replica set may be away before it ends without the decisions that it holds.
+pub const RESTART_GRACE: Duration = Duration::from_secs(30);
 
 /// What the ring's leader knows about an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +72,27 @@ impl GovernorView<'_> {
     pub(super) fn has_caught_up(&self, group: &GroupFacts, id: InstanceId) -> bool {
         let tolerated = self.ring.config_number(config::CATCH_UP_LAG_MAX);
         group.leader == Some(id) || group.lag.get(&id).is_some_and(|lag| *lag <= tolerated)
+    }
+
+    /// Whether all instances of a replica set are being expelled, or have been.
+    pub(super) fn is_ending(&self, set: GroupId) -> bool {
+        self.ring.members(set).next().is_none()
+    }
+
+    /// Whether a replica set may hold a commit decision that others will ask for. Once it has ended they abort what they have
+    /// prepared, so one that has no leader, or has not reported to this governor, gets [`RESTART_GRACE`] to come back.
+    pub(super) fn may_be_needed(&self, set: GroupId) -> bool {
+        let is_in_grace =
+            |id: &InstanceId| self.instances.get(id).is_some_and(|f| f.for_time < RESTART_GRACE);
+        let Some(facts) = self.groups.get(&set) else {
+            let has_served = |set: &Replicaset| set.state != ReplicasetState::NotReady;
+            let instances = self.ring.instances.values().filter(|i| i.replicaset == set);
+            let mut remaining = instances.filter(|i| i.current.presence != Presence::Expelled);
+            return self.ring.replicasets.get(&set).is_some_and(has_served)
+                && remaining.any(|instance| is_in_grace(&instance.id));
+        };
+        let may_vote = facts.voters.iter().filter(|id| self.is_reachable(**id) || is_in_grace(id));
+        facts.is_needed && (facts.leader.is_some() || may_vote.count() > facts.voters.len() / 2)
     }
 }
 

@@ -33,6 +33,8 @@ struct World {
     stored: u64,
     /// Whose memory is full.
     full: BTreeSet<InstanceId>,
+    /// How long each instance has been up, or down.
+    for_time: Duration,
 }
 
 impl World {
@@ -45,6 +47,7 @@ impl World {
             joined: 1,
             stored: 0,
             full: BTreeSet::new(),
+            for_time: Duration::from_secs(60),
         };
         let ring = GroupFacts {
             leader: Some(InstanceId(1)),
@@ -81,7 +84,7 @@ impl World {
     fn view(&self) -> GovernorView<'_> {
         let facts = |id: &InstanceId, up: bool| InstanceFacts {
             reachable: up,
-            for_time: Duration::from_secs(60),
+            for_time: self.for_time,
             memory: MemoryUse {
                 counted: self.stored,
                 limit: 1_000,
@@ -522,4 +525,27 @@ fn an_expelled_founder_follows_the_ring_until_its_successor_leads() {
     world.settle();
     assert_eq!(world.groups[&GroupId(2)].leader, Some(InstanceId(4)));
     assert_eq!(world.ring.instances[&founder].current.presence, Presence::Expelled);
+}
+
+/// Others would abort a transaction that it has committed.
+#[test]
+fn a_replica_set_with_decisions_does_not_end_while_its_last_instance_restarts() {
+    let (last, set) = (InstanceId(2), GroupId(2));
+    for has_reported in [true, false] {
+        let mut world = World::new(1);
+        ["join", "rest"].iter().for_each(|line| world.line(line, &mut String::new()));
+        world.groups.get_mut(&set).unwrap().is_needed = true;
+        ["expel 2", "rest"].iter().for_each(|line| world.line(line, &mut String::new()));
+        world.up.insert(last, false);
+        world.elect();
+        world.groups.retain(|group, _| has_reported || *group != set);
+        let standing = |world: &mut World, seconds| {
+            world.for_time = Duration::from_secs(seconds);
+            world.line("rest", &mut String::new());
+            let follows_ring = world.groups[&GroupId::RING].learners.contains(&last);
+            (follows_ring, world.ring.instances[&last].current.presence == Presence::Expelled)
+        };
+        assert_eq!(standing(&mut world, 10), (true, false));
+        assert_eq!(standing(&mut world, 60), (false, true));
+    }
 }
