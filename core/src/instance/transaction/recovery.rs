@@ -125,7 +125,8 @@ async fn ask_anchor(me: Shared, transaction: TransactionId, anchor: GroupId) {
     crate::sometimes!("transaction: the anchor is asked how it has ended");
     let (has_ended, deadline) = {
         let state = me.borrow();
-        (state.has_ended(anchor), state.now.mono + ORPHAN_AFTER)
+        let patience = if crate::canary!(AbortWithoutAnchor) { LOOK / 10 } else { ORPHAN_AFTER };
+        (state.has_ended(anchor), state.now.mono + patience)
     };
     let answer = if has_ended {
         // It did not before everybody knew what it had decided.
