@@ -105,7 +105,7 @@ fn the_database_passes_every_scenario() {
 }
 
 /// Plans that found what hardly any other does.
-const RARE: [(&str, u64); 11] = [
+const RARE: [(&str, u64); 14] = [
     // A snapshot's file was gone before a slow follower had pulled it.
     ("everything", 1484),
     // A new leader cut the log of the ring under a member with a full disk, which led the rows.
@@ -129,6 +129,12 @@ const RARE: [(&str, u64); 11] = [
     ("clock", 108),
     // A request that left just before the way to its leader broke for good.
     ("forever", 21_000_023),
+    // The last instance of an expelled replica set restarts while it holds a decision.
+    ("membership", 21_457),
+    // The last instances of an expelled replica set restart, and need the ring to deliver their decisions.
+    ("membership", 21_616),
+    // A primary key is added while the rows of a failed transfer are still at their taker.
+    ("rebalance", 21_776),
 ];
 
 #[test]

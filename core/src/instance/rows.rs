@@ -15,7 +15,7 @@ use crate::group::gates::{Gated, Release};
 use crate::seam::WorkKind;
 use crate::session::Gate;
 use crate::shard::ShardMember;
-use crate::shard::reader::{Own, StoreReader};
+use crate::shard::reader::{Coverage, Own, StoreReader};
 use crate::shard::sequences::LeadLost;
 use crate::storage::Wanted;
 use crate::topology::model::ReplicasetState;
@@ -165,15 +165,14 @@ impl State {
     pub fn with_rows<T>(
         &self,
         own: Option<Own<'_>>,
+        coverage: Coverage,
         body: impl FnOnce(&ExecContext<'_>) -> SqlResult<T>,
     ) -> SqlResult<T> {
         let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else {
             return Err(SqlError::internal("no rows are at hand here"));
         };
         let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], Timestamp::MAX);
-        let reader = reader.within(own);
-        // Each replica set changes its own rows.
-        let reader = if own.is_some() { reader.for_part() } else { reader.for_stored() };
+        let reader = reader.within(own).covering(coverage);
         let memory = Memory::new(self.config.limits.statement_memory, &self.workbench.memory);
         self.with_reader(&reader, &memory, &Slice::endless(), body)
     }

@@ -52,10 +52,10 @@ pub struct StoreReader<'a> {
 
 /// Which rows a scan of all buckets finds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Coverage {
+pub enum Coverage {
     /// All there are. Where some are in other replica sets, it fails.
     Everywhere,
-    /// Rows of the buckets that are served here.
+    /// Rows of the buckets that are served here; the caller reads the other replica sets itself.
     Owned,
     /// Also rows of buckets that have arrived completely and may be served later.
     Stored,
@@ -130,15 +130,9 @@ impl<'a> StoreReader<'a> {
         StoreReader { own, ..self }
     }
 
-    /// Scans cover only the buckets owned here; the caller reads the other replica sets itself. By default a scan fails
-    /// unless all rows are here.
-    pub fn for_part(self) -> StoreReader<'a> {
-        StoreReader { coverage: Coverage::Owned, ..self }
-    }
-
-    /// Scans also cover buckets that have arrived completely but are not owned yet.
-    pub fn for_stored(self) -> StoreReader<'a> {
-        StoreReader { coverage: Coverage::Stored, ..self }
+    /// Sets which buckets scans cover. By default a scan fails unless all rows are here.
+    pub fn covering(self, coverage: Coverage) -> StoreReader<'a> {
+        StoreReader { coverage, ..self }
     }
 
     /// Whether a scan of all buckets finds the rows of this one.

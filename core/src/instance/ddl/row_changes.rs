@@ -29,6 +29,7 @@ use crate::instance::transaction::large_commit::{LargeCommit, LargeEnd};
 use crate::instance::transaction::two_phase;
 use crate::instance::{rpc, wait};
 use crate::session::{Interrupt, Transaction};
+use crate::shard::reader::Coverage;
 use crate::shard::{TURN_ROWS, sequences};
 use crate::storage::Wanted;
 use crate::storage::key::KeyRef;
@@ -78,12 +79,15 @@ async fn try_carry_out(
         empty(me, copy, &lock).await?;
     }
     let mut rewrite = me.borrow().rewrite(rows).map_err(LargeEnd::Failed)?;
+    // Rows that have arrived and are not served yet may be served here later. Where rows are gathered, their owner has them.
+    let coverage = if rows.gathers { Coverage::Owned } else { Coverage::Stored };
+    let served = me.borrow().buckets_served();
     let mut position = ScanPosition::default();
     while !position.done {
         lock.next_turn().await?;
         let state = &mut *me.borrow_mut();
         let belongs_here = |bucket| !rows.gathers || state.owns(bucket);
-        let writes = state.with_rows(None, |context| {
+        let writes = state.with_rows(None, coverage, |context| {
             rewrite.next(&mut position, TURN_ROWS, context, &belongs_here)
         });
         let writes = writes.map_err(LargeEnd::Failed)?;
@@ -94,7 +98,11 @@ async fn try_carry_out(
         state.write_rows(&writes)?;
     }
     if rows.gathers {
-        gather(me, rows, &mut rewrite, &lock).await?;
+        let ((here, all), elsewhere) = (served, gather(me, rows, &mut rewrite, &lock).await?);
+        // A bucket is served by nobody while it moves.
+        if here + elsewhere != all {
+            return Err(LargeEnd::Lost);
+        }
     }
     let checks = me.borrow().key_checks(rows).map_err(LargeEnd::Failed)?;
     for check in checks {
@@ -103,7 +111,7 @@ async fn try_carry_out(
             lock.next_turn().await?;
             let checked = me
                 .borrow()
-                .with_rows(None, |context| check.next(&mut position, TURN_ROWS, context));
+                .with_rows(None, coverage, |context| check.next(&mut position, TURN_ROWS, context));
             checked.map_err(LargeEnd::Failed)?;
         }
     }
@@ -144,13 +152,14 @@ async fn try_carry_out(
     Ok(())
 }
 
-/// Writes what belongs here of the other replica sets' rows. Nobody changes them meanwhile, and no bucket moves.
+/// Writes what belongs here of the other replica sets' rows, and returns how many buckets it has read in full. Nobody changes
+/// the rows meanwhile, and no bucket leaves.
 async fn gather(
     me: &Shared,
     rows: &RowChange,
     rewrite: &mut Rewrite,
     lock: &LargeCommit<'_>,
-) -> Result<(), LargeEnd> {
+) -> Result<usize, LargeEnd> {
     let (others, transaction) = {
         let state = &mut *me.borrow_mut();
         let own = state.shard.as_ref().map(|shard| shard.group.id());
@@ -172,12 +181,13 @@ async fn gather_from(
     rows: &RowChange,
     rewrite: &mut Rewrite,
     lock: &LargeCommit<'_>,
-) -> Result<(), LargeEnd> {
+) -> Result<usize, LargeEnd> {
     let version = rewrite.version_before();
-    let (mut buckets, all) = me.borrow().buckets_served();
+    let mut buckets = 0;
     for group in others {
         let mut after = None;
         loop {
+            let is_first_page = after.is_none();
             let range = LookupKind::Range {
                 source: ScanSource::AllBuckets,
                 range: KeyRange::default(),
@@ -189,19 +199,22 @@ async fn gather_from(
             lock.next_turn().await?;
             let state = &mut *me.borrow_mut();
             let belongs_here = |bucket| state.owns(bucket);
-            let writes =
-                state.with_rows(None, |context| rewrite.write(found.rows, context, &belongs_here));
+            let writes = state.with_rows(None, Coverage::Owned, |context| {
+                rewrite.write(found.rows, context, &belongs_here)
+            });
             let writes = writes.map_err(LargeEnd::Failed)?;
             state.write_rows(&writes)?;
-            if found.done {
+            // The scan may be past a bucket that has come since.
+            if is_first_page {
                 buckets += usize::from(found.buckets);
+            }
+            if found.done {
                 break;
             }
             after = found.after;
         }
     }
-    // A bucket is served by nobody while it moves.
-    if buckets == all { Ok(()) } else { Err(LargeEnd::Lost) }
+    Ok(buckets)
 }
 
 /// The answer to one lookup; `None` if there is none: who wants it begins anew.

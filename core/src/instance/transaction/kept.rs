@@ -11,7 +11,7 @@ use crate::instance::state::State;
 use crate::seam::WorkKind;
 use crate::session::TransactionProgress;
 use crate::shard::ShardMember;
-use crate::shard::reader::Own;
+use crate::shard::reader::{Coverage, Own};
 use crate::shard::transactions::{Transactions, lost};
 use crate::sql::parse::names::QualifiedName;
 use crate::topology::pg_catalog::shown_indexes;
@@ -198,7 +198,7 @@ impl State {
         crate::sometimes!("transaction: deferred foreign keys are judged");
         let reads = RefCell::default();
         let own = Own { writes, reads: &reads, locking: None };
-        self.with_rows(Some(own), |context| {
+        self.with_rows(Some(own), Coverage::Owned, |context| {
             let orphans = orphans.iter().map(|(_, orphan)| orphan);
             let mut judged = orphans.filter(|o| names.is_empty() || o.is_among(names));
             judged.try_for_each(|orphan| orphan.check(context))

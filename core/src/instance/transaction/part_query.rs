@@ -21,7 +21,7 @@ use crate::instance::state::{Shared, State};
 use crate::instance::wait::{self, next_turn, settled, share_turn};
 use crate::session::{Interrupt, TransactionProgress};
 use crate::shard::ShardMember;
-use crate::shard::reader::{Own, StoreReader};
+use crate::shard::reader::{Coverage, Own, StoreReader};
 use crate::shard::transactions::lost;
 use crate::sql::plan::part::Part;
 use crate::storage::{AsOf, Hold};
@@ -172,7 +172,7 @@ impl State {
         let writes = self.transactions.writes_of(view.progress.id).ok_or_else(lost)?;
         let own = Own { writes, reads, locking: None };
         let reader = StoreReader::new(Some(shard), ring, UserId(0), &[], view.at);
-        let reader = reader.within(Some(own)).for_part();
+        let reader = reader.within(Some(own)).covering(Coverage::Owned);
         let advanced = self.with_reader(&reader, memory, slice, |context| {
             loop {
                 match operator.next(context) {

@@ -15,7 +15,7 @@ use crate::instance::message::{Found, Lookup, LookupKind, ResponseKind};
 use crate::instance::state::{Shared, State};
 use crate::instance::wait::{settled, share_turn};
 use crate::session::{Interrupt, TransactionProgress};
-use crate::shard::reader::{Own, StoreReader};
+use crate::shard::reader::{Coverage, Own, StoreReader};
 use crate::shard::row_locks::Locker;
 use crate::shard::transactions::lost;
 use crate::sql::plan::layout_of;
@@ -106,7 +106,7 @@ impl State {
         let reads = std::cell::RefCell::default();
         let own = Own { writes, reads: &reads, locking: None };
         let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at);
-        let reader = reader.within(Some(own)).for_part();
+        let reader = reader.within(Some(own)).covering(Coverage::Owned);
         let mut found = Vec::with_capacity(lookups.len());
         let mut looked_at = 0;
         for lookup in lookups {
