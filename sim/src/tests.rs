@@ -105,7 +105,7 @@ fn the_database_passes_every_scenario() {
 }
 
 /// Plans that found what hardly any other does.
-const RARE: [(&str, u64); 14] = [
+const RARE: [(&str, u64); 15] = [
     // A snapshot's file was gone before a slow follower had pulled it.
     ("everything", 1484),
     // A new leader cut the log of the ring under a member with a full disk, which led the rows.
@@ -133,6 +133,8 @@ const RARE: [(&str, u64); 14] = [
     ("membership", 21_457),
     // The last instances of an expelled replica set restart, and need the ring to deliver their decisions.
     ("membership", 21_616),
+    // The ring gets a new leader while the instances of a replica set that has ended stop.
+    ("membership", 30_067),
     // A primary key is added while the rows of a failed transfer are still at their taker.
     ("rebalance", 21_776),
 ];

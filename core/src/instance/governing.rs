@@ -76,6 +76,11 @@ fn plan(state: &mut State) -> Vec<Step> {
     }
     state.governing.dirty = false;
     state.governing.planned_at = ring.applied;
+    // One that was Offline when this governor began may be restarting as it is expelled.
+    let is_being_expelled = |i: &&Instance| !i.is_member() && i.current.presence != Expelled;
+    for instance in ring.state.instances.values().filter(is_being_expelled) {
+        state.governing.miss(now.mono, instance.id);
+    }
     let view = GovernorView {
         now,
         ring: &ring.state,

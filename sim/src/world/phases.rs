@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 
 use basalt_core::base::GroupId;
 use basalt_core::group::GroupTimes;
-use basalt_core::topology::governor::RESTART_GRACE;
 
 use super::host::Host;
 use super::{Happening, SAMPLE_NS, World};
@@ -91,10 +90,8 @@ fn recovery_ns(plan: &Plan) -> u64 {
     let election_ms = tick_ms * limit("election_ticks", usual.election_ticks as u64);
     let expels = plan.faults.iter().filter(|fault| fault.kind == Kind::Expel);
     let ends_set = expels.map(|fault| fault.nodes.len()).sum::<usize>() >= plan.topology.copies();
-    // A new governor waits for instances that have stopped for good as it does for those that restart.
-    let ending_ms = DECISIONS_ASKED_MS.max(RESTART_GRACE.as_millis() as u64);
-    let ending_ms = if ends_set { ending_ms } else { 0 };
-    (RECOVERY_MS + RECOVERY_ELECTIONS * election_ms + ending_ms) * 1_000_000
+    let asked_ms = if ends_set { DECISIONS_ASKED_MS } else { 0 };
+    (RECOVERY_MS + RECOVERY_ELECTIONS * election_ms + asked_ms) * 1_000_000
 }
 
 /// Round trips for which a statement over several replica sets keeps the rows that it has waited for.

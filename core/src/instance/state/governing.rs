@@ -77,6 +77,11 @@ impl Governing {
         self.dirty = true;
     }
 
+    /// Counts an instance as away from now on, unless something is known of it already.
+    pub fn miss(&mut self, now: Mono, id: InstanceId) {
+        self.heard.entry(id).or_insert_with(|| Heard::first(now, true, false));
+    }
+
     /// Takes a report.
     pub fn reported(&mut self, now: Mono, report: Report) {
         let fresh = || Heard::first(now, report.leaving, false);

@@ -72,7 +72,7 @@ fn ring_members(view: &GovernorView<'_>, facts: &GroupFacts) -> Wanted {
         .collect();
     let voters = choose_ring_voters(&candidates);
     let stays = |i: &&Instance| {
-        i.is_member() || has_lead_to_hand_over(view, i) || has_decisions_to_deliver(view, i)
+        i.is_member() || has_lead_to_hand_over(view, i) || is_of_ending_set(view, i)
     };
     let members = view.ring.instances.values().filter(stays).map(|i| i.id);
     let learners = members.filter(|id| !voters.contains(id)).collect();
@@ -85,16 +85,13 @@ fn has_lead_to_hand_over(view: &GovernorView<'_>, instance: &Instance) -> bool {
     let set = instance.replicaset;
     view.is_reachable(instance.id)
         && view.groups.get(&set).is_some_and(|facts| facts.leader == Some(instance.id))
-        && !view.is_ending(set)
+        && view.ring.members(set).next().is_some()
 }
 
-/// Whether an instance that is being expelled is one of the last of a replica set that others still depend on. After a
-/// restart it serves only once it has caught up with the ring.
-fn has_decisions_to_deliver(view: &GovernorView<'_>, instance: &Instance) -> bool {
-    let set = instance.replicaset;
-    instance.current.presence != Presence::Expelled
-        && view.is_ending(set)
-        && view.may_be_needed(set)
+/// Whether an instance that is being expelled is one of the last of a replica set that has not ended yet. After a restart it
+/// tells others of its decisions only once it has caught up with the ring.
+fn is_of_ending_set(view: &GovernorView<'_>, instance: &Instance) -> bool {
+    instance.current.presence != Presence::Expelled && view.is_ending(instance.replicaset)
 }
 
 fn plan_group(

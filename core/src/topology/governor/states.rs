@@ -1,7 +1,7 @@
 //! States of instances and replica sets, and the cluster's version.
 
 use super::Step;
-use super::view::GovernorView;
+use super::view::{GovernorView, RESTART_GRACE};
 use crate::base::{GroupId, InstanceId};
 use crate::topology::entry::RingEntry;
 use crate::topology::model::{Instance, Presence, Replicaset, ReplicasetState};
@@ -62,8 +62,7 @@ fn is_serving(view: &GovernorView<'_>, instance: &Instance) -> bool {
         })
 }
 
-/// Whether an expelled instance is in no group any more. Its replica set's group may die with it, once nobody needs its
-/// answers.
+/// Whether an expelled instance is in no group any more. The group of a replica set that has ended dies with its instances.
 fn has_left(view: &GovernorView<'_>, instance: &Instance) -> bool {
     let absent = |group: GroupId| {
         view.groups.get(&group).is_some_and(|facts| {
@@ -72,16 +71,17 @@ fn has_left(view: &GovernorView<'_>, instance: &Instance) -> bool {
                 && !facts.learners.contains(&instance.id)
         })
     };
-    let set = instance.replicaset;
-    absent(GroupId::RING) && (view.is_ending(set) && !view.may_be_needed(set) || absent(set))
+    absent(GroupId::RING) && (view.has_ended(instance.replicaset) || absent(instance.replicaset))
 }
 
-/// Ready once as many instances are Online as the tier asks for; expelled with its last instance.
+/// Ready once as many instances are Online as the tier asks for; expelled with its last instance, once nobody needs its answers.
 fn replicaset_state(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEntry> {
     let propose = |state, weight| Some(RingEntry::SetReplicasetState { id: set.id, state, weight });
     match set.state {
         ReplicasetState::Expelled => None,
-        _ if is_abandoned(view, set) => propose(ReplicasetState::Expelled, 0),
+        _ if view.is_ending(set.id) && !may_be_needed(view, set) => {
+            propose(ReplicasetState::Expelled, 0)
+        }
         ReplicasetState::Ready => None,
         ReplicasetState::NotReady => {
             let online = view.ring.members(set.id).filter(|i| i.is_online()).count();
@@ -105,10 +105,19 @@ fn member_of_drained(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEn
     Some(RingEntry::Expel { id: member.id, force: true, at: view.now.wall })
 }
 
-/// Whether a replica set had instances, and all of them are expelled for good.
-fn is_abandoned(view: &GovernorView<'_>, set: &Replicaset) -> bool {
-    let mut instances = view.ring.instances.values().filter(|i| i.replicaset == set.id);
-    set.founder.is_some() && instances.all(|i| i.current.presence == Presence::Expelled)
+/// Whether a replica set may hold a commit decision that others will ask for. Once it has ended they abort what they have
+/// prepared, so one that has no leader, or has not reported to this governor, gets [`RESTART_GRACE`] to come back.
+fn may_be_needed(view: &GovernorView<'_>, set: &Replicaset) -> bool {
+    let is_in_grace = |id: &InstanceId| {
+        view.instances.get(id).is_some_and(|facts| facts.for_time < RESTART_GRACE)
+    };
+    let Some(facts) = view.groups.get(&set.id) else {
+        let instances = view.ring.instances.values().filter(|i| i.replicaset == set.id);
+        let mut remaining = instances.filter(|i| i.current.presence != Presence::Expelled);
+        return set.state == ReplicasetState::Ready && remaining.any(|i| is_in_grace(&i.id));
+    };
+    let may_vote = facts.voters.iter().filter(|id| view.is_reachable(**id) || is_in_grace(id));
+    facts.is_needed && (facts.leader.is_some() || may_vote.count() > facts.voters.len() / 2)
 }
 
 /// Records who leads, once it does.

@@ -8,7 +8,7 @@ use crate::seam::Now;
 use crate::storage::MemoryUse;
 use crate::topology::config;
 use crate::topology::entry::RingEntry;
-use crate::topology::model::{Presence, Replicaset, ReplicasetState};
+use crate::topology::model::ReplicasetState;
 use crate::topology::ring::RingState;
 
 /// The ring's state and the facts around it.
@@ -74,25 +74,14 @@ impl GovernorView<'_> {
         group.leader == Some(id) || group.lag.get(&id).is_some_and(|lag| *lag <= tolerated)
     }
 
-    /// Whether all instances of a replica set are being expelled, or have been.
+    /// Whether a replica set's last instance is being expelled, and the set has not ended yet.
     pub(super) fn is_ending(&self, set: GroupId) -> bool {
-        self.ring.members(set).next().is_none()
+        let had_instances = self.ring.replicasets.get(&set).is_some_and(|s| s.founder.is_some());
+        had_instances && self.ring.members(set).next().is_none() && !self.has_ended(set)
     }
 
-    /// Whether a replica set may hold a commit decision that others will ask for. Once it has ended they abort what they have
-    /// prepared, so one that has no leader, or has not reported to this governor, gets [`RESTART_GRACE`] to come back.
-    pub(super) fn may_be_needed(&self, set: GroupId) -> bool {
-        let is_in_grace =
-            |id: &InstanceId| self.instances.get(id).is_some_and(|f| f.for_time < RESTART_GRACE);
-        let Some(facts) = self.groups.get(&set) else {
-            let has_served = |set: &Replicaset| set.state != ReplicasetState::NotReady;
-            let instances = self.ring.instances.values().filter(|i| i.replicaset == set);
-            let mut remaining = instances.filter(|i| i.current.presence != Presence::Expelled);
-            return self.ring.replicasets.get(&set).is_some_and(has_served)
-                && remaining.any(|instance| is_in_grace(&instance.id));
-        };
-        let may_vote = facts.voters.iter().filter(|id| self.is_reachable(**id) || is_in_grace(id));
-        facts.is_needed && (facts.leader.is_some() || may_vote.count() > facts.voters.len() / 2)
+    pub(super) fn has_ended(&self, set: GroupId) -> bool {
+        self.ring.replicasets.get(&set).is_some_and(|s| s.state == ReplicasetState::Expelled)
     }
 }
 
