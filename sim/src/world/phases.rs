@@ -62,6 +62,8 @@ const RECOVERY_ELECTIONS: u64 = 20;
 /// A replica set ends when nobody can ask any more what it has decided: twice the patience of statements after the last
 /// time.
 const DECISIONS_ASKED_MS: u64 = 25_000;
+/// Before that it gives its buckets away, between the schema changes of clients.
+const DRAIN_MS: u64 = 20_000;
 /// An instance may stop so long after everything healed because of what went wrong before.
 const LAST_STOP_NS: u64 = 2_000_000_000;
 /// Each client asks a core that heals alone so often, and so often at the end: every answer may take some
@@ -90,8 +92,8 @@ fn recovery_ns(plan: &Plan) -> u64 {
     let election_ms = tick_ms * limit("election_ticks", usual.election_ticks as u64);
     let expels = plan.faults.iter().filter(|fault| fault.kind == Kind::Expel);
     let ends_set = expels.map(|fault| fault.nodes.len()).sum::<usize>() >= plan.topology.copies();
-    let asked_ms = if ends_set { DECISIONS_ASKED_MS } else { 0 };
-    (RECOVERY_MS + RECOVERY_ELECTIONS * election_ms + asked_ms) * 1_000_000
+    let ending_ms = if ends_set { DRAIN_MS + DECISIONS_ASKED_MS } else { 0 };
+    (RECOVERY_MS + RECOVERY_ELECTIONS * election_ms + ending_ms) * 1_000_000
 }
 
 /// Round trips for which a statement over several replica sets keeps the rows that it has waited for.
