@@ -69,11 +69,11 @@ const HOMES: &[(&str, &[&str])] = &[
             "ForgetDecisionEarly",
             "PresumeCommit",
             "NeverAskAnchor",
+            "AbortWithoutAnchor",
             "IgnoreDistributedDeadlock",
             "KeepUncommittedPrepare",
         ],
     ),
-    ("membership", &["AbortWithoutAnchor"]),
     ("bulk", &["CommitInOneTurn"]),
     ("storm", &["ReadUncommitted"]),
     // These take statements over many rows.

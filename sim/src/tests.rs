@@ -99,7 +99,7 @@ fn the_database_passes_every_scenario() {
     let failures = failures.into_inner().unwrap();
     assert!(failures.is_empty(), "{}\n{}", failures.join("\n"), summary.last_line());
     assert!(summary.confirmed > 10_000, "{}", summary.last_line());
-    for kind in [Kind::MoveBuckets, Kind::PauseAtStep, Kind::KillAtStep] {
+    for kind in [Kind::MoveBuckets, Kind::PauseAtStep, Kind::KillAtStep, Kind::CutAtStep] {
         assert!(summary.struck.of(kind) > 3, "{kind:?}: {}", summary.struck.of(kind));
     }
 }

@@ -5,6 +5,7 @@
 //!   members   the instances of a whole replica set join late, or are expelled
 //!   steps     prepare ─► validate ─► decide ─► end        who said one of these stands still or dies, for longer
 //!                  ╳ here, or at any other step           than others wait for it, and so does who moves buckets
+//!   cuts      as steps, but the whole replica set is cut off: no new leader answers in its place
 //! ```
 
 use basalt_core::seam::Rng;
@@ -100,6 +101,26 @@ pub fn steps(topology: &Topology, gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> 
         }
         faults.push(trap);
         at_ms += rng.range(gap_ms / 8, gap_ms);
+    }
+    faults
+}
+
+/// Has replica sets cut off at a step, one after the other, for longer than a participant waits for its anchor.
+pub fn cuts(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    let mut at_ms = rng.below(1_000);
+    while at_ms < chaos_ms {
+        let for_ms = rng.range(2_500, 4_000);
+        let lives_on_ms = if rng.below(2) == 0 { 0 } else { rng.below(LIVES_ON_MS) };
+        faults.push(Fault {
+            kind: Kind::CutAtStep,
+            at_ms,
+            for_ms: Some(for_ms),
+            nodes: vec![rng.below(topology.nodes.len() as u64) as u16],
+            peers: Vec::new(),
+            amount: rng.below(STEPS_PASSED) + STEPS_PASSED * lives_on_ms,
+        });
+        at_ms += for_ms + rng.below(1_000);
     }
     faults
 }

@@ -27,6 +27,7 @@ const PLANNED_ELSEWHERE: &[Kind] = &[
     Kind::MoveBuckets,
     Kind::PauseAtStep,
     Kind::KillAtStep,
+    Kind::CutAtStep,
 ];
 
 /// The kinds of some areas that fit a survivable run, but for those that a scenario has its own plans for.

@@ -17,7 +17,7 @@ use crate::plan::Fault;
 
 /// Whether the fault strikes at a step of a distributed commit or a bucket move.
 pub(super) fn is_step_fault(kind: Kind) -> bool {
-    matches!(kind, Kind::PauseAtStep | Kind::KillAtStep)
+    matches!(kind, Kind::PauseAtStep | Kind::KillAtStep | Kind::CutAtStep)
 }
 
 /// The address an operator's command comes from.
@@ -127,7 +127,7 @@ impl<N: Node> World<'_, N> {
     }
 
     /// Lasting conditions of network and disks follow from the list of active faults.
-    fn active_changed(&mut self) {
+    pub(super) fn active_changed(&mut self) {
         let active: Vec<(Fault, Option<u16>)> =
             self.active.iter().map(|(_, fault, leader)| (fault.clone(), *leader)).collect();
         self.network.apply(self.now_ns, &active, &mut self.queue);

@@ -46,7 +46,7 @@ impl<N: Node> World<'_, N> {
         };
         let is_struck = |(_, fault, leader): &(u32, Fault, Option<u16>)| match fault.kind {
             // Who has stopped at its step stands still.
-            Kind::DcLatency | Kind::PauseAtStep | Kind::KillAtStep => false,
+            Kind::DcLatency | Kind::PauseAtStep | Kind::KillAtStep | Kind::CutAtStep => false,
             kind if breaks_links(kind) => self.network.touches(fault, *leader, nodes),
             _ => fault.nodes.iter().any(|node| nodes.contains(node)),
         };

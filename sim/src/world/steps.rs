@@ -1,6 +1,8 @@
-//! Instances that stop right after they have said a step of what concerns several replica sets.
+//! Instances that stop, or are cut off with their replica set, right after they have said a step of what concerns several replica sets.
 //!
 //! Such a fault lies in wait on its instances until they say one, and lasts from then on.
+
+use basalt_core::base::GroupId;
 
 use super::blackout::loss_of;
 use super::{Happening, World};
@@ -58,15 +60,31 @@ impl<N: Node> World<'_, N> {
         let fault = self.plan.faults[index as usize].clone();
         let machine = &mut self.hosts[usize::from(host)];
         let ran = machine.is_running();
-        if fault.kind == Kind::PauseAtStep {
-            machine.paused += 1;
-        } else {
-            machine.held_down += 1;
-            // It loses its power: what it has just said must be on its disk already.
-            self.kill(host, Some(loss_of(&fault)));
+        match fault.kind {
+            Kind::PauseAtStep => machine.paused += 1,
+            Kind::CutAtStep => self.cut_off_replica_set(host, index),
+            _ => {
+                machine.held_down += 1;
+                // It loses its power: what it has just said must be on its disk already.
+                self.kill(host, Some(loss_of(&fault)));
+            }
         }
         self.struck.note_if(ran, fault.kind);
         self.tell(format!("n{} has said a step: fault {index} strikes", host + 1));
         self.fault_lasts(index, &fault);
+    }
+
+    /// Turns an active fault into a partition between the replica set of `host` and all other instances.
+    fn cut_off_replica_set(&mut self, host: u16, index: u32) {
+        let set_of = |node: u16| {
+            let mut groups = self.hosts[usize::from(node)].views.iter().map(|view| view.group);
+            groups.find(|group| *group != GroupId::RING)
+        };
+        let (nodes, peers) =
+            (0..self.hosts.len() as u16).partition(|node| set_of(*node) == set_of(host));
+        if let Some((_, fault, _)) = self.active.iter_mut().find(|(active, ..)| *active == index) {
+            *fault = Fault { kind: Kind::NetHalves, nodes, peers, amount: 0, ..fault.clone() };
+        }
+        self.active_changed();
     }
 }
