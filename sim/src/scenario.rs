@@ -338,7 +338,7 @@ fn draw_faults_of_sets(draft: &Draft<'_>, limits: &BTreeMap<String, u64>) -> Vec
         several_sets::moves(moves_gap_ms, chaos_ms, &mut root.fork("bucket moves"))
     };
     faults.extend(several_sets::steps(topology, steps_gap_ms, chaos_ms, &mut root.fork("steps")));
-    // Little commits while a replica set is cut off, so most seeds do without.
+    // Few transactions commit while a replica set is cut off, so most seeds do without.
     let mut rng = root.fork("cuts");
     if rng.below(4) == 0 {
         faults.extend(several_sets::cuts(topology, chaos_ms, &mut rng));

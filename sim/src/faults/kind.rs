@@ -128,7 +128,7 @@ kinds! {
     71 MoveBuckets "buckets.move" Members None "a replica set gives a third of its buckets to another one";
     72 PauseAtStep "process.pause-at-step" Process None "an instance pauses soon after a step of a distributed commit or a bucket move";
     73 KillAtStep "process.kill-at-step" Process None "an instance loses power soon after a step of a distributed commit or a bucket move";
-    74 CutAtStep "set.cut-at-step" Process None "a replica set is cut off soon after one of its instances has said such a step";
+    74 CutAtStep "set.cut-at-step" Process None "a replica set is cut off soon after a step of a distributed commit or a bucket move";
 }
 
 impl Kind {

@@ -171,7 +171,7 @@ impl<N: Node> World<'_, N> {
 
 impl<N: Node> Host<N> {
     /// Each set of voters of which a group needs a majority, as the instance knows it, or last knew it.
-    fn electorates(&self) -> Vec<Electorate> {
+    pub(super) fn electorates(&self) -> Vec<Electorate> {
         let mut known = Vec::new();
         if let Some(process) = &self.process {
             process.node.electorates(&mut known);

@@ -76,9 +76,10 @@ impl<N: Node> World<'_, N> {
 
     /// Turns an active fault into a partition between the replica set of `host` and all other instances.
     fn cut_off_replica_set(&mut self, host: u16, index: u32) {
+        // Who is down is known by the groups that it was in.
         let set_of = |node: u16| {
-            let mut groups = self.hosts[usize::from(node)].views.iter().map(|view| view.group);
-            groups.find(|group| *group != GroupId::RING)
+            let electorates = self.hosts[usize::from(node)].electorates();
+            electorates.into_iter().map(|(group, _)| group).find(|group| *group != GroupId::RING)
         };
         let (nodes, peers) =
             (0..self.hosts.len() as u16).partition(|node| set_of(*node) == set_of(host));
