@@ -81,7 +81,8 @@ async fn try_carry_out(
     let mut rewrite = me.borrow().rewrite(rows).map_err(LargeEnd::Failed)?;
     // Rows that have arrived and are not served yet may be served here later. Where rows are gathered, their owner has them.
     let coverage = if rows.gathers { Coverage::Owned } else { Coverage::Stored };
-    let served = me.borrow().buckets_served();
+    // Counted before the scan, which may be past a bucket that becomes owned meanwhile.
+    let (here, all) = me.borrow().buckets_served();
     let mut position = ScanPosition::default();
     while !position.done {
         lock.next_turn().await?;
@@ -98,7 +99,7 @@ async fn try_carry_out(
         state.write_rows(&writes)?;
     }
     if rows.gathers {
-        let ((here, all), elsewhere) = (served, gather(me, rows, &mut rewrite, &lock).await?);
+        let elsewhere = gather(me, rows, &mut rewrite, &lock).await?;
         // A bucket is served by nobody while it moves.
         if here + elsewhere != all {
             return Err(LargeEnd::Lost);
@@ -239,8 +240,8 @@ async fn read(
     }
 }
 
-/// Waits until no bucket is about to leave, and those that have arrived say so. From then on none comes or goes before the
-/// change has ended ([`buckets`](crate::instance::transfer::buckets)): its rows would be in the old table only.
+/// Waits until no bucket is about to leave, and those that have arrived say so. From then on none leaves and no rows arrive
+/// before the change has ended ([`buckets`](crate::instance::transfer::buckets)): they would be in the old table only.
 async fn wait_for_buckets(me: &Shared) -> Result<(), LargeEnd> {
     let begun = me.borrow().shard.as_ref().map(|shard| shard.group.last_index());
     loop {

@@ -69,7 +69,11 @@ impl State {
             }
         }
         if detours != self.reach.detours {
-            tracing::info!(?detours, "links are broken for some: other ways to reach them");
+            if detours.is_empty() {
+                tracing::info!("no instance is reached by a detour any more");
+            } else {
+                tracing::info!(?detours, "instances without a direct link are reached by a detour");
+            }
             self.reach.detours = detours;
         }
     }
