@@ -105,6 +105,12 @@ fn of_replicaset(view: &ClusterView<'_>, set: &Replicaset, concerns: &mut Vec<Co
             concerns.push(Concern::new(Urgency::Notice, waits_for(name, missing, &there)));
         }
     }
+    if view.ring.is_ending(set.id) || buckets == 0 && set.is_leaving() {
+        let text = format!(
+            "replica set {name} may hold commit decisions that others need: let its instances run until they stop"
+        );
+        concerns.push(Concern::new(Urgency::Notice, text));
+    }
     if let Some((_, refused)) = facts.and_then(|facts| facts.refused.as_ref()) {
         let text = format!("replica set {name} refused a schema change: {}", refused.message);
         concerns.push(Concern::new(Urgency::Notice, text));

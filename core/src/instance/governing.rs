@@ -15,8 +15,8 @@ use crate::instance::{rpc, wait};
 use crate::raft::Change;
 use crate::topology::entry::RingEntry;
 use crate::topology::governor::{self, GovernorView, MembershipChange, Step};
-use crate::topology::model::Instance;
 use crate::topology::model::Presence::{Expelled, Offline};
+use crate::topology::model::{Instance, ReplicasetState};
 
 /// A silent instance counts as unreachable after this many report periods.
 const SILENT_PERIODS: u32 = 4;
@@ -79,7 +79,7 @@ fn plan(state: &mut State) -> Vec<Step> {
     // One that was Offline when this governor began may be restarting as it is expelled.
     let is_being_expelled = |i: &&Instance| !i.is_member() && i.current.presence != Expelled;
     for instance in ring.state.instances.values().filter(is_being_expelled) {
-        state.governing.miss(now.mono, instance.id);
+        state.governing.presume_unreachable(now.mono, instance.id);
     }
     let view = GovernorView {
         now,
@@ -97,8 +97,24 @@ fn plan(state: &mut State) -> Vec<Step> {
         (state.governing.balanced_at, state.governing.last_transfer) = (now.mono, transfer);
     }
     steps.retain(|step| !state.governing.in_flight.iter().any(|other| same_step(step, other)));
+    steps.iter().for_each(|step| warn_of_lost_decisions(&view, step));
     state.governing.in_flight.extend(steps.iter().cloned());
     steps
+}
+
+/// Says so where a step ends a replica set that is not known to have delivered its commit decisions.
+fn warn_of_lost_decisions(view: &GovernorView<'_>, step: &Step) {
+    if let Step::ProposeRing(RingEntry::SetReplicasetState { id, state, .. }) = step
+        && *state == ReplicasetState::Expelled
+        && let Some(set) = view.ring.replicasets.get(id)
+        && set.state == ReplicasetState::Ready
+        && view.groups.get(id).is_none_or(|facts| facts.is_needed)
+    {
+        tracing::warn!(
+            replicaset = %set.name,
+            "an expelled replica set has not come back: transactions that still wait for its decision are aborted"
+        );
+    }
 }
 
 /// Whether two steps are the same, whenever they were planned: the time in a new state of an instance does not count.

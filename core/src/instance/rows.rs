@@ -18,7 +18,6 @@ use crate::shard::ShardMember;
 use crate::shard::reader::{Coverage, Own, StoreReader};
 use crate::shard::sequences::LeadLost;
 use crate::storage::Wanted;
-use crate::topology::model::ReplicasetState;
 use crate::txn::ledger::Record;
 
 impl State {
@@ -45,10 +44,10 @@ impl State {
         self.caught_up && serves.is_some_and(|shard| shard.may_serve(self.now))
     }
 
-    /// Whether a replica set has ended: it had no buckets, and nobody needed an answer of it.
+    /// Whether a replica set has ended: it had no buckets, and nobody needed its commit decisions, or it was expelled and
+    /// stayed away.
     pub fn has_ended(&self, group: GroupId) -> bool {
-        let set = self.ring.as_ref().and_then(|ring| ring.state.replicasets.get(&group));
-        set.is_some_and(|set| set.state == ReplicasetState::Expelled)
+        self.ring.as_ref().is_some_and(|ring| ring.state.has_ended(group))
     }
 
     /// Whether all buckets there are are served here.

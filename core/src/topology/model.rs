@@ -70,7 +70,7 @@ pub enum ReplicasetState {
     /// Fewer instances were ever online than the replication factor asks for.
     NotReady,
     Ready,
-    /// All its instances are expelled.
+    /// It has ended: nobody asks it for commit decisions any more, and its instances stop.
     Expelled,
 }
 

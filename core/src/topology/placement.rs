@@ -187,7 +187,7 @@ pub fn choose_replicaset(
     }
     let fits = |set: &&Replicaset| {
         set.tier == tier.name
-            && !has_ended(state, set, old)
+            && !is_closed(state, set, old)
             && !waits_for_founder(set)
             && !is_deserted(state, set.id)
             && has_room(state, set.id, tier)
@@ -220,7 +220,7 @@ fn named_replicaset(
             set.tier, tier.name
         )));
     }
-    if has_ended(state, set, old) {
+    if is_closed(state, set, old) {
         // Whoever was the last one of a set has to go somewhere, at every start with this name.
         let is_last = old.is_some_and(|old| state.members(old.replicaset).count() == 1);
         let was_in_it = |i: &Instance| i.replicaset == set.id && was(i, request);
@@ -271,7 +271,7 @@ fn waits_for_founder(set: &Replicaset) -> bool {
 }
 
 /// Whether nobody is, or will be, left of those that were in a replica set, now that `old` is replaced.
-fn has_ended(state: &RingState, set: &Replicaset, old: Option<&Instance>) -> bool {
+fn is_closed(state: &RingState, set: &Replicaset, old: Option<&Instance>) -> bool {
     let stays = |member: &Instance| old.is_none_or(|old| old.id != member.id);
     set.state == ReplicasetState::Expelled
         || set.is_leaving()

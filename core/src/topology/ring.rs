@@ -150,6 +150,17 @@ impl RingState {
             || self.takers.values().any(|(_, takers)| takers.contains(&set))
     }
 
+    /// Whether a replica set's last instance is being expelled, and the set has not ended yet.
+    pub fn is_ending(&self, set: GroupId) -> bool {
+        let had_instances = self.replicasets.get(&set).is_some_and(|s| s.founder.is_some());
+        had_instances && self.members(set).next().is_none() && !self.has_ended(set)
+    }
+
+    /// Whether a replica set is [`ReplicasetState::Expelled`].
+    pub fn has_ended(&self, set: GroupId) -> bool {
+        self.replicasets.get(&set).is_some_and(|s| s.state == ReplicasetState::Expelled)
+    }
+
     /// The replica sets that may have rows of buckets which this one gives away.
     pub fn takers_of(&self, giver: GroupId) -> &[GroupId] {
         self.takers.get(&giver).map_or(&[], |(_, takers)| takers)
@@ -316,9 +327,9 @@ impl RingState {
     }
 
     fn set_takers(&mut self, giver: GroupId, order: u64, takers: &[GroupId]) -> ApplyOutcome {
-        let has_ended = |set: &GroupId| self.members(*set).next().is_none();
-        if let Some(set) = takers.iter().chain([&giver]).find(|set| has_ended(set)) {
-            return Err(conflict(format!("replica set {set} has ended")));
+        let has_no_members = |set: &GroupId| self.members(*set).next().is_none();
+        if let Some(set) = takers.iter().chain([&giver]).find(|set| has_no_members(set)) {
+            return Err(conflict(format!("replica set {set} has no instances")));
         }
         let is_news = self.takers.get(&giver).is_none_or(|(known, _)| order > *known);
         if is_news {
@@ -358,9 +369,9 @@ impl RingState {
             return Err(conflict(format!("replica set {} does not exist", seed.replicaset)));
         };
         let factor = self.tiers.get(&set.tier).map_or(0, |t| usize::from(t.replication_factor));
-        let has_ended =
+        let is_closed =
             set.state == ReplicasetState::Expelled || (set.founder.is_some() && count == 0);
-        if count >= factor || has_ended {
+        if count >= factor || is_closed {
             return Err(conflict(format!("replica set \"{}\" takes no more instances", set.name)));
         }
         set.founder.get_or_insert(seed.id);

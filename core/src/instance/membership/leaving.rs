@@ -92,7 +92,9 @@ async fn drain(me: &Shared, name: &str) -> SqlResult<String> {
         return Ok(format!("replica set {name} is expelled"));
     }
     apply_in_ring(me, RingEntry::ExpelReplicaset { id }).await?;
-    Ok(format!("replica set {name} gives its buckets to others; then its instances stop"))
+    Ok(format!(
+        "replica set {name} gives its buckets to others; some 20 s later its instances stop"
+    ))
 }
 
 async fn expelled(me: &Shared, uuid: uuid::Uuid, force: bool) -> SqlResult<String> {
@@ -137,13 +139,19 @@ async fn apply_in_ring(me: &Shared, entry: RingEntry) -> SqlResult<()> {
 impl State {
     /// What became of an instance that was to be expelled.
     fn tell_expelled(&self, uuid: uuid::Uuid, name: &str) -> String {
-        let mut known = self.ring.iter().flat_map(|ring| ring.state.instances.values());
-        if known.any(|instance| instance.uuid == uuid && instance.is_member()) {
-            return format!(
-                "instance {name} leaves when its replica set has given its buckets to others"
-            );
-        }
-        format!("instance {name} is expelled")
+        let known = self.ring.as_ref().and_then(|ring| {
+            Some((&ring.state, ring.state.instances.values().find(|i| i.uuid == uuid)?))
+        });
+        let fate = match known {
+            Some((_, instance)) if instance.is_member() => {
+                "leaves when its replica set has given its buckets to others"
+            }
+            Some((ring, instance)) if ring.is_ending(instance.replicaset) => {
+                "is expelled; it stops by itself once no other replica set needs its commit decisions"
+            }
+            _ => "is expelled",
+        };
+        format!("instance {name} {fate}")
     }
 
     /// Asks the follower that is furthest to take over each group led here; `false` when no group

@@ -82,9 +82,11 @@ impl State {
         }
     }
 
-    /// Whether this instance's replica set has buckets, or transactions that others may ask about.
+    /// Whether this instance's replica set has buckets, or transactions that others may ask about. A new leader cannot
+    /// tell before it has applied the entries of earlier terms.
     fn is_needed(&self, shard: &ShardMember) -> bool {
-        self.has_buckets() || shard.ledger.has_transactions()
+        let is_behind = shard.group.is_leader() && shard.applied_term != shard.group.term();
+        is_behind || self.has_buckets() || shard.ledger.has_transactions()
     }
 
     /// The groups here, and how far each is applied.

@@ -78,8 +78,10 @@ impl Governing {
     }
 
     /// Counts an instance as away from now on, unless something is known of it already.
-    pub fn miss(&mut self, now: Mono, id: InstanceId) {
-        self.heard.entry(id).or_insert_with(|| Heard::first(now, true, false));
+    pub fn presume_unreachable(&mut self, now: Mono, id: InstanceId) {
+        // As after a clean stop: only a report makes it reachable.
+        let (leaving, reachable) = (true, false);
+        self.heard.entry(id).or_insert_with(|| Heard::first(now, leaving, reachable));
     }
 
     /// Takes a report.
@@ -275,6 +277,13 @@ mod tests {
         assert_eq!(turns(&mut governing, 0..1_000), [0, 11, 42]);
         governing.reported(Mono(10_000_000_000), report(1));
         assert_eq!(turns(&mut governing, 1_000..2_000), [1_000, 1_011, 1_042]);
+    }
+
+    #[test]
+    fn an_absent_instance_is_planned_for_when_its_grace_is_over() {
+        let mut governing = Governing::default();
+        governing.presume_unreachable(Mono(0), InstanceId(1));
+        assert_eq!(turns(&mut governing, 0..4_000).last(), Some(&3_000));
     }
 
     /// What the leader of group 1 tells of it.

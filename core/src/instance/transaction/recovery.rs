@@ -129,7 +129,7 @@ async fn ask_anchor(me: Shared, transaction: TransactionId, anchor: GroupId) {
         (state.has_ended(anchor), state.now.mono + patience)
     };
     let answer = if has_ended {
-        // It did not before everybody knew what it had decided.
+        // Everybody knows what it had decided, unless it was expelled while it was down for good.
         crate::sometimes!("transaction: its anchor has ended and decided nothing");
         Some(false)
     } else {

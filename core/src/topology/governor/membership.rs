@@ -91,7 +91,7 @@ fn has_lead_to_hand_over(view: &GovernorView<'_>, instance: &Instance) -> bool {
 /// Whether an instance that is being expelled is one of the last of a replica set that has not ended yet. After a restart it
 /// tells others of its decisions only once it has caught up with the ring.
 fn is_of_ending_set(view: &GovernorView<'_>, instance: &Instance) -> bool {
-    instance.current.presence != Presence::Expelled && view.is_ending(instance.replicaset)
+    instance.current.presence != Presence::Expelled && view.ring.is_ending(instance.replicaset)
 }
 
 fn plan_group(

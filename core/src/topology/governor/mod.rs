@@ -11,6 +11,7 @@
 //!   silence     Online/Online ─ > timeout ─► Offline/Offline; its votes stay until somebody takes over
 //!   expel       target Expelled ─► leadership away ─► out of the groups ─► current Expelled
 //!   drain       weight 0 ─► MoveBuckets until the replica set has none ─► its instances are expelled
+//!   end         the last ones: ring learners ─ no commit decisions, or away too long ─► set Expelled ─► as expel
 //!   DDL         pending ─► PushSchema to each shard not yet there ─► DdlCommit, or DdlAbort on refusal
 //!               rows to be checked by all shards together ─► CheckRows ─► DdlCommit, or DdlAbort
 //! ```

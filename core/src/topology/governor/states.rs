@@ -1,5 +1,7 @@
 //! States of instances and replica sets, and the cluster's version.
 
+use std::collections::BTreeSet;
+
 use super::Step;
 use super::view::{GovernorView, RESTART_GRACE};
 use crate::base::{GroupId, InstanceId};
@@ -71,15 +73,17 @@ fn has_left(view: &GovernorView<'_>, instance: &Instance) -> bool {
                 && !facts.learners.contains(&instance.id)
         })
     };
-    absent(GroupId::RING) && (view.has_ended(instance.replicaset) || absent(instance.replicaset))
+    absent(GroupId::RING)
+        && (view.ring.has_ended(instance.replicaset) || absent(instance.replicaset))
 }
 
-/// Ready once as many instances are Online as the tier asks for; expelled with its last instance, once nobody needs its answers.
+/// Ready once as many instances are Online as the tier asks for; expelled once its last instance is to go and nobody
+/// needs its commit decisions.
 fn replicaset_state(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEntry> {
     let propose = |state, weight| Some(RingEntry::SetReplicasetState { id: set.id, state, weight });
     match set.state {
         ReplicasetState::Expelled => None,
-        _ if view.is_ending(set.id) && !may_be_needed(view, set) => {
+        _ if view.ring.is_ending(set.id) && !may_be_needed(view, set) => {
             propose(ReplicasetState::Expelled, 0)
         }
         ReplicasetState::Ready => None,
@@ -108,16 +112,19 @@ fn member_of_drained(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEn
 /// Whether a replica set may hold a commit decision that others will ask for. Once it has ended they abort what they have
 /// prepared, so one that has no leader, or has not reported to this governor, gets [`RESTART_GRACE`] to come back.
 fn may_be_needed(view: &GovernorView<'_>, set: &Replicaset) -> bool {
-    let is_in_grace = |id: &InstanceId| {
-        view.instances.get(id).is_some_and(|facts| facts.for_time < RESTART_GRACE)
+    let may_vote = |id: &&InstanceId| {
+        view.instances.get(id).is_some_and(|f| f.reachable || f.for_time < RESTART_GRACE)
     };
-    let Some(facts) = view.groups.get(&set.id) else {
-        let instances = view.ring.instances.values().filter(|i| i.replicaset == set.id);
-        let mut remaining = instances.filter(|i| i.current.presence != Presence::Expelled);
-        return set.state == ReplicasetState::Ready && remaining.any(|i| is_in_grace(&i.id));
-    };
-    let may_vote = facts.voters.iter().filter(|id| view.is_reachable(**id) || is_in_grace(id));
-    facts.is_needed && (facts.leader.is_some() || may_vote.count() > facts.voters.len() / 2)
+    let may_elect =
+        |voters: &BTreeSet<InstanceId>| voters.iter().filter(may_vote).count() > voters.len() / 2;
+    match view.groups.get(&set.id) {
+        Some(facts) => facts.is_needed && (facts.leader.is_some() || may_elect(&facts.voters)),
+        None => {
+            let instances = view.ring.instances.values().filter(|i| i.replicaset == set.id);
+            let remaining = instances.filter(|i| i.current.presence != Presence::Expelled);
+            set.state == ReplicasetState::Ready && may_elect(&remaining.map(|i| i.id).collect())
+        }
+    }
 }
 
 /// Records who leads, once it does.

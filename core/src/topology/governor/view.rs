@@ -8,7 +8,6 @@ use crate::seam::Now;
 use crate::storage::MemoryUse;
 use crate::topology::config;
 use crate::topology::entry::RingEntry;
-use crate::topology::model::ReplicasetState;
 use crate::topology::ring::RingState;
 
 /// The ring's state and the facts around it.
@@ -22,7 +21,8 @@ pub struct GovernorView<'a> {
     pub groups: BTreeMap<GroupId, GroupFacts>,
 }
 
-/// How long the last instances of a replica set may be away before it ends without the decisions that it holds.
+/// How long the last instances of a replica set may be away before it ends without the commit decisions that it
+/// holds. The time begins anew whenever one of them comes or goes, and with each new governor.
 pub const RESTART_GRACE: Duration = Duration::from_secs(30);
 
 /// What the ring's leader knows about an instance.
@@ -72,16 +72,6 @@ impl GovernorView<'_> {
     pub(super) fn has_caught_up(&self, group: &GroupFacts, id: InstanceId) -> bool {
         let tolerated = self.ring.config_number(config::CATCH_UP_LAG_MAX);
         group.leader == Some(id) || group.lag.get(&id).is_some_and(|lag| *lag <= tolerated)
-    }
-
-    /// Whether a replica set's last instance is being expelled, and the set has not ended yet.
-    pub(super) fn is_ending(&self, set: GroupId) -> bool {
-        let had_instances = self.ring.replicasets.get(&set).is_some_and(|s| s.founder.is_some());
-        had_instances && self.ring.members(set).next().is_none() && !self.has_ended(set)
-    }
-
-    pub(super) fn has_ended(&self, set: GroupId) -> bool {
-        self.ring.replicasets.get(&set).is_some_and(|s| s.state == ReplicasetState::Expelled)
     }
 }
 

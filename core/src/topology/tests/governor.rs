@@ -539,13 +539,13 @@ fn a_replica_set_with_decisions_does_not_end_while_its_last_instance_restarts() 
         world.up.insert(last, false);
         world.elect();
         world.groups.retain(|group, _| has_reported || *group != set);
-        let standing = |world: &mut World, seconds| {
+        let state_after = |world: &mut World, seconds| {
             world.for_time = Duration::from_secs(seconds);
             world.line("rest", &mut String::new());
             let follows_ring = world.groups[&GroupId::RING].learners.contains(&last);
             (follows_ring, world.ring.instances[&last].current.presence == Presence::Expelled)
         };
-        assert_eq!(standing(&mut world, 10), (true, false));
-        assert_eq!(standing(&mut world, 60), (false, true));
+        assert_eq!(state_after(&mut world, 10), (true, false));
+        assert_eq!(state_after(&mut world, 60), (false, true));
     }
 }
