@@ -283,8 +283,10 @@ impl Instance {
                 state.spawner.spawn(leaving::expel_replicaset(shared.clone(), from, request, name));
             }
             Body::Expelled(id) => {
-                if id == state.me() && matches!(state.phase, Phase::Running | Phase::Leaving) {
-                    state.stop(StopReason::Expelled);
+                let runs = matches!(state.phase, Phase::Running | Phase::Leaving);
+                if id == state.me() && runs && !std::mem::replace(&mut state.is_expelled, true) {
+                    state.phase = Phase::Leaving;
+                    state.spawner.spawn(leaving::leave_for_good(shared.clone()));
                 }
             }
             Body::Stranger { cluster } => state.met_stranger(from, cluster),

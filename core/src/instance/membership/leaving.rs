@@ -7,7 +7,7 @@ use crate::instance::message::{Body, RequestKind, ResponseKind};
 use crate::instance::state::requests::Answer;
 use crate::instance::state::ring::RingMember;
 use crate::instance::state::{Phase, Shared, State};
-use crate::instance::{errors, rpc};
+use crate::instance::{errors, rpc, wait};
 use crate::seam::{Lane, PeerAddr, StopReason};
 use crate::shard::ShardMember;
 use crate::topology::RingEntry;
@@ -18,6 +18,8 @@ const LEAVE_PATIENCE: Duration = Duration::from_secs(3);
 /// Statements that run so long after the stop began are interrupted: what is left is for their last
 /// words.
 const INTERRUPT_AFTER: Duration = Duration::from_millis(2500);
+/// How long an expelled instance waits for its sessions to end.
+const EXPELLED_PATIENCE: Duration = Duration::from_millis(500);
 
 /// A clean stop: hand leadership over, let statements end and gated replies go, then end.
 pub async fn leave(me: Shared) {
@@ -62,6 +64,16 @@ pub async fn leave(me: Shared) {
         };
         pause.await;
     }
+}
+
+/// The stop of an instance that has been expelled: its clients are told (`57P01`), then it ends.
+pub async fn leave_for_good(me: Shared) {
+    let late = me.borrow().now.mono + EXPELLED_PATIENCE;
+    while me.borrow().clients.count() > 0 && me.borrow().now.mono < late {
+        me.borrow().clients.shutdown();
+        wait::pause(&me).await;
+    }
+    me.borrow_mut().stop(StopReason::Expelled);
 }
 
 /// Takes an instance out of the cluster for an operator, and tells what came of it.

@@ -107,6 +107,8 @@ pub struct State {
     pub caught_up: bool,
     /// This instance once had all rows of its replica set, and could take the place of another since.
     pub has_rows: bool,
+    /// The cluster has told this instance that it is no member any more.
+    pub is_expelled: bool,
     /// Whether the rows led here have a newer schema than the catalog here.
     pub catalog_lag: CatalogLag,
     pub identity: Option<Identity>,
@@ -203,6 +205,7 @@ impl State {
             phase: Phase::Booting,
             caught_up: false,
             has_rows: false,
+            is_expelled: false,
             catalog_lag: CatalogLag::default(),
             identity: None,
             durability: Durability::default(),

@@ -242,7 +242,7 @@ fn a_list_of_members_that_the_disk_does_not_give_keeps_no_instance_down() {
 }
 
 /// An operator has `asked` take an instance out of the cluster.
-fn expel(world: &mut World, asked: usize, uuid: uuid::Uuid) {
+pub(super) fn expel(world: &mut World, asked: usize, uuid: uuid::Uuid) {
     let body = Body::Expel { request: 1, uuid, force: true };
     let event = Event::Peer { from: PeerAddr::new("operator:1"), msg: Msg { cluster: 0, body } };
     world.push(asked, MS, Happening::Event(Box::new(event)));

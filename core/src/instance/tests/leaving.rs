@@ -66,6 +66,17 @@ fn a_statement_under_way_ends_before_its_instance_does() {
     assert!(said.contains("57P01"), "{said}");
 }
 
+#[test]
+fn a_client_of_an_expelled_instance_is_told_that_it_stops() {
+    let (mut world, leader, other) = cluster();
+    let uuid = world.state(other, |s| s.ring.as_ref().unwrap().state.instances[&s.me()].uuid);
+    assert!(world.says(other, CLIENT, "select 1", "SELECT 1"));
+    super::coming_back::expel(&mut world, leader, uuid);
+    assert_eq!(world.nodes[other].stopped, Some(StopReason::Expelled));
+    let (said, _) = world.answer(other, CLIENT).unwrap();
+    assert!(said.contains("57P01"), "{said}");
+}
+
 /// The leader says that nothing was done, where it can be heard.
 #[test]
 fn an_interrupted_change_may_have_been_made_and_its_client_hears_so() {
