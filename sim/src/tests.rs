@@ -105,7 +105,7 @@ fn the_database_passes_every_scenario() {
 }
 
 /// Plans that found what hardly any other does.
-const RARE: [(&str, u64); 15] = [
+const RARE: [(&str, u64); 16] = [
     // A snapshot's file was gone before a slow follower had pulled it.
     ("everything", 1484),
     // A new leader cut the log of the ring under a member with a full disk, which led the rows.
@@ -137,6 +137,8 @@ const RARE: [(&str, u64); 15] = [
     ("membership", 30_067),
     // A primary key is added while the rows of a failed transfer are still at their taker.
     ("rebalance", 21_776),
+    // A giver loses its lead and gets it back while its rows are on their way; the leader in between has sent them anew.
+    ("rebalance", 33_579),
 ];
 
 #[test]

@@ -384,6 +384,44 @@ fn buckets_leave_again_after_nobody_waited_for_them() {
     assert!(owned_by(&world, 0, GroupId(2)).contains(&buckets[20]));
 }
 
+/// The rows that it had sent arrive first, those of the leader in between take their place.
+#[test]
+fn buckets_get_an_owner_when_their_giver_loses_its_lead_and_gets_it_back() {
+    let mut world = three();
+    (0..3).for_each(|_| _ = world.add(3));
+    world.run(Duration::from_secs(10));
+    world.connect(0, A);
+    assert!(world.says(0, A, "alter system set governor_move_buckets = false", "ALTER SYSTEM"));
+    let (first, taker) = (world.leaders(GroupId(1))[0], world.leaders(GroupId(2))[0]);
+    let second = (first + 1) % 3;
+    let lead = |world: &mut World, from: usize, to: usize| {
+        let id = world.state(to, |s| s.me());
+        let me = world.nodes[from].instance.as_ref().unwrap().state.clone();
+        me.borrow_mut().group_mut(GroupId(1)).unwrap().transfer_leader(id);
+        world.run(Duration::from_millis(250));
+        assert_eq!(world.leaders(GroupId(1)), [to]);
+    };
+    (world.nodes[first].slow_to, world.nodes[second].slow_to) = (Some(taker), Some(taker));
+    let bucket = owned_by(&world, first, GroupId(1))[0];
+    give(&world, first, vec![bucket], GroupId(2));
+    world.run(Duration::from_millis(150));
+    let sent_first = world.late.len();
+    lead(&mut world, first, second);
+    let sent_second = world.late.split_off(sent_first);
+    assert!(sent_first > 0 && !sent_second.is_empty());
+    lead(&mut world, second, first);
+
+    world.nodes[first].loses = |body| matches!(part_of(body), Some(PartRequest::Own { .. }));
+    world.deliver_late();
+    world.run(Duration::from_millis(50));
+    world.late = sent_second;
+    world.deliver_late();
+    world.run(Duration::from_millis(50));
+    world.nodes[first].loses = |_| false;
+    world.run(Duration::from_secs(8));
+    assert_eq!(served(&world, first) + served(&world, taker), 3000);
+}
+
 #[test]
 fn an_expelled_replica_set_keeps_all_its_copies_until_its_last_bucket_has_left() {
     let mut world = three();

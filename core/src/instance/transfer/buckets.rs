@@ -101,11 +101,12 @@ pub async fn give(me: &Shared, buckets: Vec<BucketId>, to: GroupId) -> ResponseK
 }
 
 async fn leave(me: &Shared, buckets: &[BucketId], to: GroupId) -> SqlResult<()> {
+    let term = me.borrow().leading_term()?;
     announce(me, to).await?;
     if !me.borrow_mut().may_give() {
         return Err(refused("something else has begun"));
     }
-    change(me, BucketChange::Leave { buckets: buckets.to_vec(), to }).await
+    change(me, term, BucketChange::Leave { buckets: buckets.to_vec(), to }).await
 }
 
 /// Has the ring count a replica set as one that may have rows: soon it may be the only one that has them, and the ring's map
@@ -114,7 +115,7 @@ async fn announce(me: &Shared, to: GroupId) -> SqlResult<()> {
     let (term, takers, entry, deadline) = {
         let state = &mut *me.borrow_mut();
         let (giver, order) = state.next_attempt()?;
-        let term = state.shard.as_ref().and_then(ShardMember::leading).ok_or_else(lost)?;
+        let term = state.leading_term()?;
         let known = state.moving.announced.as_ref().filter(|(of, _)| *of == term);
         if known.is_some_and(|(_, takers)| takers.contains(&to)) {
             return Ok(());
@@ -186,6 +187,11 @@ impl State {
                 && self.now.mono >= self.moving.not_before
                 && shard.ledger.leaving().next().is_none()
         })
+    }
+
+    /// The term in which this instance leads its replica set.
+    fn leading_term(&self) -> SqlResult<Term> {
+        self.shard.as_ref().and_then(ShardMember::leading).ok_or_else(lost)
     }
 
     /// A number for what this leader tells others of its buckets: higher than all before it.
@@ -381,7 +387,8 @@ pub async fn arrive(
     check_arrives(&me.borrow(), schema)?;
     me.borrow_mut().moving.appended.insert(from, (attempt, part + 1));
     let buckets: Vec<BucketId> = arrival.buckets.iter().map(|(bucket, _)| *bucket).collect();
-    change(me, BucketChange::Arrive(arrival)).await?;
+    let term = me.borrow().leading_term()?;
+    change(me, term, BucketChange::Arrive(arrival)).await?;
     let state = me.borrow();
     let has_come = |bucket: &BucketId| {
         let held = state.shard.as_ref().and_then(|shard| shard.ledger.holding(*bucket));
@@ -413,7 +420,8 @@ pub async fn own(
         buckets.iter().all(is_past)
     };
     if !has_all(&me.borrow()) {
-        change(me, BucketChange::Own { buckets: buckets.clone(), from, attempt }).await?;
+        let term = me.borrow().leading_term()?;
+        change(me, term, BucketChange::Own { buckets: buckets.clone(), from, attempt }).await?;
     }
     if has_all(&me.borrow()) { Ok(None) } else { Err(refused("the rows are not here")) }
 }
@@ -422,23 +430,25 @@ fn refused(why: &str) -> SqlError {
     SqlError::new(SqlState::ObjectNotInPrerequisiteState, format!("buckets cannot come: {why}"))
 }
 
-/// Appends a change of buckets and waits until it is in force.
-async fn change(me: &Shared, change: BucketChange) -> SqlResult<()> {
-    let (term, index) = {
+/// Appends a change of buckets and waits until it is in force, if this instance has led without a break since `term` began.
+/// A leader in between may have voided what the change rests on: it sends the rows anew, and the taker drops the old ones.
+async fn change(me: &Shared, term: Term, change: BucketChange) -> SqlResult<()> {
+    let index = {
         let state = &mut *me.borrow_mut();
         let now = state.now;
-        let shard = state.shard.as_mut().filter(|shard| shard.may_serve(now)).ok_or_else(lost)?;
-        let term = shard.leading();
-        (term, shard.change_buckets(now, change).map_err(|_| lost())?)
+        let serves =
+            |shard: &&mut ShardMember| shard.leading() == Some(term) && shard.may_serve(now);
+        let shard = state.shard.as_mut().filter(serves).ok_or_else(lost)?;
+        shard.change_buckets(now, change).map_err(|_| lost())?
     };
     in_force(me, term, index).await
 }
 
-async fn in_force(me: &Shared, term: Option<Term>, index: LogIndex) -> SqlResult<()> {
+async fn in_force(me: &Shared, term: Term, index: LogIndex) -> SqlResult<()> {
     loop {
         {
             let state = me.borrow();
-            let shard = state.shard.as_ref().filter(|shard| shard.leading() == term);
+            let shard = state.shard.as_ref().filter(|shard| shard.leading() == Some(term));
             if shard.ok_or_else(lost)?.applied >= index {
                 return Ok(());
             }
@@ -484,6 +494,7 @@ pub fn advance(me: &Shared) {
 
 /// Brings all buckets that are on their way a step further.
 async fn hand_over(me: &Shared) -> SqlResult<()> {
+    let term = me.borrow().leading_term()?;
     let (own, leaving, given) = {
         let state = me.borrow();
         let shard = state.shard.as_ref().ok_or_else(lost)?;
@@ -508,20 +519,20 @@ async fn hand_over(me: &Shared) -> SqlResult<()> {
     }
     for (to, buckets) in leaving {
         let ids: Vec<BucketId> = buckets.iter().map(|(bucket, _)| *bucket).collect();
-        match send_rows(me, own, to, buckets).await {
+        match send_rows(me, term, own, to, buckets).await {
             Ok(attempt) => {
                 crate::sometimes!("buckets: given to another replica set");
                 if crate::canary!(OwnBeforeGiven) {
                     tell_owner(me, own, (to, attempt), ids.clone()).await?;
                 }
-                change(me, BucketChange::Given { buckets: ids.clone(), attempt }).await?;
+                change(me, term, BucketChange::Given { buckets: ids.clone(), attempt }).await?;
                 tell_owner(me, own, (to, attempt), ids).await?;
             }
             // Another leader goes on.
             Err(error) if error == lost() => return Err(error),
             Err(error) => {
                 crate::sometimes!("buckets: they stay, as nobody takes them");
-                change(me, BucketChange::Stay { buckets: ids }).await?;
+                change(me, term, BucketChange::Stay { buckets: ids }).await?;
                 let state = &mut *me.borrow_mut();
                 state.moving.not_before = state.now.mono + AFTER_REFUSAL;
                 return Err(error);
@@ -534,6 +545,7 @@ async fn hand_over(me: &Shared) -> SqlResult<()> {
 /// Sends the rows of buckets that nobody reads or writes any more; gives the attempt by which they came.
 async fn send_rows(
     me: &Shared,
+    term: Term,
     own: GroupId,
     to: GroupId,
     buckets: Vec<(BucketId, u32)>,
@@ -552,20 +564,22 @@ async fn send_rows(
     }
     // The leader before may have given them away by an entry that nobody had applied yet. To send them again would take
     // the rows from their new owner.
-    let is_leaving = |(bucket, _): &(BucketId, u32)| {
+    let is_leaving = |(bucket, epoch): &(BucketId, u32)| {
         let state = me.borrow();
         let held = state.shard.as_ref().and_then(|shard| shard.ledger.holding(*bucket));
-        held.is_some_and(|held| held.state == HoldingState::Leaving { to })
+        held.is_some_and(|held| {
+            held.state == HoldingState::Leaving { to } && held.epoch + 1 == *epoch
+        })
     };
     if !buckets.iter().all(is_leaving) {
         crate::sometimes!("buckets: given away by the leader before");
         return Err(lost());
     }
-    let (attempt, schema, term) = {
+    let (attempt, schema) = {
         let state = &mut *me.borrow_mut();
         let (_, attempt) = state.next_attempt()?;
         let shard = state.shard.as_ref().ok_or_else(lost)?;
-        (attempt, shard.schema, shard.leading().ok_or_else(lost)?)
+        (attempt, shard.schema)
     };
     let (mut part, mut last, mut is_done) = (0, None, false);
     while !is_done {
