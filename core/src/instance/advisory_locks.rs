@@ -434,9 +434,13 @@ async fn learn(me: &Shared) -> Result<(), Declined> {
             let recall = RequestKind::Advisory(AdvisoryRequest::Recall { term });
             let answers = ask_each(me, &unheard, &recall, deadline).await;
             let state = &mut *me.borrow_mut();
+            // Another leader may have given locks since these answers.
+            if state.ring.as_ref().is_none_or(|ring| ring.group.term().0 != term) {
+                return Err(Declined::NotLeader(None));
+            }
+            state.advisory_table.is_recalling = false;
             let now = state.now.mono;
             let table = state.leads_locks()?;
-            table.is_recalling = false;
             for answer in answers.into_values() {
                 if let Answer::Response(ResponseKind::Claims(claims)) = answer {
                     table.renew(claims, now);
@@ -458,7 +462,7 @@ async fn give(
     interrupt: &Interrupt,
 ) -> Result<Option<Registration>, Declined> {
     learn(me).await?;
-    let given = {
+    let (given, term) = {
         let state = &mut *me.borrow_mut();
         let (now, spawner) = (state.now, state.spawner.clone());
         let table = state.leads_locks()?;
@@ -467,7 +471,7 @@ async fn give(
         match table.take(&spawner, claim, waits, times) {
             Some(Taken::Granted) => return Ok(Some(table.registration(claim.0.instance))),
             Some(Taken::Refused) => return Ok(None),
-            Some(Taken::Later(given)) => given,
+            Some(Taken::Later(given)) => (given, table.registration(claim.0.instance).term),
             None => return Err(Declined::NotLeader(None)),
         }
     };
@@ -490,7 +494,10 @@ async fn give(
         match ended.await {
             Some(Some(())) => {
                 let state = &mut *me.borrow_mut();
-                return Ok(Some(state.leads_locks()?.registration(claim.0.instance)));
+                let registration = state.leads_locks()?.registration(claim.0.instance);
+                // A leader in between has not known of the grant.
+                let is_valid = registration.term == term;
+                return is_valid.then_some(Some(registration)).ok_or(Declined::NotLeader(None));
             }
             Some(None) => return Err(Declined::NotLeader(None)),
             None => {}

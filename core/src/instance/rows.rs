@@ -5,7 +5,7 @@ use super::errors::starting;
 use super::state::State;
 use super::state::workbench::Behind;
 use crate::base::{
-    BucketId, GroupId, LogIndex, RowWrite, SqlError, SqlResult, SqlState, TableId, TextStyle,
+    BucketId, GroupId, LogIndex, RowWrite, SqlError, SqlResult, SqlState, TableId, Term, TextStyle,
     Timestamp, TransactionId, UserId,
 };
 use crate::exec::{ExecContext, Memory, Reader, SharedRows, Slice, VirtualRows};
@@ -17,6 +17,7 @@ use crate::session::Gate;
 use crate::shard::ShardMember;
 use crate::shard::reader::{Coverage, Own, StoreReader};
 use crate::shard::sequences::LeadLost;
+use crate::shard::transactions::lost;
 use crate::storage::Wanted;
 use crate::txn::ledger::Record;
 
@@ -35,6 +36,15 @@ impl State {
     /// buckets.
     pub fn leads_rows(&self) -> bool {
         self.serves(self.own_group())
+    }
+
+    /// The term in which this instance leads its replica set. A task that has waited compares it with the one in which it
+    /// began: there may have been another leader in between.
+    ///
+    /// # Errors
+    /// `40001` where it does not lead.
+    pub fn leading_term(&self) -> SqlResult<Term> {
+        self.shard.as_ref().and_then(ShardMember::leading).ok_or_else(lost)
     }
 
     /// Whether this instance leads a replica set, and knows its whole log.

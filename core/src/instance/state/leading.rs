@@ -91,6 +91,8 @@ impl Frozen {
 #[derive(Debug)]
 pub struct Freeze {
     pub tables: BTreeSet<TableId>,
+    /// The term in which this instance led then. Other leaders know nothing of the freeze.
+    pub term: Option<Term>,
     pub since: Mono,
     pub until: Mono,
 }

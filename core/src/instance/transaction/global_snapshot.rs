@@ -153,7 +153,8 @@ pub async fn freeze(me: &Shared, transaction: TransactionId, tables: Vec<TableId
     let state = &mut *me.borrow_mut();
     let since = state.now.mono;
     let tables = tables.into_iter().collect();
-    let freeze = Freeze { tables, since, until: since + FROZEN_MAX };
+    let freeze =
+        Freeze { tables, term: state.leading_term().ok(), since, until: since + FROZEN_MAX };
     state.frozen.by.insert(transaction, freeze);
 }
 
@@ -175,12 +176,16 @@ impl State {
     /// Lets everybody go on.
     ///
     /// # Errors
-    /// `40001` where somebody has gone on already.
+    /// `40001` where somebody has gone on already, or another leader may have.
     pub fn thaw(&mut self, transaction: TransactionId) -> SqlResult<()> {
         let now = self.now.mono;
         let freeze = self.frozen.by.remove(&transaction).ok_or_else(lost)?;
         self.frozen.by.retain(|_, freeze| freeze.until > now);
         self.frozen.not_before = now + freeze.until.min(now).since(freeze.since);
-        if freeze.until > now { Ok(()) } else { Err(lost()) }
+        if freeze.until > now && freeze.term == Some(self.leading_term()?) {
+            Ok(())
+        } else {
+            Err(lost())
+        }
     }
 }

@@ -94,9 +94,14 @@ impl<'a> LargeCommit<'a> {
         interrupt: &'a Interrupt,
     ) -> Result<LargeCommit<'a>, LargeEnd> {
         let tables = Rc::new(tables);
+        let began_in = me.borrow().leading_term().map_err(|_| LargeEnd::Lost)?;
         let mut since = me.borrow().now.mono;
         loop {
             interrupt.check().map_err(LargeEnd::Failed)?;
+            // Another leader may have discarded what the caller has read.
+            if me.borrow().leading_term() != Ok(began_in) {
+                return Err(LargeEnd::Lost);
+            }
             if let Some(term) = me.borrow_mut().lock_tables(&tables)? {
                 return Ok(LargeCommit { me, tables, term, interrupt });
             }

@@ -189,11 +189,6 @@ impl State {
         })
     }
 
-    /// The term in which this instance leads its replica set.
-    fn leading_term(&self) -> SqlResult<Term> {
-        self.shard.as_ref().and_then(ShardMember::leading).ok_or_else(lost)
-    }
-
     /// A number for what this leader tells others of its buckets: higher than all before it.
     fn next_attempt(&mut self) -> SqlResult<(GroupId, u64)> {
         let shard = self.shard.as_ref().ok_or_else(lost)?;
