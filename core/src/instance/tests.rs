@@ -319,11 +319,15 @@ impl World {
 
     /// Hands the lead of a group over.
     fn transfer(&mut self, group: GroupId, to: usize) {
+        self.transfer_within(group, to, Duration::from_secs(1));
+    }
+
+    fn transfer_within(&mut self, group: GroupId, to: usize, time: Duration) {
         let id = self.state(to, |s| s.me());
         let leader = self.leaders(group)[0];
         let me = self.nodes[leader].instance.as_ref().unwrap().state.clone();
         me.borrow_mut().group_mut(group).unwrap().transfer_leader(id);
-        self.run(Duration::from_secs(1));
+        self.run(time);
         assert_eq!(self.leaders(group), [to]);
     }
 

@@ -394,22 +394,15 @@ fn buckets_get_an_owner_when_their_giver_loses_its_lead_and_gets_it_back() {
     assert!(world.says(0, A, "alter system set governor_move_buckets = false", "ALTER SYSTEM"));
     let (first, taker) = (world.leaders(GroupId(1))[0], world.leaders(GroupId(2))[0]);
     let second = (first + 1) % 3;
-    let lead = |world: &mut World, from: usize, to: usize| {
-        let id = world.state(to, |s| s.me());
-        let me = world.nodes[from].instance.as_ref().unwrap().state.clone();
-        me.borrow_mut().group_mut(GroupId(1)).unwrap().transfer_leader(id);
-        world.run(Duration::from_millis(250));
-        assert_eq!(world.leaders(GroupId(1)), [to]);
-    };
     (world.nodes[first].slow_to, world.nodes[second].slow_to) = (Some(taker), Some(taker));
     let bucket = owned_by(&world, first, GroupId(1))[0];
     give(&world, first, vec![bucket], GroupId(2));
     world.run(Duration::from_millis(150));
     let sent_first = world.late.len();
-    lead(&mut world, first, second);
+    world.transfer_within(GroupId(1), second, Duration::from_millis(250));
     let sent_second = world.late.split_off(sent_first);
     assert!(sent_first > 0 && !sent_second.is_empty());
-    lead(&mut world, second, first);
+    world.transfer_within(GroupId(1), first, Duration::from_millis(250));
 
     world.nodes[first].loses = |body| matches!(part_of(body), Some(PartRequest::Own { .. }));
     world.deliver_late();

@@ -1,6 +1,8 @@
 //! What a client hears of a change whose leader, or the way to it, is lost in the middle of it.
 
 use super::*;
+use crate::base::TransactionId;
+use crate::instance::transaction::global_snapshot;
 
 const CONN: ConnId = ConnId(7);
 const UPDATE: &str = "update t set v = 2 where id = 1";
@@ -327,4 +329,24 @@ fn a_change_of_the_catalog_is_called_unknown_when_the_leader_that_was_asked_is_g
     world.run(Duration::from_secs(3));
     assert!(world.said(asked, CONN, "08007"), "{:?}", world.answer(asked, CONN));
     assert!(world.says(asked, CONN, CREATE, "42P07"), "it was made once");
+}
+
+/// The leader in between was not frozen, so the snapshot may be torn.
+#[test]
+fn a_freeze_does_not_count_after_another_has_led() {
+    for is_interrupted in [false, true] {
+        let mut world = three();
+        let first = world.leaders(GroupId(1))[0];
+        let reader = TransactionId { instance: InstanceId(1), number: 1 };
+        let me = world.nodes[first].instance.as_ref().unwrap().state.clone();
+        let frozen = me.clone();
+        let freeze = async move { global_snapshot::freeze(&frozen, reader, Vec::new()).await };
+        me.borrow().spawner.spawn(freeze);
+        world.run(Duration::from_millis(50));
+        if is_interrupted {
+            world.transfer_within(GroupId(1), (first + 1) % 3, Duration::from_millis(100));
+            world.transfer_within(GroupId(1), first, Duration::from_millis(100));
+        }
+        assert_eq!(me.borrow_mut().thaw(reader).is_err(), is_interrupted);
+    }
 }
