@@ -156,7 +156,7 @@ canaries! {
     /// A participant votes to commit before its log has the prepared writes for good.
     VoteBeforeDurable => "acks serializability invariants",
     /// The anchor announces its decision before its log has it for good.
-    DecideBeforeDurable => "acks serializability invariants",
+    DecideBeforeDurable => "acks serializability invariants sql",
     /// A participant aborts by itself when the anchor does not answer.
     AbortWithoutAnchor => "acks serializability invariants",
     /// The anchor forgets decisions that participants have not carried out.
