@@ -37,6 +37,15 @@ fn owned_by(world: &World, at: usize, set: GroupId) -> Vec<BucketId> {
     world.state(at, |s| all.filter(|bucket| s.routes.owner(*bucket) == set).collect())
 }
 
+/// Two replica sets of three instances that have shared out the buckets, and a client of the first instance.
+fn two_sets_of_three() -> World {
+    let mut world = three();
+    (0..3).for_each(|_| _ = world.add(3));
+    world.run(Duration::from_secs(30));
+    world.connect(0, A);
+    world
+}
+
 fn has_prepared(world: &World, at: usize) -> bool {
     world.state(at, |s| s.shard.as_ref().unwrap().ledger.has_prepared())
 }
@@ -387,10 +396,7 @@ fn buckets_leave_again_after_nobody_waited_for_them() {
 /// The rows that it had sent arrive first, those of the leader in between take their place.
 #[test]
 fn buckets_get_an_owner_when_their_giver_loses_its_lead_and_gets_it_back() {
-    let mut world = three();
-    (0..3).for_each(|_| _ = world.add(3));
-    world.run(Duration::from_secs(10));
-    world.connect(0, A);
+    let mut world = two_sets_of_three();
     assert!(world.says(0, A, "alter system set governor_move_buckets = false", "ALTER SYSTEM"));
     let (first, taker) = (world.leaders(GroupId(1))[0], world.leaders(GroupId(2))[0]);
     let second = (first + 1) % 3;
@@ -417,10 +423,7 @@ fn buckets_get_an_owner_when_their_giver_loses_its_lead_and_gets_it_back() {
 
 #[test]
 fn an_expelled_replica_set_keeps_all_its_copies_until_its_last_bucket_has_left() {
-    let mut world = three();
-    (0..3).for_each(|_| _ = world.add(3));
-    world.run(Duration::from_secs(30));
-    world.connect(0, A);
+    let mut world = two_sets_of_three();
     assert!(world.says(0, A, "create table t (id int primary key)", "CREATE TABLE"));
     assert!(world.says(0, A, "insert into t select generate_series(1, 500)", "INSERT 0 500"));
     let expel = |world: &mut World, name: &str| {
