@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 fn main() {
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("set by cargo"));
-    let core = root.join("../core/src");
+    let core = root.join("../core");
     println!("cargo::rerun-if-changed={}", core.display());
     let mut marks = Vec::new();
     collect(&core, &mut marks);
@@ -29,7 +29,9 @@ fn collect(dir: &Path, marks: &mut Vec<String>) {
         let path = entry.path();
         if path.is_dir() {
             collect(&path, marks);
-        } else if path.extension().is_some_and(|e| e == "rs") && !path.ends_with("seam/probe.rs") {
+        } else if path.extension().is_some_and(|e| e == "rs")
+            && !path.ends_with("runtime/src/probe.rs")
+        {
             let text = std::fs::read_to_string(&path).unwrap_or_default();
             for begins in ["sometimes!(\"", "buggify!(\""] {
                 let named = text.split(begins).skip(1);

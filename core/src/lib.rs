@@ -77,19 +77,48 @@
 //! files ([`storage::temporary`]). Sessions share each turn ([`session`]), and an index is built a few rows a turn
 //! ([`shard::index_build`]).
 
-pub mod admin;
-pub mod base;
-pub mod bucket;
-pub mod exec;
-pub mod expr;
-pub mod group;
-pub mod instance;
-pub mod pgwire;
-pub mod raft;
-pub mod seam;
-pub mod session;
-pub mod shard;
-pub mod sql;
-pub mod storage;
-pub mod topology;
-pub mod txn;
+mod advisory;
+mod clients;
+pub mod config;
+mod ddl;
+mod deadlines;
+mod errors;
+mod governor;
+mod instance;
+mod membership;
+mod memory;
+pub mod monitor;
+mod query;
+mod rebalance;
+pub mod replay;
+mod replication;
+pub mod rpc;
+mod state;
+#[cfg(test)]
+mod tests;
+mod timers;
+mod turn;
+mod txn;
+mod wait;
+
+pub use basalt_base as base;
+pub use basalt_catalog as catalog;
+pub use basalt_cluster as cluster;
+pub use basalt_consensus as consensus;
+pub use basalt_exec as exec;
+pub use basalt_expr as expr;
+pub use basalt_parser as parser;
+pub use basalt_pgwire as pgwire;
+pub use basalt_plan as plan;
+pub use basalt_planner as planner;
+pub use basalt_runtime as runtime;
+pub use basalt_session as session;
+pub use basalt_shard as shard;
+pub use basalt_storage as storage;
+pub use basalt_sysviews as sysviews;
+pub use basalt_types as types;
+
+pub use config::{Config, Limits, Times};
+pub use instance::Instance;
+pub use membership::identity::FILE as IDENTITY_FILE;
+pub use rpc::message::Msg;

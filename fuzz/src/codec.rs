@@ -13,14 +13,14 @@
 mod seeds;
 
 use basalt_core::base::codec::{CodecResult, Reader, Writer};
+use basalt_core::catalog::ddl::SchemaChange;
+use basalt_core::cluster::{RingEntry, RingState};
 use basalt_core::expr::Expr;
-use basalt_core::instance::message::Msg;
-use basalt_core::seam::{Item, RecordingReader, RecordingWriter};
+use basalt_core::rpc::message::Msg;
+use basalt_core::runtime::{Item, RecordingReader, RecordingWriter};
+use basalt_core::shard::txn::entry::ShardEntry;
 use basalt_core::storage::Store;
 use basalt_core::storage::snapshot::{SnapshotLoad, SnapshotMeta};
-use basalt_core::topology::ddl::SchemaChange;
-use basalt_core::topology::{RingEntry, RingState};
-use basalt_core::txn::entry::ShardEntry;
 use bytes::Bytes;
 pub use seeds::seeds;
 

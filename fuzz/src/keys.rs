@@ -8,8 +8,8 @@
 use std::cmp::Ordering;
 
 use arbitrary::{Result, Unstructured};
-use basalt_core::base::{
-    Datum, KeyOrder, Numeric, RowLayout, RowRef, SqlType, binary_format, compare, keycode,
+use basalt_core::types::{
+    Datum, KeyOrder, Numeric, RowLayout, RowRef, SqlType, binary_format, compare, memcomparable,
     text_format,
 };
 
@@ -30,7 +30,7 @@ pub fn run(data: &[u8]) {
 
 fn draw_type(u: &mut Unstructured<'_>) -> Result<SqlType> {
     let ty = *u.choose(&SqlType::ALL)?;
-    Ok(if keycode::is_orderable(ty) { ty } else { SqlType::Text })
+    Ok(if memcomparable::is_orderable(ty) { ty } else { SqlType::Text })
 }
 
 fn draw_order(u: &mut Unstructured<'_>) -> Result<KeyOrder> {
@@ -72,7 +72,7 @@ fn draw_numeric(u: &mut Unstructured<'_>) -> Result<Numeric> {
 
 fn encoded(ty: SqlType, value: &Datum, order: KeyOrder) -> Vec<u8> {
     let mut key = Vec::new();
-    keycode::encode(ty, value, order, &mut key).expect("a value of its own type");
+    memcomparable::encode(ty, value, order, &mut key).expect("a value of its own type");
     key
 }
 
@@ -86,7 +86,7 @@ fn values_of_keys(u: &mut Unstructured<'_>) -> Result<()> {
     assert!(expected == Ordering::Equal || !key_b.starts_with(&key_a), "{ty:?}: {a:?} in {b:?}");
     for (value, key) in [(a, key_a), (b, key_b)] {
         let mut rest = key.as_slice();
-        let found = keycode::decode(ty, order, &mut rest).expect("its own key");
+        let found = memcomparable::decode(ty, order, &mut rest).expect("its own key");
         assert!(rest.is_empty(), "{} bytes of {value:?} not read", rest.len());
         let same = compare::compare_ordered(ty, &value, &found, order);
         assert_eq!(same, Ordering::Equal, "{ty:?}: {value:?} came back as {found:?}");
@@ -98,10 +98,10 @@ fn bytes_of_a_key(u: &mut Unstructured<'_>) -> Result<()> {
     let (ty, order) = (draw_type(u)?, draw_order(u)?);
     let mut rest = u.peek_bytes(u.len()).unwrap_or_default();
     while !rest.is_empty() {
-        let Ok(value) = keycode::decode(ty, order, &mut rest) else { break };
+        let Ok(value) = memcomparable::decode(ty, order, &mut rest) else { break };
         // Bytes that no value has may be read, but mean a value with bytes of its own.
         let key = encoded(ty, &value, order);
-        let again = keycode::decode(ty, order, &mut key.as_slice()).expect("its own key");
+        let again = memcomparable::decode(ty, order, &mut key.as_slice()).expect("its own key");
         assert!(
             compare::compare_ordered(ty, &value, &again, order).is_eq(),
             "{value:?}, {again:?}"

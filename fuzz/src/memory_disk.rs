@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::rc::Rc;
 
-use basalt_core::seam::{
+use basalt_core::runtime::{
     DiskError, DiskErrorKind, DiskOk, DiskOp, DiskResult, Executor, FileId, OpenMode,
 };
 use basalt_core::storage::DiskHandle;

@@ -8,7 +8,7 @@
 //! ```
 
 use basalt_core::pgwire::{Connection, Item, Message, client, scram};
-use basalt_core::seam::Rng;
+use basalt_core::runtime::Rng;
 use bytes::{Bytes, BytesMut};
 
 use crate::Seeds;

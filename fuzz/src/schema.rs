@@ -2,14 +2,15 @@
 
 use std::sync::{Arc, OnceLock};
 
-use basalt_core::base::schema::{
+use basalt_core::base::{CatalogVersion, IndexId, TableId, UserId};
+use basalt_core::plan::catalog::{Catalog, Relation};
+use basalt_core::planner::BindContext;
+use basalt_core::types::schema::{
     ColumnDef, Constraints, Distribution, Engine, IndexColumn, IndexDef, IndexMethod, RelationKind,
     TableDef, TableRef,
 };
-use basalt_core::base::user_type::TypeDef;
-use basalt_core::base::{CatalogVersion, IndexId, SqlType, TableId, TextStyle, UserId, keycode};
-use basalt_core::sql::BindContext;
-use basalt_core::sql::catalog::{Catalog, Relation};
+use basalt_core::types::user_type::TypeDef;
+use basalt_core::types::{SqlType, TextStyle, memcomparable};
 
 /// See the module.
 pub struct Schema {
@@ -93,7 +94,7 @@ fn accounts() -> TableRef {
 fn everything() -> TableRef {
     let mut columns = vec![column("id", SqlType::Int4, -1)];
     for ty in SqlType::ALL {
-        if keycode::is_orderable(ty) || ty == SqlType::Json {
+        if memcomparable::is_orderable(ty) || ty == SqlType::Json {
             columns.push(column(&format!("c_{}", ty.info().name), ty, -1));
         }
     }
@@ -116,7 +117,7 @@ impl Catalog for Schema {
         {
             return Some(Relation::Table(table.clone()));
         }
-        Relation::built_in(schema, name)
+        basalt_core::planner::built_in_relation(schema, name)
     }
 
     fn user_type(&self, _: &str, _: &str) -> Option<Arc<TypeDef>> {

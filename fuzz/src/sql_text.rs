@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use basalt_core::base::SqlResult;
-use basalt_core::sql::parse::{self, Parsed, Source};
-use basalt_core::sql::plan::{Explain, Plan, Prepared};
-use basalt_core::sql::{explain, prepare};
+use basalt_core::parser::{self, Parsed, Source};
+use basalt_core::plan::{Explain, Plan, Prepared, explain};
+use basalt_core::planner::prepare;
 
 use crate::Seeds;
 use crate::schema::Schema;
@@ -17,7 +17,7 @@ pub fn run(data: &[u8]) {
 
 /// Plans every statement of the text twice; gives how many could be planned.
 pub fn plan_all(text: &str) -> usize {
-    let Ok(statements) = parse::parse(text) else { return 0 };
+    let Ok(statements) = parser::parse(text) else { return 0 };
     let mut planned = 0;
     for statement in &statements {
         assert!(text.get(statement.range.clone()).is_some(), "{:?} of {text:?}", statement.range);

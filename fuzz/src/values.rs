@@ -4,7 +4,7 @@
 //! type u8, typmod i32 (little-endian), text
 //! ```
 
-use basalt_core::base::{Datum, SqlType, binary_format, compare, text_format};
+use basalt_core::types::{Datum, SqlType, binary_format, compare, text_format};
 
 use crate::Seeds;
 

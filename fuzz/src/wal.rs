@@ -127,7 +127,7 @@ fn added() -> (Record, HardState) {
 
 /// Appends a record and does what the log asks for, until it asks for nothing.
 fn go_on(mut wal: Wal, disk: &mut MemoryDisk) {
-    let executor = basalt_core::seam::Executor::new();
+    let executor = basalt_core::runtime::Executor::new();
     let handle = DiskHandle::new(executor.spawner());
     let lsn = wal.append(&[added().0]);
     drain(&mut wal, &handle, disk);
@@ -156,7 +156,7 @@ pub fn seeds() -> Seeds {
     for (name, batches) in [("empty", 0), ("one-batch", 1), ("three", 3), ("many-segments", 12)] {
         let mut disk = MemoryDisk::default();
         let (mut wal, _) = recovered(&mut disk).expect("an empty disk is an empty log");
-        let executor = basalt_core::seam::Executor::new();
+        let executor = basalt_core::runtime::Executor::new();
         let handle = DiskHandle::new(executor.spawner());
         for number in 1..=batches {
             wal.append(&history(number));

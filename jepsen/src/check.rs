@@ -12,7 +12,7 @@ use basalt_jepsen::history::read::{
 use basalt_jepsen::{
     BankOptions, CheckOptions, Model, Statistics, Verdict, check_bank, check_closed_predicate,
     check_list_append, check_long_fork, check_register, check_rw_register, check_set,
-    check_unique_ids, draw,
+    check_unique_ids, render,
 };
 use clap::{Args, ValueEnum};
 
@@ -266,10 +266,10 @@ fn draw_all(arguments: &Arguments, history: &History, verdict: &Verdict) -> Resu
         Some(path) => std::fs::write(path, picture())
             .map_err(|error| format!("cannot write {}: {error}", path.display())),
     };
-    write(&arguments.dot, &|| draw::dot(history, verdict))?;
-    write(&arguments.svg, &|| draw::svg(history, verdict))?;
+    write(&arguments.dot, &|| render::dot(history, verdict))?;
+    write(&arguments.svg, &|| render::svg(history, verdict))?;
     let title = arguments.file.display().to_string();
-    write(&arguments.html, &|| draw::html(history, verdict, &title))
+    write(&arguments.html, &|| render::html(history, verdict, &title))
 }
 
 /// Prints a verdict, and at last whether the history is valid.

@@ -15,9 +15,6 @@
 //! functions at the end. Everything is deterministic; threads never change a verdict, and with
 //! [`CheckOptions::threads`] at 1, as it is by default, none is started.
 
-mod dice;
-pub mod draw;
-pub mod figures;
 pub mod generator;
 mod graph;
 pub mod history;
@@ -25,6 +22,9 @@ mod invariant;
 pub mod nemesis;
 mod parallel;
 mod register;
+pub mod render;
+mod rng;
+pub mod stats;
 mod transaction;
 mod verdict;
 pub mod workload;

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// Data centres that the nodes are spread over.
 pub const DATA_CENTRES: usize = 3;

@@ -18,15 +18,15 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use basalt_core::base::ConnId;
-use basalt_core::seam::{ConnKind, Event};
+use basalt_core::runtime::{ConnKind, Event};
 use bytes::Bytes;
 
 use crate::counters::add;
-use crate::gate::Gate;
+use crate::flow_control::Gate;
 use crate::inbox::{Inbox, Input, OutletId, READ_BYTES_MAX, step_back};
-use crate::outlet::Outlet;
 use crate::platform::{Encryption, Listener, Platform, Writer, within};
-use crate::slots::Slots;
+use crate::slab::Slots;
+use crate::write_buffer::Outlet;
 
 /// Bytes that may leave a connection before it is worth an event.
 pub const FLUSHED_BYTES_MIN: usize = 16 << 10;

@@ -1,9 +1,9 @@
 //! The instance behind the reactor.
 
+use basalt_core::Instance;
 use basalt_core::base::codec::CodecResult;
-use basalt_core::instance::Instance;
-use basalt_core::instance::message::Msg;
-use basalt_core::seam::{Effects, Event, Now, TurnWork};
+use basalt_core::rpc::message::Msg;
+use basalt_core::runtime::{Effects, Event, Now, TurnWork};
 use bytes::Bytes;
 use uuid::Uuid;
 

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::fmt::Write;
 
-use crate::turn_times::TurnTimes;
+use crate::stall_detector::TurnTimes;
 
 /// Counters of one reactor since its start.
 #[derive(Debug, Default)]

@@ -16,10 +16,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use basalt_core::seam::{
+use basalt_core::runtime::{
     Effect, Effects, Event, Now, Recorded, RecordingWriter, TooLong, Traced, TurnWork,
 };
-
 use uuid::Uuid;
 
 use crate::machine::Machine;
@@ -167,7 +166,7 @@ mod tests {
     use super::*;
     use basalt_core::base::ConnId;
     use basalt_core::base::codec::CodecResult;
-    use basalt_core::seam::{Item, Mono, RecordingHeader, RecordingReader, Trace, Wall};
+    use basalt_core::runtime::{Item, Mono, RecordingHeader, RecordingReader, Trace, Wall};
     use bytes::Bytes;
 
     use crate::machine::Wire;

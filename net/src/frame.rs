@@ -13,7 +13,7 @@
 //! which the protocols above allow; a damaged message is never delivered.
 
 use basalt_core::base::limits;
-use basalt_core::seam::Lane;
+use basalt_core::runtime::Lane;
 use bytes::{Buf, Bytes, BytesMut};
 
 /// The largest frame, header included.

@@ -20,7 +20,7 @@
 //! change it.
 
 use basalt_core::base::codec::{CodecError, CodecResult, Reader, Writer};
-use basalt_core::seam::PeerAddr;
+use basalt_core::runtime::PeerAddr;
 use bytes::Bytes;
 use hmac::{Hmac, Mac};
 use sha2::Sha256;

@@ -6,15 +6,15 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use basalt_core::base::codec::CodecError;
-use basalt_core::seam::PeerAddr;
+use basalt_core::runtime::PeerAddr;
 
 use crate::clients::accept_each;
 use crate::counters::add;
+use crate::flow_control::Gate;
 use crate::frame::{Decoder, FrameError, Kind};
-use crate::gate::Gate;
-use crate::greeting::{Accepted, GREETING_WITHIN, GreetingError, Membership};
 use crate::inbox::{Inbox, Input, READ_BYTES_MAX, step_back};
 use crate::machine::Wire;
+use crate::peer_auth::{Accepted, GREETING_WITHIN, GreetingError, Membership};
 use crate::platform::{Encryption, Platform, within};
 
 /// Why a connection is dropped.

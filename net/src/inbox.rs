@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use basalt_core::base::ConnId;
-use basalt_core::seam::{ConnKind, Inspect, Lane, PeerAddr};
+use basalt_core::runtime::{ConnKind, Inspect, Lane, PeerAddr};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::counters::Counters;
 use crate::doorbell::Doorbell;
-use crate::gate::Gate;
+use crate::flow_control::Gate;
 use crate::platform::Platform;
 
 /// The most a connection's task reads at once.

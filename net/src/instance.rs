@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use basalt_core::seam::StopReason;
+use basalt_core::runtime::StopReason;
 use tokio::sync::watch;
 
-use crate::cores::Cores;
-use crate::descriptors::Budget;
+use crate::affinity::Cores;
 use crate::disk::DataDir;
 use crate::doorbell::Doorbell;
+use crate::fd_limit::Budget;
 use crate::machine::Machine;
 use crate::mailbox::Neighbours;
 use crate::reactor::{self, Bound, Config, StartError};

@@ -23,34 +23,34 @@
 //!
 //! [`tokio_platform`] ends TLS: what is above it reads and writes plain bytes.
 
+mod affinity;
 pub mod clients;
 mod core_instance;
-mod cores;
 pub mod counters;
-mod descriptors;
 pub mod disk;
 pub mod doorbell;
+mod fd_limit;
 pub mod flight_recorder;
+pub mod flow_control;
 pub mod frame;
-pub mod gate;
-pub mod greeting;
 pub mod handshake;
 pub mod http;
 pub mod inbound;
 pub mod inbox;
 pub mod instance;
-pub mod links;
 pub mod machine;
 pub mod mailbox;
 pub mod memory;
-pub mod outlet;
+pub mod outbound;
+pub mod peer_auth;
 pub mod peer_client;
 pub mod platform;
 pub mod reactor;
 pub mod secret;
-pub mod slots;
+pub mod slab;
+pub mod stall_detector;
 pub mod tokio_platform;
-pub mod turn_times;
+pub mod write_buffer;
 
 pub use doorbell::Doorbell;
 pub use flight_recorder::{FlightRecorder, RecordingFile};

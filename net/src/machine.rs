@@ -1,7 +1,7 @@
 //! What the reactor drives: anything that turns events into effects.
 
 use basalt_core::base::codec::CodecResult;
-use basalt_core::seam::{Effects, Event, Now, TurnWork};
+use basalt_core::runtime::{Effects, Event, Now, TurnWork};
 use bytes::Bytes;
 use uuid::Uuid;
 

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use basalt_core::seam::PeerAddr;
+use basalt_core::runtime::PeerAddr;
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use crate::doorbell::Doorbell;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use basalt_core::seam::{HeldMemory, Mono};
+use basalt_core::runtime::{HeldMemory, Mono};
 
 /// Between two measurements: a busy instance allocates some megabytes meanwhile.
 const PERIOD: Duration = Duration::from_millis(50);

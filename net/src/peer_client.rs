@@ -5,7 +5,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use basalt_core::base::codec::CodecError;
-use basalt_core::seam::Lane;
+use basalt_core::runtime::Lane;
 use bytes::Bytes;
 
 use crate::frame::{self, Decoder, FrameError, Kind};

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use basalt_core::base::OpId;
-use basalt_core::seam::{DiskOp, DiskResult, Now};
+use basalt_core::runtime::{DiskOp, DiskResult, Now};
 use bytes::{Buf, Bytes};
 
 use crate::doorbell::Doorbell;

@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use basalt_core::base::OpId;
-use basalt_core::seam::{
+use basalt_core::runtime::{
     ConnKind, DiskResult, Effect, Effects, Event, Mono, Now, PeerAddr, StopReason,
 };
 use tokio::sync::{oneshot, watch};
@@ -24,12 +24,12 @@ use tokio::sync::{oneshot, watch};
 use crate::clients::{self, Clients};
 use crate::counters::add;
 use crate::doorbell::Doorbell;
-use crate::greeting::Membership;
 use crate::inbox::{Inbox, Input, OutletId};
-use crate::links::Links;
 use crate::machine::Machine;
 use crate::mailbox::Neighbours;
 use crate::memory::{MemoryShare, ProcessMemory};
+use crate::outbound::Links;
+use crate::peer_auth::Membership;
 use crate::platform::{Disk, Endpoint, Listener, Platform};
 use crate::secret::Secrets;
 use crate::{http, inbound};

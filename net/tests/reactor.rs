@@ -11,7 +11,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should say where")]
 
-mod exam;
+mod conformance;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use basalt_core::base::codec::CodecResult;
 use basalt_core::base::{ConnId, OpId};
-use basalt_core::seam::{
+use basalt_core::runtime::{
     ConnKind, DiskOk, DiskOp, Effect, Effects, Event, FileId, Lane, Now, OpenMode, PeerAddr,
     StopReason, Sync,
 };

@@ -6,7 +6,7 @@
 
 use std::os::raw::c_char;
 
-use basalt_core::seam::HeldMemory;
+use basalt_core::runtime::HeldMemory;
 use tikv_jemalloc_ctl::{epoch, stats};
 
 #[global_allocator]

@@ -10,18 +10,16 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use basalt_core::instance;
 use basalt_net::reactor;
 use tokio::sync::watch;
 
 use crate::admin::Client;
 use crate::arguments::DemoArguments;
 use crate::instances::InstanceOptions;
-use crate::logging;
 use crate::process::{Process, Signals, judge, runtime};
-use crate::say;
 use crate::secret::{self, SecretFile};
 use crate::settings::{HostPort, LogFormat};
+use crate::{logging, say};
 
 /// How long the cluster may take to be ready.
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -115,7 +113,7 @@ fn nodes(count: u8, replication_factor: u8, directory: &Path) -> Result<Vec<Inst
         let [listen, pg, http] = [0, 1, 2].map(|which| address(ports[which]));
         let data_dir = directory.join(format!("node{}", k + 1));
         // All instances share the open files that one process may have.
-        let limits = instance::Limits { connections: 1_000, ..instance::Limits::default() };
+        let limits = basalt_core::Limits { connections: 1_000, ..basalt_core::Limits::default() };
         let reactor = reactor::Config {
             listen: listen.to_string(),
             advertise: None,
@@ -129,7 +127,7 @@ fn nodes(count: u8, replication_factor: u8, directory: &Path) -> Result<Vec<Inst
             memory: None,
             secrets: secrets.clone(),
         };
-        let instance = instance::Config {
+        let instance = basalt_core::Config {
             address: listen.to_string(),
             pg_address: pg.to_string(),
             http_address: http.to_string(),
@@ -141,7 +139,7 @@ fn nodes(count: u8, replication_factor: u8, directory: &Path) -> Result<Vec<Inst
             replication_factor,
             failure_domain: BTreeMap::new(),
             limits,
-            times: instance::Times::of_servers(),
+            times: basalt_core::Times::of_servers(),
         };
         InstanceOptions { data_dir, address: listen, core: None, record: None, reactor, instance }
     });

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use basalt_core::instance;
 use basalt_net::{Secrets, reactor};
 use tokio::sync::watch;
 
@@ -26,7 +25,7 @@ pub struct InstanceOptions {
     /// Where a recording of it is made.
     pub record: Option<PathBuf>,
     pub reactor: reactor::Config,
-    pub instance: instance::Config,
+    pub instance: basalt_core::Config,
 }
 
 /// The instances a server process runs: one, or one a core of `--cores`.
@@ -93,7 +92,7 @@ fn one(
         true => format!("{name}_{k}"),
         false => name.clone(),
     });
-    let limits = instance::Limits::of_memory(options.memory_bytes);
+    let limits = basalt_core::Limits::of_memory(options.memory_bytes);
     let reactor = reactor::Config {
         listen: listen.to_string(),
         // With a port yet to be chosen, what was bound.
@@ -107,7 +106,7 @@ fn one(
         memory: None,
         secrets,
     };
-    let instance = instance::Config {
+    let instance = basalt_core::Config {
         address: address.to_string(),
         pg_address: reachable(&pg_listen, &address).to_string(),
         http_address: reachable(&http_listen, &address).to_string(),
@@ -119,7 +118,7 @@ fn one(
         replication_factor: options.init_replication_factor,
         failure_domain: options.failure_domain.clone(),
         limits,
-        times: instance::Times::of_servers(),
+        times: basalt_core::Times::of_servers(),
     };
     Ok(InstanceOptions {
         data_dir,
@@ -167,7 +166,7 @@ fn refuse_other_layout(data_dir: &Path, count: usize) -> Result<()> {
 }
 
 fn holds_instance(directory: &Path) -> bool {
-    directory.join(instance::IDENTITY_FILE).exists()
+    directory.join(basalt_core::IDENTITY_FILE).exists()
 }
 
 /// Where others reach a port: the advertised host, if the port listens on every address.
@@ -247,11 +246,11 @@ mod tests {
             let holder = directory.path().join(if of_one { "" } else { "1" });
             assert!(start("0").is_ok() && start("0-1").is_ok(), "nothing is there yet");
             std::fs::create_dir_all(&holder).unwrap();
-            std::fs::write(holder.join(instance::IDENTITY_FILE), "x").unwrap();
+            std::fs::write(holder.join(basalt_core::IDENTITY_FILE), "x").unwrap();
             assert_eq!((start("0").is_ok(), start("0-1").is_ok()), (of_one, !of_one));
             let refused = start(if of_one { "0-1" } else { "0" }).unwrap_err().to_string();
             assert!(refused.contains(&path) && refused.contains("--cores"), "{refused}");
-            std::fs::remove_file(holder.join(instance::IDENTITY_FILE)).unwrap();
+            std::fs::remove_file(holder.join(basalt_core::IDENTITY_FILE)).unwrap();
         }
     }
 
@@ -262,7 +261,7 @@ mod tests {
         for holder in ["", "0"] {
             let holder = directory.path().join(holder);
             std::fs::create_dir_all(&holder).unwrap();
-            std::fs::write(holder.join(instance::IDENTITY_FILE), "x").unwrap();
+            std::fs::write(holder.join(basalt_core::IDENTITY_FILE), "x").unwrap();
         }
         let start = |cores: &str| of_server(&options(&[("data-dir", &path), ("cores", cores)]));
         assert_eq!(start("0").unwrap()[0].data_dir, directory.path());

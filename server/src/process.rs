@@ -5,8 +5,8 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use basalt_core::instance::{Config, Instance};
-use basalt_core::seam::{PeerAddr, StopReason, probe};
+use basalt_core::runtime::{PeerAddr, StopReason, probe};
+use basalt_core::{Config, Instance};
 use basalt_net::disk::DataDir;
 use basalt_net::{
     Bound, FlightRecorder, InstanceThread, Neighbours, ProcessMemory, RecordingFile, StartError,

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
-use basalt_core::seam::StopReason;
+use basalt_core::runtime::StopReason;
 
 use crate::process::{Process, Signals, judge, runtime};
 use crate::reload::{Hangups, Reloaded};

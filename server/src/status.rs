@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use basalt_core::instance::message::{Body, Msg};
+use basalt_core::rpc::message::{Body, Msg};
 use basalt_net::Secrets;
 use basalt_net::peer_client::PeerClient;
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use basalt_core::base::codec::CodecResult;
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
-use basalt_core::instance::message::{Body, PartRequest, Request, RequestKind, ResponseKind};
-use basalt_core::instance::{Config, Instance, Limits, Msg, Times};
-use basalt_core::seam::{Effects, Event, Now, TurnWork};
+use basalt_core::cluster::placement::voter_count;
+use basalt_core::rpc::message::{Body, PartRequest, Request, RequestKind, ResponseKind};
+use basalt_core::runtime::{Effects, Event, Now, TurnWork};
 use basalt_core::storage::wal::WAL_DIR;
-use basalt_core::topology::placement::voter_count;
+use basalt_core::{Config, Instance, Limits, Msg, Times};
 use bytes::Bytes;
 
 use crate::node::{

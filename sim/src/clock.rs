@@ -5,7 +5,7 @@
 //! of the change, so the past stays as it was. The monotonic clock can run fast or slow and stand
 //! still, and never goes back; the wall clock can do anything.
 
-use basalt_core::seam::{Mono, Now, Wall};
+use basalt_core::runtime::{Mono, Now, Wall};
 
 /// 2026-01-01 00:00:00 UTC, in microseconds since the Unix epoch: wall time at true time 0.
 pub const EPOCH_US: u64 = 1_767_225_600_000_000;
@@ -157,7 +157,7 @@ impl Clock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use basalt_core::seam::Rng;
+    use basalt_core::runtime::Rng;
 
     #[test]
     fn the_monotonic_clock_never_goes_back_and_alarms_never_ring_early() {

@@ -16,6 +16,7 @@
 pub mod basalt;
 pub mod check;
 pub mod clock;
+pub mod determinism;
 pub mod disk;
 pub mod faults;
 pub mod mutants;
@@ -23,7 +24,6 @@ pub mod network;
 pub mod node;
 pub mod plan;
 pub mod queue;
-pub mod repeat;
 pub mod replay;
 pub mod report;
 pub mod run;

@@ -6,11 +6,11 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use basalt_sim::check::Check;
+use basalt_sim::determinism::{ECHO_PREFIX, Window, compare, echo};
 use basalt_sim::faults;
 use basalt_sim::faults::Kind;
 use basalt_sim::mutants::{Catch, Caught, Mutant, hunt, mutants};
 use basalt_sim::plan::Plan;
-use basalt_sim::repeat::{ECHO_PREFIX, Window, compare, echo};
 use basalt_sim::replay::{Replayed, recordings};
 use basalt_sim::report::{self, Bundle};
 use basalt_sim::run::{MARKS, SUBJECTS, Verdict, run, run_recorded, subject};

@@ -1,6 +1,6 @@
 //! Planting each known bug, to see in how many seeds and by which check it is caught.
 
-use basalt_core::seam::probe::Canary;
+use basalt_core::runtime::probe::Canary;
 
 use crate::plan::Plan;
 use crate::run::run;

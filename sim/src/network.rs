@@ -9,7 +9,7 @@
 //!   send ── cut? ── drop? ── clogged? ── bandwidth ── latency + jitter ── order of the lane ──► deliver
 //! ```
 
-use basalt_core::seam::{Lane, Rng};
+use basalt_core::runtime::{Lane, Rng};
 use bytes::Bytes;
 
 use crate::faults::{Kind, Struck};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use basalt_core::base::codec::CodecResult;
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
-use basalt_core::seam::{Effects, Event, Mono, Now, PeerAddr, Traced, TurnWork};
+use basalt_core::runtime::{Effects, Event, Mono, Now, PeerAddr, Traced, TurnWork};
 use bytes::Bytes;
 
 use crate::workload::Wire;

@@ -3,8 +3,8 @@
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use basalt_core::seam::Rng;
-use basalt_core::seam::probe::{self, Canary};
+use basalt_core::runtime::Rng;
+use basalt_core::runtime::probe::{self, Canary};
 
 use crate::basalt::{Basalt, Spoken};
 use crate::check::{Calm, Excuses, Failure, judge_history};

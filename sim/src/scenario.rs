@@ -25,11 +25,11 @@
 
 use std::collections::BTreeMap;
 
-use basalt_core::group::GroupTimes;
-use basalt_core::seam::Rng;
+use basalt_core::consensus::group::GroupTimes;
+use basalt_core::runtime::Rng;
 
-use crate::faults::atlas::shuffle;
-use crate::faults::{Area, Budget, Damage, Kind, hand_overs, sequences, several_sets, swarm};
+use crate::faults::budget::shuffle;
+use crate::faults::{Area, Budget, Damage, Kind, cross_shard, leader_transfer, sequences, swarm};
 use crate::plan::{
     ClientPlan, FORMAT, Fault, KEYLESS, MOVES_BUCKETS, Plan, SPREADS_ITEMS, TIGHT_LIMITS,
     TIMEOUT_MS, TIMES_SLOWER, Topology,
@@ -333,15 +333,15 @@ fn draw_faults_of_sets(draft: &Draft<'_>, limits: &BTreeMap<String, u64>) -> Vec
     let mut faults = if scenario.shape == Shape::Membership {
         // Where memory is short, the others cannot take its rows.
         let may_leave = !limits.contains_key("memory_bytes");
-        several_sets::joins_or_leaves(topology, may_leave, chaos_ms, &mut root.fork("members"))
+        cross_shard::joins_or_leaves(topology, may_leave, chaos_ms, &mut root.fork("members"))
     } else {
-        several_sets::moves(moves_gap_ms, chaos_ms, &mut root.fork("bucket moves"))
+        cross_shard::moves(moves_gap_ms, chaos_ms, &mut root.fork("bucket moves"))
     };
-    faults.extend(several_sets::steps(topology, steps_gap_ms, chaos_ms, &mut root.fork("steps")));
+    faults.extend(cross_shard::steps(topology, steps_gap_ms, chaos_ms, &mut root.fork("steps")));
     // Few transactions commit while a replica set is cut off, so most seeds do without.
     let mut rng = root.fork("cuts");
     if rng.below(4) == 0 {
-        faults.extend(several_sets::cuts(topology, chaos_ms, &mut rng));
+        faults.extend(cross_shard::cuts(topology, chaos_ms, &mut rng));
     }
     faults
 }
@@ -453,7 +453,7 @@ fn draw_sequences(
     let mut slow = None;
     let sequence = match rng.below(4) {
         0 | 1 => {
-            let drawn = hand_overs::draw(topology, election_ms, chaos_ms, &mut rng);
+            let drawn = leader_transfer::draw(topology, election_ms, chaos_ms, &mut rng);
             slow = drawn.as_ref().map(|(node, _)| *node);
             drawn.map(|(_, faults)| faults).unwrap_or_default()
         }

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use crate::check::{Check, Failure};
+use crate::determinism::{Other, compare};
 use crate::faults::{Kind, Struck};
 use crate::plan::Plan;
-use crate::repeat::{Other, compare};
 use crate::run::{Verdict, run};
 
 /// One run of a sweep, without the weight of its history.

@@ -3,10 +3,10 @@
 use std::process::Command;
 
 use crate::check::Check;
+use crate::determinism::{ECHO_PREFIX, Window, compare, echo};
 use crate::faults::Kind;
 use crate::mutants::{hunt, mutants};
 use crate::plan::{Fault, Plan};
-use crate::repeat::{ECHO_PREFIX, Window, compare, echo};
 use crate::run::{run, subject};
 use crate::scenario::{SCENARIOS, Scenario, plan};
 use crate::shrink::{Bounds, shrink};

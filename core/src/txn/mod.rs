@@ -1,11 +1,18 @@
-//! Timestamps and commit rules.
+//! Transactions: what this instance keeps of them as the leader of their rows, what they wait for, and how those with rows in
+//! several replica sets commit.
 
-pub mod clock;
-pub mod entry;
-pub mod ledger;
-pub mod reads;
-
-pub use clock::Clock;
-pub use entry::ShardEntry;
-pub use ledger::Ledger;
-pub use reads::ReadSet;
+pub mod commit;
+pub mod coordinator;
+pub mod deadlocks;
+pub mod deferred_fk;
+pub mod global_snapshot;
+pub mod in_doubt;
+pub mod large_commit;
+pub mod leader_state;
+pub mod lock_wait;
+pub mod message;
+pub mod own_ddl;
+pub mod participant;
+pub mod registry;
+pub mod remote_read;
+pub mod write_admission;

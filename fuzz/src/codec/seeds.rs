@@ -1,31 +1,34 @@
 //! One of each kind, as this build writes them.
 
 use basalt_core::base::codec::Writer;
-use basalt_core::base::schema::TableRef;
 use basalt_core::base::{
-    BucketId, CatalogVersion, Datum, GroupId, InstanceId, LogIndex, RowWrite, SqlError, SqlState,
-    SqlType, TableId, Term, Timestamp, TransactionId, UserId,
+    BucketId, CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, SqlState, TableId, Term,
+    Timestamp, TransactionId, UserId,
 };
+use basalt_core::catalog::ddl::{DdlRequest, DropRequest, ObjectName, SchemaChange, SchemaOp};
+use basalt_core::catalog::roles::UserKind;
+use basalt_core::catalog::tier::Tier;
+use basalt_core::cluster::entry::{Bootstrap, CreateUser};
+use basalt_core::cluster::topology::{Endpoints, FailureDomain, InstanceSeed, ReplicasetSeed};
+use basalt_core::cluster::{RingEntry, RingState};
+use basalt_core::consensus::raft::{Change, Membership};
 use basalt_core::exec::{Pool, RowSink};
 use basalt_core::expr::Expr;
-use basalt_core::instance::message::{
+use basalt_core::rpc::message::{
     Body, Envelope, Forwarded, GroupReport, Hello, HelloRow, Join, JoinReply, Msg, Report, Request,
     RequestKind, Response, ResponseKind, SnapshotChunk, SnapshotPull,
 };
-use basalt_core::instance::result_rows::ResultWriter;
-use basalt_core::raft::{Change, Membership};
-use basalt_core::seam::{ConnKind, Event, Lane, Mono, Now, RecordingHeader, RecordingWriter, Wall};
-use basalt_core::session::Transaction;
-use basalt_core::storage::MemoryUse;
-use basalt_core::storage::snapshot::SnapshotMeta;
-use basalt_core::topology::ddl::{
-    DdlRequest, DropRequest, ObjectKind, ObjectName, SchemaChange, SchemaOp,
+use basalt_core::rpc::row_codec::ResultWriter;
+use basalt_core::runtime::memory::MemoryUse;
+use basalt_core::runtime::{
+    ConnKind, Event, Lane, Mono, Now, RecordingHeader, RecordingWriter, Wall,
 };
-use basalt_core::topology::entry::{Bootstrap, CreateUser};
-use basalt_core::topology::model::{Endpoints, FailureDomain, InstanceSeed, ReplicasetSeed, Tier};
-use basalt_core::topology::users::UserKind;
-use basalt_core::topology::{RingEntry, RingState};
-use basalt_core::txn::entry::ShardEntry;
+use basalt_core::session::Transaction;
+use basalt_core::shard::txn::entry::ShardEntry;
+use basalt_core::storage::snapshot::SnapshotMeta;
+use basalt_core::types::object_kind::ObjectKind;
+use basalt_core::types::schema::TableRef;
+use basalt_core::types::{Datum, RowWrite, SqlType};
 use bytes::Bytes;
 
 use super::{REPAIR, encode_expr};
@@ -378,7 +381,7 @@ fn recording() -> Vec<u8> {
     let header = RecordingHeader { seed: [7; 32], program: "1".into(), config: "{}".into() };
     let mut writer = RecordingWriter::new(&header).expect("a short start");
     let peer = Event::Peer {
-        from: basalt_core::seam::PeerAddr::new("h:1"),
+        from: basalt_core::runtime::PeerAddr::new("h:1"),
         msg: Msg { cluster: 3, body: Body::Status { request: 1 } },
     };
     let events = [

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{Engine, PlannedAction, PlannedStep};
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// A transaction under way.
 pub(super) struct Running {

@@ -6,8 +6,8 @@
 
 mod engine;
 
-use crate::dice::Dice;
 use crate::history::{Atom, Function, History, OperationId, Outcome, Step};
+use crate::rng::Dice;
 use engine::{Database, Running};
 
 /// How the toy database isolates transactions.

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use basalt_jepsen::draw::{Shade, html_of_run};
-use basalt_jepsen::figures::{Figures, Successes, figures};
 use basalt_jepsen::history::History;
 use basalt_jepsen::history::write::write_history_file;
 use basalt_jepsen::nemesis::Episode;
+use basalt_jepsen::render::{Shade, html_of_run};
+use basalt_jepsen::stats::{Figures, Successes, figures};
 use basalt_jepsen::workload::{ACCOUNT_START, ACCOUNTS, Workload};
 use basalt_jepsen::{
     BankOptions, CheckOptions, Model, Verdict, check_bank, check_list_append, check_register,

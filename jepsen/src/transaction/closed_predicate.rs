@@ -24,7 +24,7 @@
 use std::collections::BTreeMap;
 
 use super::cycles::cyclic_anomalies;
-use super::story::{anomaly, tell};
+use super::explain::{anomaly, tell};
 use crate::graph::EdgeList;
 use crate::history::{
     Atom, Function, History, KeyId, OperationId, Outcome, PackedStep, Predicate, RowRead, StepKind,

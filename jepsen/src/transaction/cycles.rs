@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::instants::instants;
+use super::realtime::instants;
 use crate::graph::{Component, EdgeList, FoundCycle, Graph, Mask, components, find_cycles};
 use crate::history::{History, OperationId, Outcome};
 use crate::verdict::{Anomaly, AnomalyKind, CycleEdge, EdgeReason, Statistics};

@@ -15,10 +15,10 @@
 use std::ops::Range;
 
 use super::cycles::cyclic_anomalies;
+use super::explain::{anomaly, tell};
 use super::is_repeated;
 use super::list_versions::ListVersions;
 use super::readers::relate;
-use super::story::{anomaly, tell};
 use super::writers::Writer;
 use crate::graph::EdgeList;
 use crate::history::{Atom, History, KeyId, OperationId, Outcome, PackedStep, StepKind};

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::story::{anomaly, tell};
+use super::explain::{anomaly, tell};
 use crate::history::{Atom, History, KeyId, OperationId, Outcome, PackedStep, StepKind};
 use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, Statistics, Verdict};
 

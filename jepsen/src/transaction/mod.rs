@@ -14,13 +14,13 @@
 
 mod closed_predicate;
 mod cycles;
-mod instants;
+mod explain;
 mod list_append;
 mod list_versions;
 mod long_fork;
 mod readers;
+mod realtime;
 mod rw_register;
-mod story;
 mod writers;
 
 pub use closed_predicate::check_closed_predicate;

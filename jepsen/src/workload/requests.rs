@@ -1,7 +1,7 @@
 //! What to ask next, drawn from a seed.
 
 use super::Workload;
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// Accounts of the bank, numbered from 0.
 pub const ACCOUNTS: i64 = 24;

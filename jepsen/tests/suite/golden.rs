@@ -8,7 +8,7 @@ use std::path::Path;
 use basalt_jepsen::history::History;
 use basalt_jepsen::{
     CheckError, CheckOptions, Verdict, check_closed_predicate, check_list_append, check_long_fork,
-    check_register, check_rw_register, draw,
+    check_register, check_rw_register, render,
 };
 
 use crate::story::{parse, record};
@@ -84,8 +84,8 @@ fn run_case(case: &Case, check: Check) -> Verdict {
             assert!(!edge.words.contains("precedes"), "{}: {}", case.name, edge.words);
         }
     }
-    assert!(draw::dot(&history, &verdict).starts_with("digraph"));
-    assert!(draw::html(&history, &verdict, &case.name).contains("Timeline"));
+    assert!(render::dot(&history, &verdict).starts_with("digraph"));
+    assert!(render::html(&history, &verdict, &case.name).contains("Timeline"));
     verdict
 }
 

@@ -6,14 +6,14 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 
-use basalt_core::seam::{
+use basalt_core::runtime::{
     DiskError, DiskErrorKind, DiskOk, DiskOp, DiskResult, FileId, OpenMode, Sync,
 };
 use bytes::Bytes;
 use rustix::fs::FallocateFlags;
 
 use super::data_dir::{DIRECTORY_MODE, FILE_MODE};
-use crate::descriptors::patiently;
+use crate::fd_limit::patiently;
 
 /// Zeros written by one call when a file is extended.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];

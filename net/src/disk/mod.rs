@@ -2,9 +2,9 @@
 
 mod data_dir;
 mod files;
+mod pool;
 mod thread;
-mod threads;
 
 pub use data_dir::{DataDir, DataDirError};
 pub use files::Files;
-pub use threads::DiskThreads;
+pub use pool::DiskThreads;

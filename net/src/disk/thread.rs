@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use basalt_core::base::OpId;
-use basalt_core::seam::{DiskOp, DiskResult, Sync};
+use basalt_core::runtime::{DiskOp, DiskResult, Sync};
 
 use super::files::Files;
-use crate::cores::Cores;
+use crate::affinity::Cores;
 use crate::doorbell::Doorbell;
 use crate::platform::Disk;
 
@@ -137,7 +137,7 @@ fn write_all(files: &Files, writes: Vec<Request>) -> Vec<(OpId, DiskResult)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use basalt_core::seam::{DiskOk, FileId, OpenMode};
+    use basalt_core::runtime::{DiskOk, FileId, OpenMode};
     use bytes::Bytes;
 
     fn wait_for(disk: &mut DiskThread, count: usize) -> Vec<(OpId, DiskResult)> {

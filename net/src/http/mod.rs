@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
 
-use basalt_core::seam::Inspect;
+use basalt_core::runtime::Inspect;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 

@@ -7,13 +7,12 @@ use std::fs::File;
 use std::future::Future;
 use std::io::{self, Read};
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
-use basalt_core::seam::{Mono, Now, Wall};
+use basalt_core::runtime::{Mono, Now, Wall};
 
-use crate::cores::Cores;
+use crate::affinity::Cores;
 use crate::disk::DiskThreads;
 use crate::doorbell::Doorbell;
 use crate::platform::{Encryption, Endpoint, Platform};

@@ -108,7 +108,7 @@ fn a_server_that_bugs_can_be_planted_in_says_so() {
     let directory = tempfile::tempdir().unwrap();
     let (server, log) = Process::listening_told(&on_free_ports(directory.path()));
     let said = log.contains("planted bugs are in this program");
-    assert_eq!(said, basalt_core::seam::probe::PRESENT, "{log}");
+    assert_eq!(said, basalt_core::runtime::probe::PRESENT, "{log}");
     assert!(server.end("-TERM"));
 }
 

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use basalt_core::instance::replay::Replay;
-use basalt_core::seam::Effect;
+use basalt_core::replay::Replay;
+use basalt_core::runtime::Effect;
 
 use crate::process::{self, Process, basalt, on_free_ports};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::possible::Possible;
+use super::possible_states::Possible;
 use crate::workload::{History, Op, Outcome, Rows};
 
 /// How many rows a client has, and the sum of how often each was updated.

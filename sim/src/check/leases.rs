@@ -1,7 +1,7 @@
 //! Leases: who may serve reads without asking anyone is alone in it, in true time.
 
 use basalt_core::base::GroupId;
-use basalt_core::seam::Mono;
+use basalt_core::runtime::Mono;
 
 use crate::clock::Clock;
 use crate::node::GroupView;

@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::second;
+use super::cross_check;
 use crate::workload::{History, Op, Operation, Outcome, Rows};
 
 /// Value every register starts with; its write ended before time began.
@@ -69,7 +69,7 @@ pub fn judge(history: &History) -> Result<(), String> {
     let verdict = registers.iter().try_for_each(|((table, key), register)| {
         register.judge(&time).map_err(|why| format!("{table} {key}: {why}"))
     });
-    second::agrees(history, &verdict)?;
+    cross_check::agrees(history, &verdict)?;
     verdict
 }
 
@@ -209,7 +209,7 @@ fn seconds(ns: u64) -> String {
 mod tests {
     use super::*;
     use crate::workload::Entry;
-    use basalt_core::seam::Rng;
+    use basalt_core::runtime::Rng;
 
     /// `w5` or `r5`, start, end; end 0 is an unknown outcome.
     fn history(operations: &[(&str, u64, u64)]) -> History {
@@ -280,7 +280,7 @@ mod tests {
             let names = ["w1", "w2", "w3", "r0", "r1", "r2", "r3"];
             let mut operations = Vec::new();
             let mut times: Vec<u64> = (1..=12).collect();
-            crate::faults::atlas::shuffle(&mut times, &mut rng);
+            crate::faults::budget::shuffle(&mut times, &mut rng);
             for pair in times.chunks(2) {
                 let name = names[rng.below(7) as usize];
                 let unused = !operations.iter().any(|o: &(&str, u64, u64)| o.0 == name);

@@ -6,29 +6,29 @@
 mod accounts;
 mod acks;
 mod bulk;
-mod calm;
-mod excuses;
-mod items;
+mod cross_check;
+mod ddl;
+mod fault_free;
+mod indexes;
 mod leases;
 mod linear;
 mod ownership;
-mod possible;
+mod possible_states;
 mod raft;
 mod replicas;
 mod rows;
-mod scratch;
-mod second;
+mod sequences_fk;
 mod transactions;
 mod turns;
-mod visitors;
+mod waivers;
 
-use basalt_core::seam::TurnWork;
+use basalt_core::runtime::TurnWork;
 
 use crate::clock::Clock;
 use crate::node::{GroupView, Inspectable};
 use crate::workload::History;
-pub use calm::Calm;
-pub use excuses::Excuses;
+pub use fault_free::Calm;
+pub use waivers::Excuses;
 
 /// The checks by name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -251,11 +251,11 @@ pub fn judge_history(history: &History, excuses: &Excuses, calm: Option<Calm>) -
         (Check::Acks, acks::judge),
         (Check::Linearizability, linear::judge),
         (Check::Invariants, accounts::judge),
-        (Check::Invariants, visitors::judge),
+        (Check::Invariants, sequences_fk::judge),
         (Check::Sql, rows::judge),
         (Check::Sql, bulk::judge),
-        (Check::Sql, items::judge),
-        (Check::Sql, scratch::judge),
+        (Check::Sql, indexes::judge),
+        (Check::Sql, ddl::judge),
         (Check::Serializability, transactions::judge),
     ];
     let found = judges
@@ -264,7 +264,5 @@ pub fn judge_history(history: &History, excuses: &Excuses, calm: Option<Calm>) -
         .find_map(|(check, judge)| judge(history).err().map(|what| Failure::new(check, what)));
     let calm = found.is_none().then_some(calm).flatten();
     let found = found.or_else(|| Some(Failure::new(Check::Acks, calm?.judge(history).err()?)));
-    found.or_else(|| {
-        Some(Failure::new(Check::Sql, calm.and(scratch::judge_catalog(history).err())?))
-    })
+    found.or_else(|| Some(Failure::new(Check::Sql, calm.and(ddl::judge_catalog(history).err())?)))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::possible::Possible;
+use super::possible_states::Possible;
 use crate::workload::{History, KEYS_PER_CLIENT, Op, Outcome, Rows, own_keys, own_row_next};
 
 /// Factor and summand of an update.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use basalt_core::base::{GroupId, Term};
-use basalt_core::seam::TurnWork;
+use basalt_core::runtime::TurnWork;
 
 use crate::node::GroupView;
 
@@ -55,7 +55,7 @@ impl TurnCheck {
 #[cfg(test)]
 mod tests {
     use basalt_core::base::{InstanceId, LogIndex};
-    use basalt_core::seam::{WorkKind, WorkMeter};
+    use basalt_core::runtime::{WorkKind, WorkMeter};
 
     use super::*;
     use crate::node::Votes;

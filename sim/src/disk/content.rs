@@ -111,7 +111,7 @@ fn piece(offset: u64, len: usize) -> (u64, usize, usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use basalt_core::seam::Rng;
+    use basalt_core::runtime::Rng;
 
     #[test]
     fn behaves_as_a_plain_vector() {

@@ -1,6 +1,6 @@
 //! Power failure: which of the changes not yet synced reached the medium.
 
-use basalt_core::seam::Rng;
+use basalt_core::runtime::Rng;
 
 use super::content::{Content, PAGE_BYTES, SECTOR_BYTES};
 use super::{Change, Disk, Inode, NameChange};

@@ -11,14 +11,14 @@
 //!
 //! What was drawn is data in the plan; the world carries out the plan and draws nothing more.
 
-pub mod atlas;
-pub mod hand_overs;
+pub mod budget;
+pub mod coverage;
+pub mod cross_shard;
 pub mod kind;
+pub mod leader_transfer;
 pub mod sequences;
-pub mod several_sets;
-pub mod struck;
 pub mod swarm;
 
-pub use atlas::Budget;
+pub use budget::Budget;
+pub use coverage::Struck;
 pub use kind::{Area, Damage, Kind};
-pub use struck::Struck;

@@ -6,10 +6,10 @@
 //!   storm           the leader is alone for a moment, again and again, whoever leads
 //! ```
 
-use basalt_core::seam::Rng;
+use basalt_core::runtime::Rng;
 
 use super::Kind;
-use super::atlas::shuffle;
+use super::budget::shuffle;
 use crate::plan::{Fault, Topology};
 
 fn fault(kind: Kind, at_ms: u64, for_ms: u64, (nodes, peers): (&[u16], &[u16])) -> Fault {

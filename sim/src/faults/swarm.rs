@@ -5,9 +5,9 @@
 //! and an intensity from the kind's range. A stop in good order is often one of a rolling restart, and
 //! who stopped may be late to hear the others again.
 
-use basalt_core::seam::Rng;
+use basalt_core::runtime::Rng;
 
-use super::atlas::{Budget, shuffle};
+use super::budget::{Budget, shuffle};
 use super::kind::{Area, Damage, Kind};
 use crate::plan::{Fault, Topology};
 

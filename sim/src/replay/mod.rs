@@ -6,7 +6,7 @@
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-use basalt_core::instance::replay::{Replay, ReplayError, Turn};
+use basalt_core::replay::{Replay, ReplayError, Turn};
 
 use crate::run::guarded;
 

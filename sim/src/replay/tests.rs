@@ -3,11 +3,11 @@
 use std::cell::RefCell;
 use std::io::Cursor;
 
+use basalt_core::Msg;
 use basalt_core::base::codec::CodecResult;
 use basalt_core::base::{GroupId, InstanceId, LogIndex, Term};
-use basalt_core::instance::Msg;
-use basalt_core::seam::probe::{self, Canary};
-use basalt_core::seam::{
+use basalt_core::runtime::probe::{self, Canary};
+use basalt_core::runtime::{
     DiskError, DiskErrorKind, Effects, Event, Inspect, Now, RecordingHeader, RecordingReader,
     RecordingWriter,
 };

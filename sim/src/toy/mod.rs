@@ -4,10 +4,10 @@
 //!   can be planted; the checks must find each.
 //! - [`Clockwork`]: does nothing but wake up, to measure the event loop.
 
-mod clockwork;
 mod line;
+mod noop;
 mod quorum;
 
-pub use clockwork::Clockwork;
 pub use line::LineWire;
+pub use noop::Clockwork;
 pub use quorum::{BUGS, Quorum};

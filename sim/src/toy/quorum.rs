@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use basalt_core::base::codec::{CodecResult, Reader, Writer};
 use basalt_core::base::{ConnId, OpId};
-use basalt_core::seam::{
+use basalt_core::runtime::{
     DiskOk, DiskOp, DiskResult, Effect, Effects, Event, FileId, Lane, Mono, Now, OpenMode,
     PeerAddr, StopReason, Sync, Traced,
 };

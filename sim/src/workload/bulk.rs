@@ -3,8 +3,8 @@
 use basalt_core::pgwire::client::Reply;
 
 use super::history::Rows;
+use super::multi_statement::{Script, Statement};
 use super::pg::{Value, rows};
-use super::talk::{Script, Statement};
 
 pub const UPDATE: &str = "UPDATE bulk SET n = n + 1 WHERE c = $1";
 pub const READ: &str = "SELECT c, count(*), sum(n) FROM bulk WHERE c = $1 GROUP BY c";

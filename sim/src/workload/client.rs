@@ -11,7 +11,7 @@
 
 use std::collections::VecDeque;
 
-use basalt_core::seam::Rng;
+use basalt_core::runtime::Rng;
 
 use super::history::{Entry, History, Outcome};
 use super::message::Message;

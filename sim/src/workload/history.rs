@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use basalt_core::seam::Trace;
+use basalt_core::runtime::Trace;
 
 use super::op::{Item, ItemChange, Op};
 use super::transaction::{Fact, Transaction};

@@ -7,7 +7,7 @@ use basalt_core::pgwire::client::{self, BindRequest, Reply, ResultEnd};
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
-use super::talk::{PASSING, UNKNOWN};
+use super::multi_statement::{PASSING, UNKNOWN};
 use super::wire::{Answer, Tight};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -9,20 +9,20 @@
 
 mod bulk;
 mod client;
-mod draw;
+mod ddl;
+mod generate;
 mod history;
 mod message;
+mod multi_statement;
 mod op;
 mod pg;
-mod scratch;
 mod settings;
 mod snapshot;
-mod talk;
 mod transaction;
 mod wire;
 
 pub use client::{ANSWER_NS_MAX, Client, Move, Role, Situation};
-pub use draw::{
+pub use generate::{
     Mix, draw_bank, draw_bulk, draw_bulk_blocks, draw_clients, draw_fill, draw_followers, draw_hot,
     draw_truncations, draw_visitors,
 };

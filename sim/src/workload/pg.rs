@@ -26,14 +26,14 @@ use basalt_core::pgwire::client::{
 use bytes::{Bytes, BytesMut};
 
 use super::bulk::{self, BulkBlock};
+use super::ddl::ScratchBlock;
+use super::multi_statement::{Block, PASSING, Statement, Talk, UNKNOWN};
 use super::op::{
     ACCOUNT_START, ACCOUNTS, BATCH_ROWS_MAX, FamilyChange, GROUPS, HAS_KEY, Item, ItemChange,
     ItemKey, OWN_MODULUS, Op, PAIRS, REGISTERS, SchemaChange, UNIQUES, text,
 };
-use super::scratch::ScratchBlock;
 use super::settings::SettingsTalk;
 use super::snapshot::Snapshot;
-use super::talk::{Block, PASSING, Statement, Talk, UNKNOWN};
 use super::transaction::{Conversation, LISTS_OF_SETUP, Step, Transaction, group_of};
 use super::wire::{Answer, Extra, Manner, Request, Said, Tight, Wire};
 

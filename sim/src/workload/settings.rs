@@ -5,10 +5,10 @@
 //! ```
 
 use basalt_core::pgwire::client::Reply;
-use basalt_core::seam::Rng;
+use basalt_core::runtime::Rng;
 use serde::{Deserialize, Serialize};
 
-use super::talk::{PASSING, Statement, Talk, UNKNOWN};
+use super::multi_statement::{PASSING, Statement, Talk, UNKNOWN};
 use super::wire::{Answer, Tight};
 
 /// Steps of one operation, at most. It begins with `RESET`, and what block is open at the end is rolled back.

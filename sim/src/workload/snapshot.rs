@@ -3,8 +3,8 @@
 use basalt_core::pgwire::client::Reply;
 
 use super::history::Rows;
+use super::multi_statement::{Script, Statement};
 use super::pg::rows;
-use super::talk::{Script, Statement};
 
 const READ: &str = "SELECT k, v FROM accounts ORDER BY k";
 

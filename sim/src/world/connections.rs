@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use basalt_core::base::ConnId;
-use basalt_core::seam::{ConnKind, Event, Rng};
+use basalt_core::runtime::{ConnKind, Event, Rng};
 use bytes::Bytes;
 
 use super::host::{Arrival, Process};

@@ -1,11 +1,11 @@
 //! One machine: its configuration, disk, clocks and the process on it, if one runs.
 
 use basalt_core::base::{GroupId, InstanceId};
-use basalt_core::seam::{Event, Mono, PeerAddr, StopReason};
+use basalt_core::runtime::{Event, Mono, PeerAddr, StopReason};
 use bytes::Bytes;
 
-use super::blackout::KillSwitch;
-use super::steps::StepTrap;
+use super::crash_points::StepTrap;
+use super::power_loss::KillSwitch;
 use crate::clock::Clock;
 use crate::disk::{Disk, Image};
 use crate::node::{GroupView, Identity, Node};
@@ -75,7 +75,7 @@ pub struct Process<N: Node> {
     pub owed: Vec<u32>,
     /// What the world promised it.
     #[cfg(test)]
-    pub contract: basalt_core::seam::contract::Contract,
+    pub contract: basalt_core::runtime::contract::Contract,
 }
 
 impl<N: Node> Process<N> {

@@ -12,15 +12,15 @@
 //! A process works in turns: everything in its inbox, then `end_turn`, under one reading of its
 //! clocks, as the production shell does. Time between happenings costs nothing.
 
-mod blackout;
-mod breakage;
 mod connections;
+mod crash_points;
 mod healing;
 mod host;
+mod inject;
 mod phases;
+mod power_loss;
 mod processes;
 mod shadow;
-mod steps;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use basalt_core::base::{GroupId, OpId};
-use basalt_core::seam::{Effects, PeerAddr, Rng, Trace};
+use basalt_core::runtime::{Effects, PeerAddr, Rng, Trace};
 
 use crate::check::{Check, Excuses, Failure, Monitor};
 use crate::clock::Clock;

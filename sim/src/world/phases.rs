@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use basalt_core::base::GroupId;
-use basalt_core::group::GroupTimes;
+use basalt_core::consensus::group::GroupTimes;
 
 use super::host::Host;
 use super::{Happening, SAMPLE_NS, World};

@@ -1,6 +1,6 @@
 //! Processes: start, end, and what becomes of them in between.
 
-use basalt_core::seam::{Event, PeerAddr, StopReason};
+use basalt_core::runtime::{Event, PeerAddr, StopReason};
 
 use super::host::Process;
 use super::{Happening, World};

@@ -5,7 +5,7 @@
 //! group has at that index, and, where nothing is unsynced, knowing its term, its vote and who votes as well as the
 //! living one does. The machine itself notices nothing.
 
-use basalt_core::seam::{Effect, Event, Mono};
+use basalt_core::runtime::{Effect, Event, Mono};
 
 use super::World;
 use super::host::Process;
@@ -128,7 +128,10 @@ impl<N: Node> World<'_, N> {
 }
 
 /// Carries out an operation on a disk where nothing fails and nothing takes time.
-fn at_once(disk: &mut Disk, what: basalt_core::seam::DiskOp) -> basalt_core::seam::DiskResult {
+fn at_once(
+    disk: &mut Disk,
+    what: basalt_core::runtime::DiskOp,
+) -> basalt_core::runtime::DiskResult {
     let issued = disk.issue(0, what);
     let done = disk.complete(issued.done_ns, issued.token);
     done.ok().flatten().expect("a sound disk completes what it was asked for")

@@ -1,12 +1,12 @@
 //! Turns of a process: events in, effects out, each carried out in order.
 
 use basalt_core::base::OpId;
-use basalt_core::seam::{Effect, Event, Lane, PeerAddr, StopReason};
+use basalt_core::runtime::{Effect, Event, Lane, PeerAddr, StopReason};
 use bytes::Bytes;
 
-use super::blackout::Moment;
 use super::connections::report_flushed;
 use super::host::Arrival;
+use super::power_loss::Moment;
 use super::{CHECKPOINT_EVERY, Happening, World};
 use crate::network::{LinkEvent, LinkOutcome};
 use crate::node::Node;

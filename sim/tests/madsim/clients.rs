@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use basalt_core::seam::Rng;
+use basalt_core::runtime::Rng;
 use basalt_net::platform::{Reader, Writer};
 use basalt_sim::workload::{
     Client, History, Manner, Move, Op, PAIRS, PgWire, REGISTERS, Request, Role, Situation, Wire,

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_core::instance::{self, Instance, Limits, Times};
-use basalt_core::seam::Rng;
+use basalt_core::runtime::Rng;
+use basalt_core::{Instance, Limits, Times};
 use basalt_net::Neighbours;
 use basalt_net::reactor::{self, Config};
 use basalt_sim::disk::{Disk, Latency, Loss, Names, Order, Tail, Tear};
@@ -129,8 +129,8 @@ async fn run(machine: Arc<Machine>) {
     machine.set_ended(outcome.await);
 }
 
-fn instance_config(machine: &Machine) -> instance::Config {
-    instance::Config {
+fn instance_config(machine: &Machine) -> basalt_core::Config {
+    basalt_core::Config {
         address: machine.peer_address(),
         pg_address: machine.pg_address(),
         http_address: machine.http_address(),

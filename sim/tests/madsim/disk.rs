@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_core::base::OpId;
-use basalt_core::seam::{DiskOp, DiskResult};
+use basalt_core::runtime::{DiskOp, DiskResult};
 use basalt_net::Doorbell;
 use basalt_net::platform::Disk;
 use madsim::time::sleep;

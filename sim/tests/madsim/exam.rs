@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_core::base::codec::CodecResult;
-use basalt_core::seam::exam::{Examiner, Next, Puppet};
-use basalt_core::seam::{Effects, Event, Now, PeerAddr, Rng};
+use basalt_core::runtime::conformance::{Examiner, Next, Puppet};
+use basalt_core::runtime::{Effects, Event, Now, PeerAddr, Rng};
 use basalt_net::reactor::{self, Config};
 use basalt_net::{Neighbours, Wire};
 use basalt_sim::disk::{Disk, Latency};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use basalt_core::seam::Rng;
+use basalt_core::runtime::Rng;
 use basalt_sim::disk::Loss;
 use madsim::net::NetSim;
 use madsim::time::sleep;

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use basalt_core::seam::{Mono, Now, Wall};
+use basalt_core::runtime::{Mono, Now, Wall};
 use basalt_net::platform::{Endpoint, Listener, Platform};
 use basalt_net::{Doorbell, Secrets, StartError};
 use basalt_sim::disk::Disk;

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use basalt_core::seam::Rng;
+use basalt_core::runtime::Rng;
 use basalt_sim::check::{Excuses, judge_history};
 use basalt_sim::workload::{History, Outcome, Role};
 use madsim::net::NetSim;

@@ -1,8 +1,8 @@
 //! Rows of the table `accounts`: bigint, text, numeric and timestamp.
 
-use basalt_core::base::schema::TableRef;
-use basalt_core::base::{Datum, KeyOrder, Numeric, RowLayout, RowWrite, SqlType, keycode};
-use basalt_core::bucket::bucket_of_key;
+use basalt_core::types::bucket::bucket_of_key;
+use basalt_core::types::schema::TableRef;
+use basalt_core::types::{Datum, KeyOrder, Numeric, RowLayout, RowWrite, SqlType, memcomparable};
 use basalt_fuzz::schema::Schema;
 use bytes::Bytes;
 
@@ -43,6 +43,6 @@ pub fn values(id: i64) -> [Datum; 4] {
 /// The primary key.
 pub fn key(id: i64) -> Bytes {
     let id = Datum::Int8(id);
-    let key = keycode::encode_key([(SqlType::Int8, &id, KeyOrder::ASCENDING)]);
+    let key = memcomparable::encode_key([(SqlType::Int8, &id, KeyOrder::ASCENDING)]);
     key.expect("a short key").into()
 }

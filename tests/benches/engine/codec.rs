@@ -2,12 +2,13 @@
 
 use std::hint::black_box;
 
+use basalt_core::Msg;
 use basalt_core::base::codec::{Reader, Writer};
-use basalt_core::base::{GroupId, KeyOrder, RowRef, SqlType, Timestamp, keycode};
-use basalt_core::instance::Msg;
-use basalt_core::instance::message::Body;
-use basalt_core::raft::Message;
-use basalt_core::txn::entry::ShardEntry;
+use basalt_core::base::{GroupId, Timestamp};
+use basalt_core::consensus::raft::Message;
+use basalt_core::rpc::message::Body;
+use basalt_core::shard::txn::entry::ShardEntry;
+use basalt_core::types::{KeyOrder, RowRef, SqlType, memcomparable};
 use bytes::Bytes;
 use criterion::{BenchmarkGroup, Criterion, Throughput, measurement::WallTime};
 
@@ -99,11 +100,11 @@ fn keys(group: &mut BenchmarkGroup<'_, WallTime>) {
     let two = [(SqlType::Text, &owner, descending), (SqlType::TimestampTz, &since, descending)];
     for (name, columns) in [("key of bigint", one.as_slice()), ("key of text and timestamp", &two)]
     {
-        let encode = || keycode::encode_key(black_box(columns).iter().copied());
+        let encode = || memcomparable::encode_key(black_box(columns).iter().copied());
         let key = encode().expect("a short key");
         let mut rest = key.as_slice();
         for (ty, value, order) in columns {
-            assert_eq!(keycode::decode(*ty, *order, &mut rest).as_ref(), Ok(*value));
+            assert_eq!(memcomparable::decode(*ty, *order, &mut rest).as_ref(), Ok(*value));
         }
         group.throughput(Throughput::Bytes(key.len() as u64));
         group.bench_function(format!("{name}, encode"), |bencher| {

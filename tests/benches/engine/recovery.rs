@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use basalt_core::seam::Inspect;
+use basalt_core::runtime::Inspect;
 use criterion::{Criterion, SamplingMode, Throughput};
 
 use crate::statements::{Exchange, Kind, filled, reconnected};

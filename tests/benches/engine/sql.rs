@@ -3,9 +3,9 @@
 use std::hint::black_box;
 
 use basalt_core::base::SqlResult;
-use basalt_core::sql::parse::{Parsed, Source, parse};
-use basalt_core::sql::plan::{Plan, Prepared};
-use basalt_core::sql::prepare;
+use basalt_core::parser::{Parsed, Source, parse};
+use basalt_core::plan::{Plan, Prepared};
+use basalt_core::planner::prepare;
 use basalt_fuzz::schema::Schema;
 use criterion::Criterion;
 

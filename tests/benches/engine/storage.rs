@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use basalt_core::base::schema::TableDef;
-use basalt_core::base::{LogIndex, RowWrite, Timestamp};
+use basalt_core::base::{LogIndex, Timestamp};
 use basalt_core::storage::Store;
+use basalt_core::types::RowWrite;
+use basalt_core::types::schema::TableDef;
 use criterion::measurement::WallTime;
 use criterion::{BatchSize, BenchmarkGroup, Criterion};
 

@@ -5,11 +5,12 @@
 
 use std::time::{Duration, Instant};
 
-use basalt_core::base::{GroupId, LogIndex, RowWrite, Term, Timestamp};
-use basalt_core::seam::{WorkKind, WorkMeter};
+use basalt_core::base::{GroupId, LogIndex, Term, Timestamp};
+use basalt_core::runtime::{WorkKind, WorkMeter};
+use basalt_core::shard::txn::ShardEntry;
 use basalt_core::storage::Store;
 use basalt_core::storage::snapshot::{ScanStep, SliceLimits, SnapshotMeta, SnapshotScan};
-use basalt_core::txn::ShardEntry;
+use basalt_core::types::RowWrite;
 use bytes::Bytes;
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, SamplingMode, Throughput};

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use basalt_core::base::ConnId;
-use basalt_core::instance::{Config, Instance, Limits, Msg, Times};
 use basalt_core::pgwire::client::{self, Client, ClientEvent, Login, Reply};
-use basalt_core::seam::{ConnKind, Effect, Effects, Event, Inspect, Mono, Now, TurnWork, Wall};
+use basalt_core::runtime::{ConnKind, Effect, Effects, Event, Inspect, Mono, Now, TurnWork, Wall};
+use basalt_core::{Config, Instance, Limits, Msg, Times};
 use basalt_fuzz::memory_disk::MemoryDisk;
 use bytes::{Bytes, BytesMut};
 

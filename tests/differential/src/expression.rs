@@ -1,7 +1,7 @@
 //! Expressions of a wanted type, out of the rules of a [`Grammar`], columns in sight and constants.
 
-use crate::dice::Dice;
 use crate::grammar::{Grammar, Piece, Rule};
+use crate::rng::Dice;
 use crate::schema::Table;
 use crate::tree;
 use crate::tree::{Role, Tree};

@@ -12,11 +12,11 @@
 mod change;
 mod compare;
 mod connection;
-mod dice;
 mod expression;
 mod grammar;
 mod query;
 mod report;
+mod rng;
 mod round;
 mod schema;
 mod tree;

@@ -7,9 +7,9 @@ use clap::ValueEnum;
 
 use crate::compare::{self, Difference};
 use crate::connection::{Answer, Connection};
-use crate::dice::Dice;
 use crate::expression::{Grammars, Level, Writer};
 use crate::report::{Found, Report};
+use crate::rng::Dice;
 use crate::schema::{self, EDGE_ROWS, PRELUDE, Table};
 use crate::tree;
 use crate::tree::Tree;

@@ -1,7 +1,7 @@
 //! Random tables with keys, constraints and indexes, and some rows.
 
-use crate::dice::Dice;
 use crate::expression::{Column, Grammars, Level, Source, Writer};
+use crate::rng::Dice;
 use crate::types::{self, TYPES, Type, TypeInfo};
 
 #[derive(Clone, Debug)]

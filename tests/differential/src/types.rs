@@ -1,6 +1,6 @@
 //! The types of generated columns and expressions, with values worth trying.
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// The name of a row of [`TYPES`].
 pub type Type = &'static str;

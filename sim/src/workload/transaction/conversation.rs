@@ -13,9 +13,9 @@ use basalt_core::pgwire::client::{Reply, ServerError};
 
 use super::{CHOSEN, Ending, LISTS, STEPS_MAX, Step, Transaction, element_seen, group_of, missing};
 use crate::workload::history::Rows;
+use crate::workload::multi_statement::{PASSING, Statement, Talk, UNKNOWN};
 use crate::workload::op::Op;
 use crate::workload::pg::Value;
-use crate::workload::talk::{PASSING, Statement, Talk, UNKNOWN};
 use crate::workload::wire::{Answer, Tight};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_core::pgwire::client::{Reply, ResultEnd};
-use basalt_core::seam::Rng;
+use basalt_core::runtime::Rng;
 
 use super::conversation::tests::{done, failed, rows};
 use super::*;
 use crate::plan::{ClientPlan, Topology};
+use crate::workload::multi_statement::{Statement, Talk};
 use crate::workload::pg::Value;
-use crate::workload::talk::{Statement, Talk};
 use crate::workload::{Answer, Entry, History, Op, Outcome};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

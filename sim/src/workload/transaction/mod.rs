@@ -14,16 +14,16 @@
 //! What its reads saw is kept as [`Rows`](super::Rows), an entry an element; [`Transaction::facts`] makes lists of them.
 
 mod conversation;
-mod draw;
 #[cfg(test)]
 mod engine;
+mod generate;
 
 use serde::{Deserialize, Serialize};
 
 pub(super) use conversation::Conversation;
-pub use draw::{draw_slow_transactions, draw_transactions};
 #[cfg(test)]
 pub use engine::{Flaw, run_in_memory};
+pub use generate::{draw_slow_transactions, draw_transactions};
 
 /// An element that was read, with its key and the place of the step.
 type Row = (i64, Option<i64>);

@@ -1,0 +1,263 @@
+//! `COMMENT ON`: texts beside definitions.
+//!
+//! That of a column is in the column's definition, as columns count anew when one of them is dropped. All others are
+//! found by the object's oid and the catalog that has it, as in `pg_description`: a constraint and its index share an oid.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::{SqlError, SqlResult, SqlState, UserId, Wire, wire_struct};
+use basalt_types::object_kind::ObjectKind;
+use basalt_types::schema::TableDef;
+
+use super::resolve::no_column_of;
+use super::{ObjectName, Relation, Resolver, SchemaOp};
+use crate::catalog::{Access, kind_word};
+
+/// The catalogs, by their oids.
+pub const PG_CLASS: u32 = 1_259;
+pub const PG_CONSTRAINT: u32 = 2_606;
+pub const PG_NAMESPACE: u32 = 2_615;
+pub const PG_TYPE: u32 = 1_247;
+pub const PG_PROC: u32 = 1_255;
+pub const PG_EXTENSION: u32 = 3_079;
+/// Of all databases; `pg_shdescription` has the comments on what is in them.
+pub const PG_AUTHID: u32 = 1_260;
+pub const PG_DATABASE: u32 = 1_262;
+
+/// `COMMENT ON`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommentRequest {
+    pub on: Commented,
+    /// `None` takes it away.
+    pub text: Option<String>,
+}
+
+/// What a comment is about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Commented {
+    Object {
+        kind: ObjectKind,
+        name: ObjectName,
+    },
+    Column {
+        table: ObjectName,
+        column: String,
+    },
+    Constraint {
+        table: ObjectName,
+        constraint: String,
+    },
+    /// A function, a role, an extension or the database.
+    Oid {
+        class: u32,
+        oid: u32,
+    },
+}
+
+/// A new comment on anything but a column.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Comment {
+    /// The catalog that has the object.
+    pub class: u32,
+    pub oid: u32,
+    pub text: Option<String>,
+}
+
+/// All comments but those on columns, by catalog and oid.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Comments(BTreeMap<(u32, u32), String>);
+
+impl Comments {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn get(&self, class: u32, oid: u32) -> Option<&str> {
+        self.0.get(&(class, oid)).map(String::as_str)
+    }
+
+    /// Catalog, oid and text of each.
+    pub fn iter(&self) -> impl Iterator<Item = (u32, u32, &str)> {
+        self.0.iter().map(|((class, oid), text)| (*class, *oid, text.as_str()))
+    }
+
+    pub(crate) fn put(&mut self, comment: &Comment) {
+        let place = (comment.class, comment.oid);
+        match &comment.text {
+            Some(text) => self.0.insert(place, text.clone()),
+            None => self.0.remove(&place),
+        };
+    }
+
+    /// An object is gone.
+    pub(crate) fn forget(&mut self, class: u32, oid: u32) {
+        self.0.remove(&(class, oid));
+    }
+
+    /// A table is defined anew, or gone: so are the comments on its parts that are no more.
+    pub(crate) fn forget_parts(&mut self, old: &TableDef, new: Option<&TableDef>) {
+        if self.0.is_empty() {
+            return;
+        }
+        let kept: BTreeSet<(u32, u32)> = new.into_iter().flat_map(parts).collect();
+        for gone in parts(old).filter(|part| !kept.contains(part)) {
+            self.0.remove(&gone);
+        }
+    }
+}
+
+/// The table, its indexes and its constraints.
+fn parts(table: &TableDef) -> impl Iterator<Item = (u32, u32)> {
+    let keys = std::iter::once(table.primary_key_id).chain(table.indexes.iter().map(|i| i.id));
+    let keys = keys.flat_map(|index| [(PG_CLASS, index.0), (PG_CONSTRAINT, index.0)]);
+    let checks = table.constraints.checks.iter().map(|check| check.id);
+    let constraints = checks.chain(table.constraints.foreign_keys.iter().map(|key| key.id));
+    std::iter::once((PG_CLASS, table.id.0))
+        .chain(keys)
+        .chain(constraints.map(|id| (PG_CONSTRAINT, id.0)))
+}
+
+impl Resolver<'_> {
+    pub(super) fn comment(&mut self, request: &CommentRequest) -> SqlResult<Option<SchemaOp>> {
+        // An empty comment is none, as in PostgreSQL.
+        let text = request.text.clone().filter(|text| !text.is_empty());
+        let (class, oid) = match &request.on {
+            Commented::Object { kind, name } => self.object_place(*kind, name)?,
+            Commented::Column { table, column } => {
+                let mut table = self.table_to_alter(&table.schema, &table.name)?;
+                let at = table.column(column).ok_or_else(|| no_column_of(column, &table))?;
+                table.columns[usize::from(at)].comment = text;
+                return Ok(Some(SchemaOp::AlterTable(Arc::new(table))));
+            }
+            Commented::Constraint { table, constraint } => {
+                let table = self.table_to_alter(&table.schema, &table.name)?;
+                (PG_CONSTRAINT, constraint_oid(&table, constraint)?)
+            }
+            Commented::Oid { class, oid } => {
+                let access = match *class {
+                    PG_PROC => self.catalog.functions.by_oid(*oid).map(|f| Access::OwnFunction(f)),
+                    PG_EXTENSION => Some(Access::CreateNamespace),
+                    PG_AUTHID => self.catalog.users.get(UserId(*oid)).map(Access::AlterUser),
+                    _ => None,
+                };
+                self.catalog.check(self.by, access.unwrap_or(Access::Administer))?;
+                (*class, *oid)
+            }
+        };
+        Ok(Some(SchemaOp::PutComment(Comment { class, oid, text })))
+    }
+
+    /// The catalog and the oid of an object that the user owns.
+    fn object_place(&self, kind: ObjectKind, name: &ObjectName) -> SqlResult<(u32, u32)> {
+        let catalog = self.catalog;
+        let undefined = || {
+            let message = format!("{} \"{}\" does not exist", kind.word(), name.name);
+            SqlError::new(kind.undefined(), message)
+        };
+        match kind {
+            ObjectKind::Schema => {
+                let namespace = catalog.namespaces.require(&name.name)?;
+                catalog.check(self.by, Access::Own(namespace))?;
+                Ok((PG_NAMESPACE, namespace.id.0))
+            }
+            ObjectKind::Type => {
+                let def = catalog.types.get(&name.schema, &name.name).ok_or_else(undefined)?;
+                catalog.check(self.by, Access::OwnType(def))?;
+                Ok((PG_TYPE, def.oid()))
+            }
+            _ => match catalog.tables.relation(&name.schema, &name.name) {
+                Some(Relation::Index(table, index)) if kind == ObjectKind::Index => {
+                    let table = catalog.by_id(table).ok_or_else(undefined)?;
+                    catalog.check(self.by, Access::AlterTable(table))?;
+                    Ok((PG_CLASS, index.0))
+                }
+                Some(Relation::Table(_)) if kind != ObjectKind::Index => {
+                    let table = self.table_to_alter(&name.schema, &name.name)?;
+                    if kind_word(&table) != kind.word() {
+                        return Err(wrong_kind(kind, &name.name));
+                    }
+                    Ok((PG_CLASS, table.id.0))
+                }
+                Some(_) => Err(wrong_kind(kind, &name.name)),
+                None => Err(undefined()),
+            },
+        }
+    }
+}
+
+fn constraint_oid(table: &TableDef, name: &str) -> SqlResult<u32> {
+    let constraints = &table.constraints;
+    let checks = constraints.checks.iter().map(|check| (&check.name, check.id.0));
+    let keys = constraints.foreign_keys.iter().map(|key| (&key.name, key.id.0));
+    let unique = table.indexes.iter().filter(|index| index.is_constraint);
+    let unique = unique.map(|index| (&index.name, index.id.0));
+    let primary =
+        table.has_primary_key().then_some((&table.primary_key_name, table.primary_key_id.0));
+    let found = checks.chain(keys).chain(unique).chain(primary).find(|(known, _)| *known == name);
+    found.map(|(_, oid)| oid).ok_or_else(|| {
+        let message = format!("constraint \"{name}\" for table \"{}\" does not exist", table.name);
+        SqlError::new(SqlState::UndefinedObject, message)
+    })
+}
+
+fn wrong_kind(kind: ObjectKind, name: &str) -> SqlError {
+    let article = if kind == ObjectKind::Index { "an" } else { "a" };
+    let message = format!("\"{name}\" is not {article} {}", kind.word());
+    SqlError::new(SqlState::WrongObjectType, message)
+}
+
+impl Wire for Comments {
+    fn write(&self, w: &mut Writer) {
+        w.varint(self.0.len() as u64);
+        for (class, oid, text) in self.iter() {
+            class.write(w);
+            oid.write(w);
+            text.to_owned().write(w);
+        }
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        let one = |r: &mut Reader| Ok(((Wire::read(r)?, Wire::read(r)?), Wire::read(r)?));
+        Ok(Comments(r.list(one)?.into_iter().collect()))
+    }
+}
+
+impl Wire for Commented {
+    fn write(&self, w: &mut Writer) {
+        match self {
+            Commented::Object { kind, name } => {
+                w.u8(0);
+                kind.write(w);
+                name.write(w);
+            }
+            Commented::Column { table, column } => {
+                w.u8(1);
+                table.write(w);
+                column.write(w);
+            }
+            Commented::Constraint { table, constraint } => {
+                w.u8(2);
+                table.write(w);
+                constraint.write(w);
+            }
+            Commented::Oid { class, oid } => {
+                w.u8(3);
+                class.write(w);
+                oid.write(w);
+            }
+        }
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        Ok(match r.u8()? {
+            0 => Commented::Object { kind: Wire::read(r)?, name: Wire::read(r)? },
+            1 => Commented::Column { table: Wire::read(r)?, column: Wire::read(r)? },
+            2 => Commented::Constraint { table: Wire::read(r)?, constraint: Wire::read(r)? },
+            3 => Commented::Oid { class: Wire::read(r)?, oid: Wire::read(r)? },
+            tag => return r.unknown_tag(tag),
+        })
+    }
+}
+
+wire_struct!(CommentRequest { on, text });
+wire_struct!(Comment { class, oid, text });

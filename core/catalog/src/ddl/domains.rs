@@ -1,0 +1,115 @@
+//! `ALTER DOMAIN`: defaults and constraints.
+//!
+//! A stricter domain is checked against the rows by the change that gives their table its new definition. One change checks
+//! one table, so a domain that several tables use cannot become stricter (0A000).
+
+use std::sync::Arc;
+
+use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState};
+use basalt_types::schema::{CheckDef, TableDef};
+use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
+
+use super::names::choose_name;
+use super::table_builder::Draft;
+use super::types::with_type;
+use super::{CheckRequest, DomainAlteration, Resolver, SchemaOp, check_name};
+
+impl Resolver<'_> {
+    pub(super) fn alter_domain(
+        &mut self,
+        mut def: TypeDef,
+        alteration: &DomainAlteration,
+    ) -> SqlResult<Option<SchemaOp>> {
+        let TypeKind::Domain(domain) = &mut def.kind else {
+            let message = format!("{} is not a domain", def.name());
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        };
+        let is_stricter = self.change_domain(Arc::make_mut(domain), alteration)?;
+        let tables = self.catalog.tables.iter().filter_map(|table| with_type(table, &def));
+        let mut tables: Vec<TableDef> = tables.collect();
+        let put = SchemaOp::PutType(def.into());
+        let Some(checked) = tables.pop_if(|_| is_stricter) else {
+            let altered = tables.into_iter().map(|table| SchemaOp::AlterTable(table.into()));
+            return Ok(SchemaOp::of([put].into_iter().chain(altered).collect()));
+        };
+        if !tables.is_empty() {
+            return Err(SqlError::unsupported(
+                "a new constraint of a domain that several tables use",
+            )
+            .with_hint("Add a CHECK constraint to each table."));
+        }
+        let mut draft = Draft::new(checked);
+        draft.checks_rows = true;
+        draft.others.push(put);
+        draft.finish(self).map(Some)
+    }
+
+    /// Returns whether values that were allowed may not be any more.
+    fn change_domain(
+        &mut self,
+        domain: &mut DomainDef,
+        alteration: &DomainAlteration,
+    ) -> SqlResult<bool> {
+        match alteration {
+            DomainAlteration::SetDefault(default) => domain.default.clone_from(default),
+            DomainAlteration::SetNullable(nullable) => {
+                return Ok(std::mem::replace(&mut domain.nullable, *nullable) && !nullable);
+            }
+            DomainAlteration::AddCheck(check) => {
+                self.add_domain_check(&domain.name, &mut domain.checks, check)?;
+                return Ok(true);
+            }
+            DomainAlteration::DropConstraint { name, if_exists } => {
+                let message =
+                    format!("constraint \"{name}\" of domain \"{}\" does not exist", domain.name);
+                match domain.checks.iter().position(|check| check.name == *name) {
+                    Some(at) => drop(domain.checks.remove(at)),
+                    None if *if_exists => self.skip(SqlState::SuccessfulCompletion, message),
+                    None => return Err(SqlError::new(SqlState::UndefinedObject, message)),
+                }
+            }
+            DomainAlteration::RenameConstraint { from, to } => rename_check(domain, from, to)?,
+        }
+        Ok(false)
+    }
+
+    /// Adds a constraint to those of a domain, which stay in the order of their names.
+    pub(super) fn add_domain_check(
+        &mut self,
+        domain: &str,
+        checks: &mut Vec<CheckDef>,
+        CheckRequest { name, condition, calls }: &CheckRequest,
+    ) -> SqlResult<()> {
+        let is_free = |name: &str| checks.iter().all(|check| check.name != name);
+        let name = match name {
+            Some(name) if !is_free(name) => {
+                let message =
+                    format!("constraint \"{name}\" for domain \"{domain}\" already exists");
+                return Err(SqlError::new(SqlState::DuplicateObject, message));
+            }
+            Some(name) => name.clone(),
+            None => choose_name(domain, "", "check", is_free),
+        };
+        let (id, condition, calls) =
+            (ConstraintId(self.draw_oid()), condition.clone(), calls.clone());
+        checks.push(CheckDef { id, name, condition, calls, is_validated: true });
+        checks.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(())
+    }
+}
+
+fn rename_check(domain: &mut DomainDef, from: &str, to: &str) -> SqlResult<()> {
+    check_name(to)?;
+    let position = |name: &str| domain.checks.iter().position(|check| check.name == name);
+    let Some(at) = position(from) else {
+        let message = format!("constraint \"{from}\" for domain {} does not exist", domain.name);
+        return Err(SqlError::new(SqlState::UndefinedObject, message));
+    };
+    if position(to).is_some() {
+        let message = format!("constraint \"{to}\" for domain {} already exists", domain.name);
+        return Err(SqlError::new(SqlState::DuplicateObject, message));
+    }
+    to.clone_into(&mut domain.checks[at].name);
+    domain.checks.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(())
+}

@@ -1,0 +1,267 @@
+//! Foreign keys: what they refer to, and what stands in the way of dropping it.
+//!
+//! The referenced table knows who refers to it. So it gets a new definition with each foreign key, and nobody deletes its
+//! rows by a plan that does not know of the key.
+
+use std::collections::BTreeSet;
+
+use basalt_base::{ConstraintId, IndexId, SqlError, SqlResult, SqlState, TableId};
+use basalt_types::SqlType;
+use basalt_types::schema::{
+    ColumnDef, ColumnIndex, ForeignKeyDef, RelationKind, TableDef, TableRef,
+};
+
+use super::constraints::free_name;
+use super::drop::shown;
+use super::table_builder::Draft;
+use super::{ForeignKeyRequest, ObjectName, Resolver};
+use crate::catalog::Access;
+
+impl Resolver<'_> {
+    /// Gives a table a foreign key; gives the new definition of the referenced table if it is another one.
+    pub(super) fn add_foreign_key(
+        &mut self,
+        table: &mut TableDef,
+        request: &ForeignKeyRequest,
+    ) -> SqlResult<Option<TableDef>> {
+        let name = match &request.name {
+            Some(name) => free_name(table, name)?,
+            None => {
+                let columns: Vec<&str> =
+                    request.columns.iter().map(|c| &*table.columns[usize::from(*c)].name).collect();
+                self.choose_constraint_name(table, &columns.join("_"), "fkey")
+            }
+        };
+        let refers_to_itself =
+            (&request.references.schema, &request.references.name) == (&table.schema, &table.name);
+        let mut other = match refers_to_itself {
+            true => None,
+            false => Some(self.referenced_table(request)?),
+        };
+        let parent = other.as_ref().unwrap_or(table);
+        let (referenced, index) = referenced_key(parent, request)?;
+        if parent.constraints.deferrable.contains(&index) {
+            let is_primary = index == parent.primary_key_id;
+            let what = if is_primary { "primary key" } else { "unique constraint" };
+            let message =
+                format!("cannot use a deferrable {what} for referenced table \"{}\"", parent.name);
+            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
+        }
+        let columns = request.columns.iter().zip(&referenced);
+        for (own, theirs) in columns {
+            let column = |table: &TableDef, at: ColumnIndex| table.columns[usize::from(at)].clone();
+            check_types(&name, &column(table, *own), &column(parent, *theirs))?;
+        }
+        let key = ForeignKeyDef {
+            id: ConstraintId(self.draw_oid()),
+            name,
+            columns: request.columns.clone(),
+            references: parent.id,
+            referenced,
+            index,
+            on_delete: request.on_delete,
+            on_update: request.on_update,
+            match_full: request.match_full,
+            deferral: request.deferral,
+            is_validated: true,
+        };
+        table.constraints.foreign_keys.push(key);
+        let id = table.id;
+        let parent = other.as_mut().unwrap_or(table);
+        if !parent.constraints.referenced_by.contains(&id) {
+            parent.constraints.referenced_by.push(id);
+        }
+        Ok(other)
+    }
+
+    fn referenced_table(&self, request: &ForeignKeyRequest) -> SqlResult<TableDef> {
+        let name = &request.references;
+        let table = self.table(&name.schema, &name.name)?;
+        if table.kind != RelationKind::Table {
+            let message = format!("referenced relation \"{}\" is not a table", table.name);
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        self.catalog.check(self.by, Access::Read(table))?;
+        Ok(TableDef { version: self.version, ..TableDef::clone(table) })
+    }
+
+    /// The foreign keys of other tables that need a unique key of this one.
+    pub(super) fn keys_that_need<'t>(
+        &'t self,
+        table: &'t TableDef,
+        index: IndexId,
+    ) -> impl Iterator<Item = (&'t TableDef, &'t ForeignKeyDef)> {
+        let children = table.constraints.referenced_by.iter();
+        let children = children.filter(|child| **child != table.id);
+        let children = children.filter_map(|child| self.catalog.tables.get(*child));
+        children.flat_map(move |child| {
+            let keys = child.constraints.foreign_keys.iter();
+            let needs =
+                move |key: &&ForeignKeyDef| (key.references, key.index) == (table.id, index);
+            keys.filter(needs).map(move |key| (&**child, key))
+        })
+    }
+
+    /// Drops the foreign keys that need a unique index of a draft, if `cascade` says so. `what` is dropped, and they
+    /// depend `on` it.
+    pub(super) fn free_index(
+        &mut self,
+        draft: &mut Draft,
+        index: IndexId,
+        (what, on): (&str, &str),
+        cascade: bool,
+    ) -> SqlResult<()> {
+        let table = &draft.table;
+        let needed: Vec<(TableId, ConstraintId, String)> = self
+            .keys_that_need(table, index)
+            .map(|(child, key)| {
+                (child.id, key.id, format!("constraint {} on {}", key.name, shown(child)))
+            })
+            .collect();
+        if !cascade && let Some((_, _, key)) = needed.first() {
+            let message = format!("cannot drop {what} because other objects depend on it");
+            return Err(SqlError::new(SqlState::DependentObjectsStillExist, message)
+                .with_detail(format!("{key} depends on {on}"))
+                .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
+        }
+        for (child, key, shown) in needed {
+            let message = format!("drop cascades to {shown}");
+            self.notices.push(SqlError::new(SqlState::SuccessfulCompletion, message));
+            let Some(known) = self.catalog.tables.get(child) else { continue };
+            let known = draft.other(child).cloned().unwrap_or_else(|| TableDef::clone(known));
+            let mut without = TableDef { version: self.version, ..known };
+            without.constraints.foreign_keys.retain(|other| other.id != key);
+            let refers = |key: &ForeignKeyDef| key.references == draft.table.id;
+            if !without.constraints.foreign_keys.iter().any(refers) {
+                draft.table.constraints.referenced_by.retain(|other| *other != child);
+            }
+            draft.change_other(Some(without));
+        }
+        let before = draft.table.constraints.foreign_keys.clone();
+        let id = draft.table.id;
+        let own = &mut draft.table.constraints.foreign_keys;
+        own.retain(|key| (key.references, key.index) != (id, index));
+        self.forget_references(draft, &before);
+        Ok(())
+    }
+
+    /// Tells the tables that a draft's dropped foreign keys referred to.
+    pub(super) fn forget_references(&self, draft: &mut Draft, before: &[ForeignKeyDef]) {
+        let id = draft.table.id;
+        let now = draft.table.constraints.foreign_keys.clone();
+        if now.iter().all(|key| key.references != id) {
+            draft.table.constraints.referenced_by.retain(|other| *other != id);
+        }
+        self.without_reference(id, before, &now).into_iter().for_each(|parent| {
+            draft.change_other(Some(parent));
+        });
+    }
+
+    /// The definitions of referenced tables that a table's dropped foreign keys leave behind.
+    pub(super) fn without_reference(
+        &self,
+        child: TableId,
+        before: &[ForeignKeyDef],
+        now: &[ForeignKeyDef],
+    ) -> Vec<TableDef> {
+        let left: BTreeSet<TableId> = now.iter().map(|key| key.references).collect();
+        let gone: BTreeSet<TableId> = before.iter().map(|key| key.references).collect();
+        let gone = gone.into_iter().filter(|parent| !left.contains(parent) && *parent != child);
+        let parents = gone.filter_map(|parent| self.catalog.tables.get(parent));
+        let without = parents.map(|parent| {
+            let mut parent = TableDef { version: self.version, ..TableDef::clone(parent) };
+            parent.constraints.referenced_by.retain(|other| *other != child);
+            parent
+        });
+        without.collect()
+    }
+}
+
+/// The columns that a foreign key refers to, and the unique index over them.
+fn referenced_key(
+    parent: &TableDef,
+    request: &ForeignKeyRequest,
+) -> SqlResult<(Vec<ColumnIndex>, IndexId)> {
+    let invalid = |message: String| SqlError::new(SqlState::InvalidForeignKey, message);
+    let mut referenced = Vec::with_capacity(request.columns.len());
+    for name in &request.referenced {
+        referenced.push(parent.column(name).filter(|_| !name.is_empty()).ok_or_else(|| {
+            let message =
+                format!("column \"{name}\" referenced in foreign key constraint does not exist");
+            SqlError::new(SqlState::UndefinedColumn, message)
+        })?);
+    }
+    if referenced.is_empty() {
+        if !parent.has_primary_key() {
+            let message =
+                format!("there is no primary key for referenced table \"{}\"", parent.name);
+            return Err(SqlError::new(SqlState::UndefinedObject, message));
+        }
+        referenced.clone_from(&parent.primary_key);
+    }
+    if referenced.len() != request.columns.len() {
+        let message = "number of referencing and referenced columns for foreign key disagree";
+        return Err(invalid(message.into()));
+    }
+    let wanted: BTreeSet<ColumnIndex> = referenced.iter().copied().collect();
+    let is_key = |columns: &mut dyn Iterator<Item = ColumnIndex>| {
+        columns.collect::<BTreeSet<ColumnIndex>>() == wanted && wanted.len() == referenced.len()
+    };
+    if parent.has_primary_key() && is_key(&mut parent.primary_key.iter().copied()) {
+        return Ok((referenced, parent.primary_key_id));
+    }
+    let mut unique = parent.indexes.iter().filter(|index| index.unique);
+    let found = unique.find(|index| is_key(&mut index.columns.iter().map(|c| c.column)));
+    let found = found.map(|index| index.id);
+    match found {
+        Some(index) => Ok((referenced, index)),
+        None => Err(invalid(format!(
+            "there is no unique constraint matching given keys for referenced table \"{}\"",
+            parent.name
+        ))),
+    }
+}
+
+/// Types of one class have the same keys for the same values.
+pub(super) fn key_class(ty: SqlType) -> SqlType {
+    match ty {
+        SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => SqlType::Int8,
+        SqlType::Text | SqlType::Varchar => SqlType::Text,
+        other => other,
+    }
+}
+
+/// Refuses columns whose values cannot be looked up in each other's keys.
+fn check_types(key: &str, own: &ColumnDef, theirs: &ColumnDef) -> SqlResult<()> {
+    if key_class(own.ty) == key_class(theirs.ty) {
+        return Ok(());
+    }
+    let message = format!("foreign key constraint \"{key}\" cannot be implemented");
+    Err(SqlError::new(SqlState::DatatypeMismatch, message).with_detail(format!(
+        "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
+        own.name,
+        theirs.name,
+        own.ty.info().sql_name,
+        theirs.ty.info().sql_name
+    )))
+}
+
+/// `0A000` for a table among the truncated `tables` that others refer to which are not among them.
+pub fn check_truncated(
+    table: &TableDef,
+    tables: &[ObjectName],
+    find: impl Fn(TableId) -> Option<TableRef>,
+) -> SqlResult<()> {
+    let is_left = |child: &TableRef| {
+        !tables.iter().any(|t| (&t.schema, &t.name) == (&child.schema, &child.name))
+    };
+    let mut children = table.constraints.referenced_by.iter().filter_map(|child| find(*child));
+    let Some(left) = children.find(is_left) else { return Ok(()) };
+    let (child, parent) = (&left.name, &table.name);
+    let message = "cannot truncate a table referenced in a foreign key constraint";
+    Err(SqlError::new(SqlState::FeatureNotSupported, message)
+        .with_detail(format!("Table \"{child}\" references \"{parent}\"."))
+        .with_hint(format!(
+            "Truncate table \"{child}\" at the same time, or use TRUNCATE ... CASCADE."
+        )))
+}

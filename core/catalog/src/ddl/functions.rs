@@ -1,0 +1,120 @@
+//! `CREATE FUNCTION`, `DROP FUNCTION`, and the functions there are.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::{SqlError, SqlResult, SqlState, UserId, Wire};
+use basalt_types::function_def::{FunctionDef, Returns};
+
+use super::{Resolver, SchemaOp, check_name};
+use crate::catalog::Access;
+
+/// All functions of users, by their oids.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Functions(BTreeMap<u32, Arc<FunctionDef>>);
+
+impl Functions {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn by_oid(&self, oid: u32) -> Option<&Arc<FunctionDef>> {
+        self.0.get(&oid)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<FunctionDef>> {
+        self.0.values()
+    }
+
+    /// The functions that share a name.
+    pub fn named(&self, schema: &str, name: &str) -> impl Iterator<Item = &Arc<FunctionDef>> {
+        self.iter().filter(move |def| def.schema == schema && def.name == name)
+    }
+
+    /// Adds a function, or replaces its definition.
+    pub(crate) fn put(&mut self, def: Arc<FunctionDef>) {
+        self.0.insert(def.oid, def);
+    }
+
+    pub(crate) fn remove(&mut self, oid: u32) {
+        self.0.remove(&oid);
+    }
+}
+
+impl Wire for Functions {
+    fn write(&self, w: &mut Writer) {
+        w.varint(self.0.len() as u64);
+        for def in self.0.values() {
+            def.write(w);
+        }
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        let all = r.list(Arc::<FunctionDef>::read)?.into_iter();
+        Ok(Functions(all.map(|def| (def.oid, def)).collect()))
+    }
+}
+
+impl Resolver<'_> {
+    /// The definition comes without an oid.
+    pub(super) fn create_function(
+        &mut self,
+        def: &FunctionDef,
+        or_replace: bool,
+    ) -> SqlResult<Option<SchemaOp>> {
+        let catalog = self.catalog;
+        let namespace = catalog.namespaces.require(&def.schema)?;
+        catalog.check(self.by, Access::CreateIn(namespace))?;
+        check_name(&def.name)?;
+        let mut known = catalog.functions.named(&def.schema, &def.name);
+        let known = known.find(|known| known.types() == def.types());
+        let (oid, owner) = match known {
+            Some(known) if or_replace => {
+                catalog.check(self.by, Access::OwnFunction(known))?;
+                check_replaceable(known, def)?;
+                (known.oid, known.owner)
+            }
+            Some(_) => {
+                let message =
+                    format!("function \"{}\" already exists with same argument types", def.name);
+                return Err(SqlError::new(SqlState::DuplicateFunction, message));
+            }
+            // Who asks, not who a cached plan was made for.
+            None => (self.draw_oid(), self.by),
+        };
+        let def = FunctionDef { oid, owner, version: self.version, ..def.clone() };
+        Ok(Some(SchemaOp::PutFunction(def.into())))
+    }
+
+    pub(super) fn own_functions(&self, oids: &[u32], owner: UserId) -> SqlResult<Option<SchemaOp>> {
+        self.check_may_give_to(owner)?;
+        let mut ops = Vec::with_capacity(oids.len());
+        for def in oids.iter().filter_map(|oid| self.catalog.functions.by_oid(*oid)) {
+            self.catalog.check(self.by, Access::OwnFunction(def))?;
+            let def = FunctionDef { owner, version: self.version, ..FunctionDef::clone(def) };
+            ops.push(SchemaOp::PutFunction(def.into()));
+        }
+        Ok(SchemaOp::of(ops))
+    }
+}
+
+/// What a function gives, and how its parameters are called, stays.
+fn check_replaceable(known: &FunctionDef, new: &FunctionDef) -> SqlResult<()> {
+    let invalid = |message: String| {
+        Err(SqlError::new(SqlState::InvalidFunctionDefinition, message)
+            .with_hint(format!("Use DROP FUNCTION {} first.", known.signature())))
+    };
+    let shape = |returns: &Returns| (returns.is_set, returns.ty, returns.columns.clone());
+    if shape(&known.returns) != shape(&new.returns) {
+        return invalid("cannot change return type of existing function".into());
+    }
+    for (old, new) in known.parameters.iter().zip(&new.parameters) {
+        if !old.name.is_empty() && old.name != new.name {
+            return invalid(format!("cannot change name of input parameter \"{}\"", old.name));
+        }
+        if old.default.is_some() && new.default.is_none() {
+            return invalid("cannot remove parameter defaults from existing function".into());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,196 @@
+//! The schemas of SQL: spaces of names. The code calls them namespaces, as PostgreSQL's catalog does, since "schema"
+//! means the definitions of tables here.
+//!
+//! `pg_catalog` and `information_schema` hold the computed tables and are not kept: nobody creates anything in them.
+//! `public` is there from the start and is a namespace like any other.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::{NamespaceId, SqlError, SqlResult, SqlState, UserId, Wire, wire_struct};
+use basalt_types::schema::TableDef;
+use basalt_types::user_type::TypeDef;
+
+use super::{NamespaceAlteration, PUBLIC_SCHEMA, Resolver, SchemaOp, check_name};
+use crate::catalog::Access;
+use crate::roles::ADMIN;
+
+pub const PG_CATALOG: &str = "pg_catalog";
+pub const INFORMATION_SCHEMA: &str = "information_schema";
+/// The one database there is.
+pub const DATABASE: &str = "basalt";
+
+/// The oid of `public`, as in PostgreSQL.
+pub const PUBLIC_NAMESPACE: NamespaceId = NamespaceId(2_200);
+/// Names starting so belong to the system, as in PostgreSQL.
+const RESERVED_PREFIX: &str = "pg_";
+/// Those of temporary tables.
+pub const TEMPORARY_PREFIX: &str = "pg_temp_";
+
+/// One schema.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Namespace {
+    pub id: NamespaceId,
+    pub name: String,
+    pub owner: UserId,
+}
+
+/// All schemas of users, by name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Namespaces(BTreeMap<String, Namespace>);
+
+impl Default for Namespaces {
+    fn default() -> Namespaces {
+        let public = Namespace { id: PUBLIC_NAMESPACE, name: PUBLIC_SCHEMA.into(), owner: ADMIN };
+        Namespaces(BTreeMap::from([(public.name.clone(), public)]))
+    }
+}
+
+impl Namespaces {
+    pub fn get(&self, name: &str) -> Option<&Namespace> {
+        self.0.get(name)
+    }
+
+    pub fn by_id(&self, id: NamespaceId) -> Option<&Namespace> {
+        self.0.values().find(|namespace| namespace.id == id)
+    }
+
+    /// All schemas, in the order of their names.
+    pub fn iter(&self) -> impl Iterator<Item = &Namespace> {
+        self.0.values()
+    }
+
+    /// The schema to create something in, or to look for something to change.
+    ///
+    /// # Errors
+    /// `42501` for those of the system, `3F000` where there is none.
+    pub fn require(&self, name: &str) -> SqlResult<&Namespace> {
+        if is_built_in(name) {
+            let message = format!("permission denied for schema {name}");
+            return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
+        }
+        self.get(name).ok_or_else(|| undefined(name))
+    }
+
+    /// Refuses a name that a new schema cannot have: `42939` for the system's, `42P06` for one that is taken.
+    pub fn check_new_name(&self, name: &str) -> SqlResult<()> {
+        check_name(name)?;
+        if name.starts_with(RESERVED_PREFIX) {
+            let message = format!("unacceptable schema name \"{name}\"");
+            return Err(SqlError::new(SqlState::ReservedName, message)
+                .with_detail("The prefix \"pg_\" is reserved for system schemas."));
+        }
+        if is_built_in(name) || self.get(name).is_some() {
+            let message = format!("schema \"{name}\" already exists");
+            return Err(SqlError::new(SqlState::DuplicateSchema, message));
+        }
+        Ok(())
+    }
+
+    /// Adds a schema, or replaces the one with its id.
+    pub(crate) fn put(&mut self, namespace: Namespace) {
+        self.remove(namespace.id);
+        self.0.insert(namespace.name.clone(), namespace);
+    }
+
+    pub(crate) fn remove(&mut self, id: NamespaceId) {
+        self.0.retain(|_, known| known.id != id);
+    }
+}
+
+impl Resolver<'_> {
+    /// The schema for the first temporary table or view of a session.
+    pub(super) fn new_temporary_schema(&mut self, name: &str, owner: UserId) -> Option<Namespace> {
+        let is_missing = self.catalog.namespaces.get(name).is_none();
+        (is_missing && name.starts_with(TEMPORARY_PREFIX)).then(|| {
+            let id = NamespaceId(self.draw_oid());
+            Namespace { id, name: name.to_owned(), owner }
+        })
+    }
+
+    pub(super) fn create_namespace(
+        &mut self,
+        name: &str,
+        owner: UserId,
+        if_not_exists: bool,
+    ) -> SqlResult<Option<SchemaOp>> {
+        self.catalog.check(self.by, Access::CreateNamespace)?;
+        self.check_may_give_to(owner)?;
+        match self.catalog.namespaces.check_new_name(name) {
+            Err(error) if if_not_exists && error.state == SqlState::DuplicateSchema => {
+                self.skip(error.state, error.message);
+                return Ok(None);
+            }
+            checked => checked?,
+        }
+        let id = NamespaceId(self.draw_oid());
+        Ok(Some(SchemaOp::PutNamespace(Namespace { id, name: name.into(), owner })))
+    }
+
+    /// A new name is in the definitions of all its tables, too.
+    pub(super) fn alter_namespace(
+        &self,
+        name: &str,
+        alteration: &NamespaceAlteration,
+    ) -> SqlResult<Option<SchemaOp>> {
+        let catalog = self.catalog;
+        let known = catalog.namespaces.require(name)?;
+        if matches!(alteration, NamespaceAlteration::OwnerTo(owner) if *owner == known.owner) {
+            // Anybody may say what is so, as in PostgreSQL: dumps do.
+            return Ok(None);
+        }
+        catalog.check(self.by, Access::Own(known))?;
+        let mut changed = known.clone();
+        let (mut tables, mut types) = (Vec::new(), Vec::new());
+        match alteration {
+            NamespaceAlteration::RenameTo(to) => {
+                catalog.namespaces.check_new_name(to)?;
+                for table in catalog.tables.in_schema(name) {
+                    self.check_no_view(table.id, "renaming the schema of a relation")?;
+                }
+                changed.name.clone_from(to);
+                tables.extend(catalog.tables.in_schema(name).map(|table| {
+                    let table = TableDef::clone(table);
+                    let moved = TableDef { schema: to.clone(), version: self.version, ..table };
+                    SchemaOp::AlterTable(Arc::new(moved))
+                }));
+                types.extend(catalog.types.in_schema(name).map(|def| {
+                    let moved = TypeDef { schema: to.clone(), ..TypeDef::clone(def) };
+                    SchemaOp::PutType(moved.into())
+                }));
+            }
+            NamespaceAlteration::OwnerTo(owner) => {
+                self.check_may_give_to(*owner)?;
+                changed.owner = *owner;
+            }
+        }
+        let ops = [vec![SchemaOp::PutNamespace(changed)], types, tables].concat();
+        Ok(SchemaOp::of(ops))
+    }
+}
+
+/// Whether a schema is computed, not kept.
+pub fn is_built_in(name: &str) -> bool {
+    [PG_CATALOG, INFORMATION_SCHEMA].contains(&name)
+}
+
+/// `3F000`.
+pub fn undefined(name: &str) -> SqlError {
+    SqlError::new(SqlState::InvalidSchemaName, format!("schema \"{name}\" does not exist"))
+}
+
+impl Wire for Namespaces {
+    fn write(&self, w: &mut Writer) {
+        w.varint(self.0.len() as u64);
+        for namespace in self.0.values() {
+            namespace.write(w);
+        }
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        let all = r.list(Namespace::read)?.into_iter();
+        Ok(Namespaces(all.map(|namespace| (namespace.name.clone(), namespace)).collect()))
+    }
+}
+
+wire_struct!(Namespace { id, name, owner });

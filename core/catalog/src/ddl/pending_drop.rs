@@ -1,0 +1,244 @@
+//! Relations and types that a transaction has dropped: set aside in a schema that only the system names, until it ends.
+//!
+//! ```text
+//!   BEGIN   DROP TABLE t                    COMMIT: DROP SCHEMA pg_dropped_7_0 CASCADE
+//!           public.t ─► pg_dropped_7_0.t    ROLLBACK: back into public
+//! ```
+//! What else depends on them is gone at once: then they are dropped for good.
+//!
+//! A column is set aside as a hidden one, which keeps its values. The rows are rewritten when the transaction has committed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use basalt_base::{IndexId, NamespaceId, SqlError, SqlResult, SqlState, TableId};
+use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef, TableRef};
+use basalt_types::user_type::TypeDef;
+
+use super::constraints::{forget_expressions, generated_from};
+use super::namespaces::Namespace;
+use super::resolve::no_column_of;
+use super::table_builder::Draft;
+use super::tables::names;
+use super::{DropRequest, Resolver, SchemaOp, sequences};
+use crate::roles::ADMIN;
+
+/// The prefix of the names of schemas and columns that hold what was set aside.
+pub const DROPPED_PREFIX: &str = "pg_dropped_";
+
+impl Resolver<'_> {
+    /// As a `DROP`, but the objects can be [brought back](Resolver::bring_back).
+    pub(super) fn set_aside(
+        &mut self,
+        request: &DropRequest,
+        schema: &str,
+    ) -> SqlResult<Option<SchemaOp>> {
+        let Some(drop) = self.drop(request)? else { return Ok(None) };
+        let (mut tables, mut types, mut changes) = (Vec::new(), Vec::new(), Vec::new());
+        for op in drop.each() {
+            match op {
+                SchemaOp::DropTable(id) => tables.extend(self.catalog.tables.get(*id)),
+                SchemaOp::DropType(oid) => types.extend(self.catalog.types.by_oid(*oid)),
+                other => changes.push(other.clone()),
+            }
+        }
+        // Those that are set aside already need a type that goes, which can come back before they do.
+        tables.retain(|table| !is_set_aside(table));
+        let can_come_back = changes.iter().all(|op| self.only_forgets_children(op))
+            && have_own_names(&tables, &types)
+            && tables.iter().all(|table| goes_with_owner(table, &tables));
+        if !can_come_back {
+            return Ok(Some(drop));
+        }
+        let moved = |table: &&TableRef| {
+            let moved = TableDef::clone(table);
+            let moved = TableDef { schema: schema.into(), version: self.version, ..moved };
+            SchemaOp::AlterTable(moved.into())
+        };
+        let types = types.iter().map(|def| self.moved_type(def, schema));
+        let moved: Vec<SchemaOp> = tables.iter().map(moved).chain(types).collect();
+        let id = NamespaceId(self.draw_oid());
+        let namespace = Namespace { id, name: schema.into(), owner: ADMIN };
+        Ok(SchemaOp::of([vec![SchemaOp::PutNamespace(namespace)], changes, moved].concat()))
+    }
+
+    fn moved_type(&self, def: &TypeDef, schema: &str) -> SchemaOp {
+        let moved = TypeDef { schema: schema.into(), version: self.version, ..def.clone() };
+        SchemaOp::PutType(moved.into())
+    }
+
+    /// Whether a change of a table is no more than that others do not refer to it any longer.
+    fn only_forgets_children(&self, op: &SchemaOp) -> bool {
+        let SchemaOp::AlterTable(changed) = op else { return false };
+        self.catalog.tables.get(changed.id).is_some_and(|known| {
+            changed.columns == known.columns
+                && changed.constraints.foreign_keys == known.constraints.foreign_keys
+        })
+    }
+
+    /// Brings objects that were set aside back into the schemas that they come from. Where the schema that they were in never
+    /// was, they are where they belong, or gone. Foreign keys that refer to tables which were not with them are to be
+    /// validated: those may have changed.
+    pub(super) fn bring_back(
+        &self,
+        schema: &str,
+        origins: &[(TableId, String)],
+    ) -> SqlResult<Option<SchemaOp>> {
+        let tables = &self.catalog.tables;
+        let Some(namespace) = self.catalog.namespaces.get(schema) else {
+            let is_there =
+                |id: TableId| tables.get(id).is_some() || self.catalog.types.by_oid(id.0).is_some();
+            return match origins.iter().all(|(id, _)| is_there(*id)) {
+                true => Ok(None),
+                false => {
+                    let message = "a table was dropped for good";
+                    Err(SqlError::new(SqlState::UndefinedTable, message))
+                }
+            };
+        };
+        let mut changed: BTreeMap<TableId, TableDef> = BTreeMap::new();
+        let origin_of = |object: TableId| origins.iter().find(|(id, _)| *id == object);
+        let lost = self.lost_views(schema, |view| origin_of(view).is_some());
+        let mut others: Vec<SchemaOp> = lost.iter().copied().map(SchemaOp::DropTable).collect();
+        for def in self.catalog.types.in_schema(schema) {
+            let Some((_, origin)) = origin_of(TableId(def.oid())) else { continue };
+            self.catalog.namespaces.require(origin)?;
+            self.check_new_type(origin, def.name())?;
+            others.push(self.moved_type(def, origin));
+        }
+        for table in tables.in_schema(schema).filter(|table| !lost.contains(&table.id)) {
+            let owner = table.sequence().and_then(|sequence| sequence.owner);
+            let of = owner.map_or(table.id, |owner| owner.table);
+            let Some((_, origin)) = origin_of(of) else { continue };
+            self.catalog.namespaces.require(origin)?;
+            if tables.relation(origin, &table.name).is_some() {
+                let message = format!("relation \"{}\" already exists", table.name);
+                return Err(SqlError::new(SqlState::DuplicateTable, message));
+            }
+            let mut back = TableDef { schema: origin.clone(), ..TableDef::clone(table) };
+            back.constraints.foreign_keys.retain_mut(|key| {
+                let parent = tables.get(key.references);
+                key.is_validated &= parent.is_some_and(|parent| parent.schema == schema);
+                parent.is_some_and(|parent| has_index(parent, key.index))
+            });
+            changed.insert(table.id, back);
+        }
+        let keys = changed.values().flat_map(|table| {
+            table.constraints.foreign_keys.iter().map(|key| (key.references, table.id))
+        });
+        for (parent, child) in keys.collect::<BTreeSet<(TableId, TableId)>>() {
+            let Some(known) = tables.get(parent) else { continue };
+            let parent = changed.entry(parent).or_insert_with(|| TableDef::clone(known));
+            if !parent.constraints.referenced_by.contains(&child) {
+                parent.constraints.referenced_by.push(child);
+            }
+        }
+        let back = changed.into_values().map(|table| {
+            SchemaOp::AlterTable(Arc::new(TableDef { version: self.version, ..table }))
+        });
+        others.push(SchemaOp::DropNamespace(namespace.id));
+        Ok(SchemaOp::of(back.chain(others).collect()))
+    }
+
+    /// The views in a schema that cannot come back: they have no origin, or what they read is gone.
+    fn lost_views(&self, schema: &str, has_origin: impl Fn(TableId) -> bool) -> BTreeSet<TableId> {
+        let catalog = self.catalog;
+        let mut lost = BTreeSet::new();
+        loop {
+            let is_there = |id: &TableId| {
+                catalog.tables.get(*id).is_some() && !lost.contains(id)
+                    || catalog.functions.by_oid(id.0).is_some()
+            };
+            let is_lost = |view: &&TableRef| {
+                view.query()
+                    .is_some_and(|def| !has_origin(view.id) || !def.sources.iter().all(is_there))
+            };
+            let found = catalog.tables.in_schema(schema).filter(is_lost);
+            let found: BTreeSet<TableId> = found.map(|view| view.id).collect();
+            if found.len() == lost.len() {
+                return lost;
+            }
+            lost = found;
+        }
+    }
+
+    /// Hides a column under another name. New rows have NULL in it.
+    pub(super) fn set_column_aside(
+        &mut self,
+        draft: &mut Draft,
+        column: &str,
+        aside: &str,
+    ) -> SqlResult<()> {
+        let at = draft.table.column(column).ok_or_else(|| no_column_of(column, &draft.table))?;
+        if !can_set_aside(&draft.table, at) {
+            return Err(
+                SqlError::table_changed().with_table(&draft.table.schema, &draft.table.name)
+            );
+        }
+        self.drop_dependents(draft, at, false)?;
+        forget_expressions(&mut draft.table);
+        let def = &mut draft.table.columns[usize::from(at)];
+        (def.name, def.hidden, def.nullable, def.default) = (aside.into(), true, true, None);
+        Ok(())
+    }
+
+    /// Gives a column that was set aside its name again.
+    pub(super) fn bring_column_back(
+        &self,
+        table: &mut TableDef,
+        aside: &str,
+        column: &str,
+    ) -> SqlResult<()> {
+        let at = table.column(aside).ok_or_else(|| no_column_of(column, table))?;
+        if table.column(column).is_some() {
+            return Err(super::alter::duplicate_column(column, table));
+        }
+        let def = &mut table.columns[usize::from(at)];
+        (def.name, def.hidden) = (column.into(), false);
+        self.renew_type(def)
+    }
+}
+
+/// Whether a column can be set aside: nothing goes with it that its table's definition could not bring back.
+pub fn can_set_aside(table: &TableDef, at: ColumnIndex) -> bool {
+    let column = &table.columns[usize::from(at)];
+    let has_sequence = column.default.iter().flat_map(|text| sequences::named_in(text)).count() > 0;
+    let is_declared = |other: &ColumnIndex| !table.columns[usize::from(*other)].hidden;
+    let mut unique = table.indexes.iter().filter(|index| index.unique);
+    let may_be_referenced = !table.constraints.referenced_by.is_empty()
+        && unique.any(|index| index.columns.iter().any(|key| key.column == at));
+    !(column.hidden
+        || column.generated.is_some()
+        || column.domain.is_some()
+        || has_sequence
+        || may_be_referenced
+        || table.primary_key.contains(&at)
+        || generated_from(table, at).iter().any(is_declared))
+}
+
+/// Whether a transaction under way has dropped a column.
+pub(super) fn is_column_set_aside(column: &ColumnDef) -> bool {
+    column.hidden && column.name.starts_with(DROPPED_PREFIX)
+}
+
+/// Whether a relation is no sequence of a table that stays.
+fn goes_with_owner(relation: &TableDef, gone: &[&TableRef]) -> bool {
+    let owner = relation.sequence().and_then(|sequence| sequence.owner);
+    owner.is_none_or(|owner| gone.iter().any(|table| table.id == owner.table))
+}
+
+/// Whether a transaction under way has dropped a table.
+pub(super) fn is_set_aside(table: &TableDef) -> bool {
+    table.schema.starts_with(DROPPED_PREFIX)
+}
+
+fn has_index(table: &TableDef, index: IndexId) -> bool {
+    table.primary_key_id == index || table.indexes.iter().any(|known| known.id == index)
+}
+
+/// Whether the tables, their indexes and the types can be in one schema.
+fn have_own_names(tables: &[&TableRef], types: &[&Arc<TypeDef>]) -> bool {
+    let (mut relations, mut type_names) = (BTreeSet::new(), BTreeSet::new());
+    tables.iter().flat_map(|table| names(table)).all(|(name, _)| relations.insert(name))
+        && types.iter().all(|def| type_names.insert(def.name()))
+}

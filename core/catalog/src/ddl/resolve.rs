@@ -1,0 +1,660 @@
+//! From a request to definitions: ids drawn, names chosen, rules checked.
+//!
+//! Runs when the ring applies the request, on every instance alike: it reads nothing but the
+//! request and the ring's state, and draws ids from the state's counter.
+//!
+//! It also decides whether the user may: the rights in force are those in the ring's state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use basalt_base::limits::TABLE_COLUMNS_MAX;
+use basalt_base::{CatalogVersion, IndexId, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_expr::{Expr, function};
+use basalt_types::schema::{
+    ColumnDef, ColumnIndex, Constraints, Distribution, Engine, IndexColumn, IndexDef, IndexMethod,
+    RelationKind, TableDef, TableRef,
+};
+use basalt_types::{SqlType, memcomparable};
+
+use super::foreign_keys::check_truncated;
+use super::names::{Names, duplicate_relation};
+use super::table_builder::{Draft, Values};
+use super::{
+    CreateIndexRequest, CreateTableRequest, DdlRequest, DistributionRequest, INDEX_COLUMNS_MAX,
+    INDEXES_MAX, IndexExpression, ObjectName, PUBLIC_SCHEMA, Relation, SchemaOp, TABLES_MAX,
+    UniqueRequest, check_name,
+};
+use crate::catalog::{Access, Catalog};
+use crate::index_deparse::numbered;
+use crate::tier::Tier;
+
+/// The column that makes rows of a table without a primary key distinct; a random UUID a row.
+pub const HIDDEN_KEY_COLUMN: &str = "_rowid";
+/// The columns of indexes that are on expressions begin so.
+const EXPRESSION_COLUMN: &str = "_expression_";
+/// Names starting so belong to the system.
+const RESERVED_PREFIX: &str = "_pico_";
+
+/// What requests are resolved against, and what comes of it beside the change.
+pub struct Resolver<'a> {
+    pub catalog: &'a Catalog,
+    pub tiers: &'a BTreeMap<String, Tier>,
+    /// Rows are in several replica sets.
+    pub is_spread: bool,
+    /// Whether rows may come to lie in several replica sets at any moment.
+    pub has_several_sets: bool,
+    /// Who asks.
+    pub by: UserId,
+    /// The version the changed definitions carry.
+    pub version: CatalogVersion,
+    /// The next free oid; moved past every id drawn. An unused draw leaves a gap, which is harmless.
+    pub next_oid: u32,
+    /// What the client is to be told.
+    pub notices: Vec<SqlError>,
+}
+
+impl Resolver<'_> {
+    /// The change a request comes to, or why it cannot be. `None`: there is nothing to do, and a notice says
+    /// why. Every error is deterministic.
+    pub fn resolve(&mut self, request: &DdlRequest) -> SqlResult<Option<SchemaOp>> {
+        match request {
+            DdlRequest::CreateTable(request) => self.create_table(request),
+            DdlRequest::Drop(request) => self.drop(request),
+            DdlRequest::SetAside { drop, schema } => self.set_aside(drop, schema),
+            DdlRequest::BringBack { schema, origins } => self.bring_back(schema, origins),
+            DdlRequest::AlterTable(request) => self.alter_table(request),
+            DdlRequest::CreateIndex(request) => self.create_index(request),
+            DdlRequest::RenameIndex { schema, name, to } => self.rename_index(schema, name, to),
+            DdlRequest::Truncate { tables, restart_identity } => {
+                self.truncate(tables, *restart_identity)
+            }
+            DdlRequest::CreateSequence(request) => self.create_sequence(request),
+            DdlRequest::AlterSequence(request) => self.alter_sequence(request),
+            DdlRequest::CreateView(request) => self.create_view(request),
+            DdlRequest::CreateMaterializedView { table, view, is_populated } => {
+                self.create_materialized_view(table, view, *is_populated)
+            }
+            DdlRequest::Comment(request) => self.comment(request),
+            DdlRequest::CreateNamespace { name, owner, if_not_exists } => {
+                self.create_namespace(name, *owner, *if_not_exists)
+            }
+            DdlRequest::AlterNamespace { name, alteration } => {
+                self.alter_namespace(name, alteration)
+            }
+            DdlRequest::CreateEnum { name, owner, labels } => {
+                self.create_enum(name, *owner, labels)
+            }
+            DdlRequest::CreateDomain(request) => self.create_domain(request),
+            DdlRequest::CreateComposite { name, fields } => self.create_composite(name, fields),
+            DdlRequest::CreateFunction { def, or_replace } => {
+                self.create_function(def, *or_replace)
+            }
+            DdlRequest::DropFunctions { oids, cascade } => self.drop_functions(oids, *cascade),
+            DdlRequest::OwnFunctions { oids, owner } => self.own_functions(oids, *owner),
+            DdlRequest::AlterType { name, alteration } => self.alter_type(name, alteration),
+        }
+    }
+
+    pub(super) fn create_table(
+        &mut self,
+        request: &CreateTableRequest,
+    ) -> SqlResult<Option<SchemaOp>> {
+        let catalog = self.catalog;
+        let own_schema = self.new_temporary_schema(&request.schema, request.owner);
+        if own_schema.is_none() {
+            let namespace = catalog.namespaces.require(&request.schema)?;
+            catalog.check(self.by, Access::CreateIn(namespace))?;
+        }
+        check_relation_name(&request.name)?;
+        if catalog.tables.relation(&request.schema, &request.name).is_some() {
+            return self.exists_already(&request.name, request.if_not_exists);
+        }
+        if catalog.tables.len() >= TABLES_MAX {
+            return Err(SqlError::new(
+                SqlState::ConfigurationLimitExceeded,
+                format!("a cluster has at most {TABLES_MAX} tables"),
+            ));
+        }
+        self.check_owner(request.owner)?;
+        check_columns(&request.columns)?;
+        let mut names = Names::new(&catalog.tables, &request.schema);
+        names.take(&request.name)?;
+        let id = TableId(self.draw_oid());
+        let primary_key_id = IndexId(self.draw_oid());
+        let primary_key_name = match &request.primary_key_name {
+            Some(name) => names.take(name)?,
+            None => names.choose(&request.name, "", "pkey"),
+        };
+        if catalog.types.get(&request.schema, &request.name).is_some() {
+            let message = format!("type \"{}\" already exists", request.name);
+            return Err(SqlError::new(SqlState::DuplicateObject, message).with_hint(
+                "A relation has an associated type of the same name, so you must use a name that doesn't conflict with any existing type.",
+            ));
+        }
+        let mut columns = request.columns.clone();
+        for column in &mut columns {
+            self.renew_type(column)?;
+        }
+        let (primary_key, distribution) = self.keys(request, &mut columns)?;
+        // The hidden key is a column like any other.
+        check_column_count(columns.len())?;
+        let mut table = TableDef {
+            id,
+            schema: request.schema.clone(),
+            name: request.name.clone(),
+            owner: request.owner,
+            kind: RelationKind::Table,
+            columns,
+            primary_key,
+            primary_key_name,
+            primary_key_id,
+            distribution,
+            engine: request.engine,
+            unlogged: request.unlogged,
+            indexes: Vec::new(),
+            constraints: Constraints::default(),
+            version: self.version,
+            operable: true,
+        };
+        for unique in &request.uniques {
+            let index = self.unique_constraint(&table, unique, &mut names)?;
+            table.constraints.deferrable.extend(unique.is_deferrable.then_some(index.id));
+            table.indexes.push(index);
+        }
+        table.constraints.deferrable.extend(request.has_deferrable_key.then_some(primary_key_id));
+        for index in &request.indexes {
+            let (index, expressions) = self.index_of(&table, index, &mut names)?;
+            table.columns.extend(expressions);
+            table.indexes.push(index);
+        }
+        check_index_count(&table)?;
+        self.add_checks(&mut table, &request.checks)?;
+        let mut parents: Vec<TableDef> = Vec::new();
+        for key in &request.foreign_keys {
+            // Several keys may lead to the same table.
+            let parent = self.add_foreign_key(&mut table, key)?;
+            parents.extend(parent.filter(|p| parents.iter().all(|known| known.id != p.id)));
+        }
+        let mut ops = self.column_sequences(&mut table, &request.sequences, &mut names)?;
+        ops.extend(parents.into_iter().map(|parent| SchemaOp::AlterTable(Arc::new(parent))));
+        ops.push(SchemaOp::CreateTable(Arc::new(table)));
+        ops.splice(0..0, own_schema.map(SchemaOp::PutNamespace));
+        Ok(SchemaOp::of(ops))
+    }
+
+    /// The primary key and the distribution; adds the hidden key column where none was declared.
+    fn keys(
+        &self,
+        request: &CreateTableRequest,
+        columns: &mut Vec<ColumnDef>,
+    ) -> SqlResult<(Vec<ColumnIndex>, Distribution)> {
+        check_positions(&request.primary_key, columns)?;
+        let wanted = match &request.distribution {
+            DistributionRequest::Global => {
+                check_global(request)?;
+                None
+            }
+            DistributionRequest::Sharded { columns: by, tier } => {
+                check_positions(by, columns)?;
+                Some((by, self.tier(tier.as_deref())?))
+            }
+        };
+        let mut primary_key = request.primary_key.clone();
+        if primary_key.is_empty() {
+            primary_key = wanted.as_ref().map_or(Vec::new(), |(by, _)| (*by).clone());
+            primary_key.push(add_hidden_key(columns)?);
+        } else {
+            for &k in &primary_key {
+                columns[usize::from(k)].nullable = false;
+            }
+        }
+        check_key(&primary_key, columns)?;
+        let Some((by, tier)) = wanted else { return Ok((primary_key, Distribution::Global)) };
+        let by = match by.is_empty() {
+            true if request.primary_key.is_empty() => vec![primary_key[primary_key.len() - 1]],
+            true => primary_key.clone(),
+            false => by.clone(),
+        };
+        check_contains(&primary_key, &by, columns, "primary key")?;
+        Ok((primary_key, Distribution::Sharded { columns: by, tier }))
+    }
+
+    /// The tier to put a sharded table in.
+    pub(super) fn tier(&self, name: Option<&str>) -> SqlResult<String> {
+        let found = match name {
+            Some(name) => self.tiers.get(name).ok_or_else(|| {
+                SqlError::new(SqlState::UndefinedObject, format!("tier \"{name}\" does not exist"))
+            })?,
+            None => self.tiers.values().find(|t| t.is_default).ok_or_else(|| {
+                SqlError::new(SqlState::UndefinedObject, "the cluster has no default tier")
+                    .with_hint("Name one: DISTRIBUTED BY (…) IN TIER name.")
+            })?,
+        };
+        if found.bucket_count == 0 {
+            return Err(SqlError::new(
+                SqlState::InvalidTableDefinition,
+                format!(
+                    "tier \"{}\" has no buckets, so it cannot store sharded tables",
+                    found.name
+                ),
+            ));
+        }
+        Ok(found.name.clone())
+    }
+
+    pub(super) fn unique_constraint(
+        &mut self,
+        table: &TableDef,
+        request: &UniqueRequest,
+        names: &mut Names,
+    ) -> SqlResult<IndexDef> {
+        check_positions(&request.columns, &table.columns)?;
+        check_key(&request.columns, &table.columns)?;
+        let name = match &request.name {
+            Some(name) => names.take(name)?,
+            None => {
+                names.choose(&table.name, &joined_names(&request.columns, &table.columns), "key")
+            }
+        };
+        let columns = request
+            .columns
+            .iter()
+            .map(|&column| IndexColumn { column, descending: false, nulls_first: false })
+            .collect();
+        let id = IndexId(self.draw_oid());
+        Ok(IndexDef {
+            id,
+            name,
+            columns,
+            unique: true,
+            is_constraint: true,
+            is_partial: false,
+            include: Vec::new(),
+            method: IndexMethod::Tree,
+        })
+    }
+
+    fn create_index(&mut self, request: &CreateIndexRequest) -> SqlResult<Option<SchemaOp>> {
+        let catalog = self.catalog;
+        let table = self.table_to_alter(&request.schema, &request.table)?;
+        if !table.has_rows() {
+            let message = format!("cannot create index on relation \"{}\"", table.name);
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        if let Some(name) = &request.name
+            && catalog.tables.relation(&request.schema, name).is_some()
+        {
+            return self.exists_already(name, request.if_not_exists);
+        }
+        let known = self.table(&request.schema, &request.table)?.version;
+        if request.planned_with.is_some_and(|version| version != known) {
+            return Err(SqlError::table_changed().with_table(&request.schema, &request.table));
+        }
+        let mut names = Names::new(&catalog.tables, &request.schema);
+        let (index, expressions) = self.index_of(&table, request, &mut names)?;
+        let mut draft = Draft::new(table);
+        for expression in expressions {
+            draft.add_column(expression, Values::Null)?;
+        }
+        draft.new_indexes.push(index.id);
+        draft.table.indexes.push(index);
+        check_index_count(&draft.table)?;
+        draft.finish(self).map(Some)
+    }
+
+    /// The definition of an index that is no constraint, and the columns that its table gets for it.
+    fn index_of(
+        &mut self,
+        table: &TableDef,
+        request: &CreateIndexRequest,
+        names: &mut Names,
+    ) -> SqlResult<(IndexDef, Vec<ColumnDef>)> {
+        let mut columns = Vec::with_capacity(request.columns.len() + 1);
+        let mut new = Vec::new();
+        if let Some(predicate) = &request.predicate {
+            let column = expression_column(table, &mut new, predicate);
+            columns.push(IndexColumn { column, descending: false, nulls_first: false });
+        }
+        for key in &request.columns {
+            let column = match &key.expression {
+                Some(expression) => expression_column(table, &mut new, expression),
+                None => table.column(&key.column).ok_or_else(|| no_column(&key.column))?,
+            };
+            let (descending, nulls_first) = (key.descending, key.nulls_first);
+            columns.push(IndexColumn { column, descending, nulls_first });
+        }
+        let include =
+            request.include.iter().map(|name| table.column(name).ok_or_else(|| no_column(name)));
+        let include = include.collect::<SqlResult<Vec<ColumnIndex>>>()?;
+        let positions: Vec<ColumnIndex> = columns.iter().map(|c| c.column).collect();
+        let all: Vec<ColumnDef> = table.columns.iter().chain(&new).cloned().collect();
+        check_key(&positions, &all)?;
+        let name = match &request.name {
+            Some(name) => names.take(name)?,
+            None => names.choose(&table.name, &index_columns_name(request), "idx"),
+        };
+        let id = IndexId(self.draw_oid());
+        let is_partial = request.predicate.is_some();
+        let index = IndexDef {
+            id,
+            name,
+            columns,
+            unique: request.unique,
+            is_constraint: false,
+            is_partial,
+            include,
+            method: request.method,
+        };
+        Ok((index, new))
+    }
+
+    fn rename_index(&self, schema: &str, name: &str, to: &str) -> SqlResult<Option<SchemaOp>> {
+        let relation = self.catalog.tables.relation(schema, name);
+        let (mut table, index) = self.index(name, relation.ok_or_else(|| no_relation(name))?)?;
+        let to = Names::new(&self.catalog.tables, schema).take(to)?;
+        if index == table.primary_key_id {
+            table.primary_key_name = to;
+        } else if let Some(found) = table.indexes.iter_mut().find(|i| i.id == index) {
+            found.name = to;
+        }
+        Ok(Some(SchemaOp::AlterTable(Arc::new(table))))
+    }
+
+    fn truncate(&self, tables: &[ObjectName], restart: bool) -> SqlResult<Option<SchemaOp>> {
+        let mut ops = Vec::with_capacity(tables.len());
+        for ObjectName { schema, name } in tables {
+            let table = self.table(schema, name)?;
+            check_truncated(table, tables, |id| self.catalog.tables.get(id).cloned())?;
+            self.catalog.check(self.by, Access::Write(table))?;
+            if self.is_spread {
+                // Under a new version nobody sees that it is empty in one replica set before it is in all.
+                let emptied = TableDef { version: self.version, ..TableDef::clone(table) };
+                ops.push(SchemaOp::AlterTable(Arc::new(emptied)));
+            }
+            ops.push(SchemaOp::Truncate(table.id));
+            if restart {
+                ops.extend(self.restart_sequences(table.id));
+            }
+        }
+        Ok(SchemaOp::of(ops))
+    }
+
+    /// Tells that there is nothing to do.
+    pub(super) fn skip(&mut self, state: SqlState, why: impl std::fmt::Display) {
+        self.notices.push(SqlError::new(state, format!("{why}, skipping")));
+    }
+
+    pub(super) fn exists_already(
+        &mut self,
+        name: &str,
+        if_not_exists: bool,
+    ) -> SqlResult<Option<SchemaOp>> {
+        let error = duplicate_relation(name);
+        if !if_not_exists {
+            return Err(error);
+        }
+        self.skip(error.state, error.message);
+        Ok(None)
+    }
+
+    pub(super) fn table(&self, schema: &str, name: &str) -> SqlResult<&TableRef> {
+        match self.catalog.tables.relation(schema, name) {
+            Some(Relation::Index(..)) => {
+                Err(SqlError::new(SqlState::WrongObjectType, format!("\"{name}\" is not a table")))
+            }
+            _ => self.catalog.tables.by_name(schema, name).ok_or_else(|| match schema {
+                PUBLIC_SCHEMA => no_relation(name),
+                schema => no_relation(&format!("{schema}.{name}")),
+            }),
+        }
+    }
+
+    /// The definition of a table that the user may change, with the new version.
+    pub(super) fn table_to_alter(&self, schema: &str, name: &str) -> SqlResult<TableDef> {
+        let table = self.table(schema, name)?;
+        self.catalog.check(self.by, Access::AlterTable(table))?;
+        Ok(TableDef { version: self.version, ..TableDef::clone(table) })
+    }
+
+    /// The definition to change of the table that `relation` is an index of.
+    pub(super) fn index(&self, name: &str, relation: Relation) -> SqlResult<(TableDef, IndexId)> {
+        let Relation::Index(table, index) = relation else {
+            let message = format!("\"{name}\" is not an index");
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        };
+        let Some(table) = self.catalog.tables.get(table) else { return Err(no_relation(name)) };
+        Ok((self.table_to_alter(&table.schema, &table.name)?, index))
+    }
+
+    pub(super) fn check_owner(&self, owner: UserId) -> SqlResult<()> {
+        match self.catalog.users.get(owner) {
+            Some(_) => Ok(()),
+            None => Err(SqlError::new(
+                SqlState::UndefinedObject,
+                format!("role with OID {owner} does not exist"),
+            )),
+        }
+    }
+
+    /// Checks that the user may make `owner` the owner of something: a view, for one, reads what its owner may read.
+    pub(super) fn check_may_give_to(&self, owner: UserId) -> SqlResult<()> {
+        self.check_owner(owner)?;
+        let users = &self.catalog.users;
+        if self.catalog.is_superuser(self.by) || users.is_member(self.by, owner) {
+            return Ok(());
+        }
+        let name = users.get(owner).map_or("?", |user| user.name.as_str());
+        let message = format!("must be member of role \"{name}\"");
+        Err(SqlError::new(SqlState::InsufficientPrivilege, message))
+    }
+
+    pub(super) fn draw_oid(&mut self) -> u32 {
+        let oid = self.next_oid;
+        self.next_oid = oid.checked_add(1).expect("fewer than 2^32 objects were ever created");
+        oid
+    }
+}
+
+/// The column that an index on an expression is on: one that there is, or a new one behind the table's.
+fn expression_column(
+    table: &TableDef,
+    new: &mut Vec<ColumnDef>,
+    expression: &IndexExpression,
+) -> ColumnIndex {
+    let IndexExpression { value, ty, typmod, calls } = expression;
+    let is_same = |c: &ColumnDef| c.hidden && c.generated.as_ref() == Some(value) && c.ty == *ty;
+    let mut known = table.columns.iter().chain(&*new);
+    let at = known.position(is_same).unwrap_or_else(|| {
+        let taken = |name: &String| table.columns.iter().chain(&*new).any(|c| c.name == *name);
+        let mut names = (1..).map(|number| format!("{EXPRESSION_COLUMN}{number}"));
+        let name = names.find(|name| !taken(name)).unwrap_or_default();
+        let column = ColumnDef::plain(name, *ty, *typmod);
+        let (generated, calls) = (Some(value.clone()), calls.clone());
+        new.push(ColumnDef { hidden: true, generated, calls, ..column });
+        table.columns.len() + new.len() - 1
+    });
+    at as ColumnIndex
+}
+
+/// As PostgreSQL joins them for the name of an index: of those that are equal the later ones are numbered.
+fn index_columns_name(request: &CreateIndexRequest) -> String {
+    let keys = request.columns.iter().map(|key| &key.column);
+    numbered(keys.chain(&request.include).cloned()).join("_")
+}
+
+fn joined_names(positions: &[ColumnIndex], columns: &[ColumnDef]) -> String {
+    let names: Vec<&str> =
+        positions.iter().map(|&k| columns[usize::from(k)].name.as_str()).collect();
+    names.join("_")
+}
+
+pub(super) fn check_relation_name(name: &str) -> SqlResult<()> {
+    check_name(name)?;
+    if name.starts_with(RESERVED_PREFIX) {
+        return Err(SqlError::new(
+            SqlState::ReservedName,
+            format!("unacceptable relation name \"{name}\""),
+        )
+        .with_detail(format!("The prefix \"{RESERVED_PREFIX}\" is reserved for system tables.")));
+    }
+    Ok(())
+}
+
+/// Refuses more columns than a row may have.
+pub(super) fn check_column_count(count: usize) -> SqlResult<()> {
+    if count > TABLE_COLUMNS_MAX {
+        return Err(SqlError::new(
+            SqlState::TooManyColumns,
+            format!("tables can have at most {TABLE_COLUMNS_MAX} columns"),
+        )
+        .with_hint("A table without a primary key has a hidden column for its key."));
+    }
+    Ok(())
+}
+
+pub(super) fn check_columns(columns: &[ColumnDef]) -> SqlResult<()> {
+    check_column_count(columns.len())?;
+    let mut seen = BTreeSet::new();
+    for column in columns {
+        check_column(column)?;
+        if !seen.insert(column.name.as_str()) {
+            return Err(SqlError::new(
+                SqlState::DuplicateColumn,
+                format!("column \"{}\" specified more than once", column.name),
+            ));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn check_column(column: &ColumnDef) -> SqlResult<()> {
+    check_name(&column.name)?;
+    if matches!(column.ty, SqlType::Unknown | SqlType::Void | SqlType::Record) {
+        return Err(SqlError::new(
+            SqlState::InvalidTableDefinition,
+            format!("column \"{}\" has pseudo-type {}", column.name, column.ty.info().name),
+        ));
+    }
+    if column.ty.is_object() {
+        return Err(SqlError::unsupported(format_args!(
+            "a column of type {}",
+            column.ty.info().sql_name
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses positions outside the table and one named twice.
+fn check_positions(positions: &[ColumnIndex], columns: &[ColumnDef]) -> SqlResult<()> {
+    let mut seen = BTreeSet::new();
+    for &k in positions {
+        let Some(column) = columns.get(usize::from(k)) else {
+            return Err(SqlError::internal(format!("a key names column {k} of {}", columns.len())));
+        };
+        if !seen.insert(k) {
+            return Err(SqlError::new(
+                SqlState::DuplicateColumn,
+                format!("column \"{}\" appears twice in a key", column.name),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a key with too many columns or with types that have no order.
+pub(super) fn check_key(positions: &[ColumnIndex], columns: &[ColumnDef]) -> SqlResult<()> {
+    if positions.len() > INDEX_COLUMNS_MAX {
+        return Err(SqlError::new(
+            SqlState::TooManyColumns,
+            format!("cannot use more than {INDEX_COLUMNS_MAX} columns in an index"),
+        ));
+    }
+    for &k in positions {
+        let ty = columns[usize::from(k)].ty;
+        if !memcomparable::is_orderable(ty) {
+            return Err(SqlError::new(
+                SqlState::UndefinedObject,
+                format!(
+                    "data type {} has no default operator class for access method \"btree\"",
+                    ty.info().sql_name
+                ),
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn check_global(request: &CreateTableRequest) -> SqlResult<()> {
+    if request.engine == Engine::Vinyl {
+        return Err(SqlError::unsupported("a global table with the engine vinyl"));
+    }
+    if request.unlogged {
+        return Err(SqlError::unsupported("an unlogged global table"));
+    }
+    Ok(())
+}
+
+fn check_contains(
+    key: &[ColumnIndex],
+    wanted: &[ColumnIndex],
+    columns: &[ColumnDef],
+    what: &str,
+) -> SqlResult<()> {
+    let Some(&absent) = wanted.iter().find(|k| !key.contains(k)) else { return Ok(()) };
+    Err(SqlError::new(
+        SqlState::InvalidTableDefinition,
+        format!("{what} must contain every column of the distribution key"),
+    )
+    .with_detail(format!(
+        "It lacks the distribution column \"{}\".",
+        columns[usize::from(absent)].name
+    ))
+    .with_hint("Add the column to the key, or choose another DISTRIBUTED BY."))
+}
+
+pub(super) fn check_index_count(table: &TableDef) -> SqlResult<()> {
+    if table.indexes.len() >= INDEXES_MAX {
+        return Err(SqlError::new(
+            SqlState::ConfigurationLimitExceeded,
+            format!("a table has at most {INDEXES_MAX} indexes"),
+        ));
+    }
+    Ok(())
+}
+
+/// What new rows have in the hidden key column.
+pub(super) fn hidden_key_value() -> SqlResult<Expr> {
+    let function = function::named("gen_random_uuid").next();
+    let function = function.ok_or_else(|| SqlError::internal("there is no gen_random_uuid()"))?;
+    Ok(Expr::Call { function, args: Vec::new() })
+}
+
+/// Adds the hidden key column at the end, where it moves no declared column.
+pub(super) fn add_hidden_key(columns: &mut Vec<ColumnDef>) -> SqlResult<ColumnIndex> {
+    if columns.iter().any(|c| c.name == HIDDEN_KEY_COLUMN) {
+        return Err(SqlError::new(
+            SqlState::DuplicateColumn,
+            format!("column name \"{HIDDEN_KEY_COLUMN}\" conflicts with the hidden key's name"),
+        )
+        .with_hint("Declare a primary key, or call the column something else."));
+    }
+    let key = ColumnDef::plain(HIDDEN_KEY_COLUMN, SqlType::Uuid, -1);
+    columns.push(ColumnDef { nullable: false, hidden: true, ..key });
+    Ok(ColumnIndex::try_from(columns.len() - 1).expect("at most 1,601 columns"))
+}
+
+pub(super) fn no_relation(name: &str) -> SqlError {
+    SqlError::new(SqlState::UndefinedTable, format!("relation \"{name}\" does not exist"))
+}
+
+pub(super) fn no_column(name: &str) -> SqlError {
+    SqlError::new(SqlState::UndefinedColumn, format!("column \"{name}\" does not exist"))
+}
+
+pub(super) fn no_column_of(name: &str, table: &TableDef) -> SqlError {
+    SqlError::new(
+        SqlState::UndefinedColumn,
+        format!("column \"{name}\" of relation \"{}\" does not exist", table.name),
+    )
+}

@@ -1,0 +1,208 @@
+//! `CREATE SEQUENCE`, `ALTER SEQUENCE`, and the sequences of `SERIAL` and identity columns.
+//!
+//! A sequence is a relation of one row; the leader of the row counts it on. Its definition is changed and dropped as
+//! that of any relation. `RESTART` takes the row away and says where to begin.
+
+use std::sync::Arc;
+
+use basalt_base::{IndexId, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_types::SqlType;
+use basalt_types::schema::{
+    ColumnDef, Constraints, Distribution, Engine, RelationKind, TableDef, TableRef,
+};
+use basalt_types::sequence::{SequenceDef, SequenceOwner};
+
+use super::names::Names;
+use super::{
+    AlterSequenceRequest, ColumnSequence, CreateSequenceRequest, ObjectName, OwnedBy, Resolver,
+    SchemaOp,
+};
+use crate::catalog::Access;
+
+/// The columns of a sequence's relation, as in PostgreSQL, and the hidden key, which spreads sequences over buckets.
+const COLUMNS: [(&str, SqlType); 4] = [
+    ("last_value", SqlType::Int8),
+    ("log_cnt", SqlType::Int8),
+    ("is_called", SqlType::Bool),
+    ("_sequence", SqlType::Oid),
+];
+
+/// The default of a column that takes its values from a sequence. It names the sequence by its oid.
+pub fn default_from(sequence: TableId, identity: bool) -> String {
+    // Who may insert into a table may have the values of its identity columns.
+    let function = if identity { "nextval_internal" } else { "nextval" };
+    format!("{function}('{sequence}'::regclass)")
+}
+
+/// The sequences that the text of a default names.
+pub fn named_in(default: &str) -> impl Iterator<Item = TableId> {
+    default.split("'::regclass").filter_map(|before| {
+        let (_, oid) = before.rsplit_once('\'')?;
+        oid.parse().ok().map(TableId)
+    })
+}
+
+impl Resolver<'_> {
+    /// The sequences of a new table's columns; the columns get their defaults.
+    pub(super) fn column_sequences(
+        &mut self,
+        table: &mut TableDef,
+        wanted: &[ColumnSequence],
+        names: &mut Names<'_>,
+    ) -> SqlResult<Vec<SchemaOp>> {
+        let mut ops = Vec::with_capacity(wanted.len());
+        for sequence in wanted {
+            let relation = self.column_sequence(table, sequence, names)?;
+            ops.push(SchemaOp::CreateTable(Arc::new(relation)));
+        }
+        Ok(ops)
+    }
+
+    /// The sequence of a column; the column gets its default.
+    pub(super) fn column_sequence(
+        &mut self,
+        table: &mut TableDef,
+        ColumnSequence { column, name, options }: &ColumnSequence,
+        names: &mut Names<'_>,
+    ) -> SqlResult<TableDef> {
+        let Some(def) = table.columns.get_mut(usize::from(*column)) else {
+            return Err(SqlError::internal(format!("a sequence of column {column}")));
+        };
+        let name = match name {
+            Some(name) => names.take(name)?,
+            None => names.choose(&table.name, &def.name, "seq"),
+        };
+        let identity = def.identity.is_some();
+        let owner = SequenceOwner { table: table.id, column: *column, identity };
+        let sequence = SequenceDef { owner: Some(owner), ..options.apply(None)? };
+        let relation = self.relation_of(&table.schema, name, table.owner, sequence)?;
+        def.default = Some(default_from(relation.id, identity));
+        Ok(relation)
+    }
+
+    fn relation_of(
+        &mut self,
+        schema: &str,
+        name: String,
+        owner: UserId,
+        sequence: SequenceDef,
+    ) -> SqlResult<TableDef> {
+        let column = |(name, ty): (&str, SqlType)| ColumnDef {
+            nullable: false,
+            hidden: ty == SqlType::Oid,
+            ..ColumnDef::plain(name, ty, -1)
+        };
+        let key = vec![3];
+        Ok(TableDef {
+            id: TableId(self.draw_oid()),
+            schema: schema.into(),
+            primary_key_name: format!("{name}_pkey"),
+            name,
+            owner,
+            kind: RelationKind::Sequence(sequence),
+            columns: COLUMNS.into_iter().map(column).collect(),
+            primary_key: key.clone(),
+            primary_key_id: IndexId(self.draw_oid()),
+            distribution: Distribution::Sharded { columns: key, tier: self.tier(None)? },
+            engine: Engine::Memtx,
+            unlogged: false,
+            indexes: Vec::new(),
+            constraints: Constraints::default(),
+            version: self.version,
+            operable: true,
+        })
+    }
+
+    pub(super) fn create_sequence(
+        &mut self,
+        request: &CreateSequenceRequest,
+    ) -> SqlResult<Option<SchemaOp>> {
+        let CreateSequenceRequest { schema, name, if_not_exists, owner, options, owned_by } =
+            request;
+        let catalog = self.catalog;
+        catalog.check(self.by, Access::CreateIn(catalog.namespaces.require(schema)?))?;
+        if catalog.tables.relation(schema, name).is_some() {
+            return self.exists_already(name, *if_not_exists);
+        }
+        self.check_owner(*owner)?;
+        let name = Names::new(&catalog.tables, schema).take(name)?;
+        let sequence = options.apply(None)?;
+        let mut relation = self.relation_of(schema, name, *owner, sequence)?;
+        if let Some(owned_by) = owned_by {
+            self.set_owned_by(&mut relation, owned_by)?;
+        }
+        Ok(Some(SchemaOp::CreateTable(Arc::new(relation))))
+    }
+
+    pub(super) fn alter_sequence(
+        &mut self,
+        request: &AlterSequenceRequest,
+    ) -> SqlResult<Option<SchemaOp>> {
+        let mut relation = self.table_to_alter(&request.schema, &request.name)?;
+        let Some(known) = relation.sequence() else {
+            let message = format!("\"{}\" is not a sequence", request.name);
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        };
+        relation.kind = RelationKind::Sequence(request.options.apply(Some(known))?);
+        if let Some(owned_by) = &request.owned_by {
+            self.set_owned_by(&mut relation, owned_by)?;
+        }
+        let id = relation.id;
+        let restart = request.options.restart.map(|_| SchemaOp::Truncate(id));
+        let alter = SchemaOp::AlterTable(Arc::new(relation));
+        Ok(SchemaOp::of([alter].into_iter().chain(restart).collect()))
+    }
+
+    fn set_owned_by(&self, relation: &mut TableDef, owned_by: &OwnedBy) -> SqlResult<()> {
+        let owner = match owned_by {
+            OwnedBy::Nobody => None,
+            OwnedBy::Column { table: ObjectName { schema, name }, column } => {
+                let table = self.table(schema, name)?;
+                let wrong = |what: &str| {
+                    let message = format!("sequence must {what} as table it is linked to");
+                    Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message))
+                };
+                if table.owner != relation.owner {
+                    return wrong("have same owner");
+                }
+                if table.schema != relation.schema {
+                    return wrong("be in same schema");
+                }
+                let column = table.column(column).ok_or_else(|| {
+                    let message =
+                        format!("column \"{column}\" of relation \"{name}\" does not exist");
+                    SqlError::new(SqlState::UndefinedColumn, message)
+                })?;
+                Some(SequenceOwner { table: table.id, column, identity: false })
+            }
+        };
+        let RelationKind::Sequence(sequence) = &mut relation.kind else { return Ok(()) };
+        if sequence.owner.is_some_and(|owner| owner.identity) {
+            let message = "cannot change ownership of identity sequence";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        }
+        sequence.owner = owner;
+        Ok(())
+    }
+
+    /// The sequences that belong to a table's columns.
+    pub(super) fn sequences_of(&self, table: TableId) -> impl Iterator<Item = &TableRef> {
+        let is_owned = move |relation: &&TableRef| {
+            let owner = relation.sequence().and_then(|sequence| sequence.owner);
+            owner.is_some_and(|owner| owner.table == table)
+        };
+        self.catalog.tables.iter().filter(is_owned)
+    }
+
+    /// `RESTART IDENTITY` of a table.
+    pub(super) fn restart_sequences(&self, table: TableId) -> Vec<SchemaOp> {
+        let restarted = |relation: &TableRef| {
+            let sequence = relation.sequence().expect("a sequence");
+            let sequence = SequenceDef { first: sequence.start, ..sequence.clone() };
+            let kind = RelationKind::Sequence(sequence);
+            let changed = TableDef { kind, version: self.version, ..TableDef::clone(relation) };
+            [SchemaOp::AlterTable(Arc::new(changed)), SchemaOp::Truncate(relation.id)]
+        };
+        self.sequences_of(table).flat_map(restarted).collect()
+    }
+}

@@ -1,0 +1,423 @@
+//! `CREATE TYPE`, `ALTER TYPE`, and the types there are.
+//!
+//! The definition of a table has in it the types of its columns, so that who reads its rows needs nothing else. A change of
+//! a type changes those tables, too.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId, Wire};
+use basalt_expr::Expr;
+use basalt_types::composite::{CompositeDef, Field};
+use basalt_types::enum_type::{EnumDef, EnumLabel, EnumType, LABELS_MAX};
+use basalt_types::schema::{CheckDef, ColumnDef, TableDef};
+use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
+use basalt_types::{Datum, SqlType};
+
+use super::constraints::generation_of;
+use super::pending_drop::is_column_set_aside;
+use super::resolve::{check_column, check_column_count};
+use super::{CreateDomainRequest, ObjectName, Resolver, SchemaOp, TypeAlteration, check_name};
+use crate::catalog::Access;
+
+/// All types of users, by schema and name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Types(BTreeMap<(String, String), Arc<TypeDef>>);
+
+impl Types {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn get(&self, schema: &str, name: &str) -> Option<&Arc<TypeDef>> {
+        self.0.get(&(schema.to_owned(), name.to_owned()))
+    }
+
+    /// The type whose own oid this is, or that of arrays of it.
+    pub fn by_oid(&self, oid: u32) -> Option<&Arc<TypeDef>> {
+        let is_it = |def: &&Arc<TypeDef>| def.oid() == oid || def.array_oid() == oid;
+        self.0.values().find(is_it)
+    }
+
+    /// All types, in the order of their schemas and names.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<TypeDef>> {
+        self.0.values()
+    }
+
+    pub fn in_schema(&self, schema: &str) -> impl Iterator<Item = &Arc<TypeDef>> {
+        self.iter().filter(move |def| def.schema == schema)
+    }
+
+    /// Adds a type, or replaces its definition.
+    pub(crate) fn put(&mut self, def: Arc<TypeDef>) {
+        self.remove(def.oid());
+        self.0.insert((def.schema.clone(), def.name().to_owned()), def);
+    }
+
+    pub(crate) fn remove(&mut self, oid: u32) {
+        self.0.retain(|_, known| known.oid() != oid);
+    }
+}
+
+impl Wire for Types {
+    fn write(&self, w: &mut Writer) {
+        w.varint(self.0.len() as u64);
+        for def in self.0.values() {
+            def.write(w);
+        }
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        let all = r.list(Arc::<TypeDef>::read)?.into_iter();
+        Ok(Types(all.map(|def| ((def.schema.clone(), def.name().to_owned()), def)).collect()))
+    }
+}
+
+impl Resolver<'_> {
+    pub(super) fn create_enum(
+        &mut self,
+        name: &ObjectName,
+        owner: UserId,
+        labels: &[String],
+    ) -> SqlResult<Option<SchemaOp>> {
+        let namespace = self.catalog.namespaces.require(&name.schema)?;
+        self.catalog.check(self.by, Access::CreateIn(namespace))?;
+        self.check_owner(owner)?;
+        self.check_new_type(&name.schema, &name.name)?;
+        if labels.len() > LABELS_MAX {
+            let message = format!("an enum has at most {LABELS_MAX} labels");
+            return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
+        }
+        let (oid, array_oid) = (self.draw_oid(), self.draw_oid());
+        let mut def = EnumDef { oid, array_oid, name: name.name.clone(), labels: Vec::new() };
+        let mut seen = BTreeSet::new();
+        for label in labels {
+            check_label(label)?;
+            if !seen.insert(label) {
+                let message =
+                    "duplicate key value violates unique constraint \"pg_enum_typid_label_index\"";
+                return Err(SqlError::new(SqlState::UniqueViolation, message).with_detail(
+                    format!("Key (enumtypid, enumlabel)=({oid}, {label}) already exists."),
+                ));
+            }
+            self.add_label(&mut def, label, None)?;
+        }
+        let (schema, version) = (name.schema.clone(), self.version);
+        let def = TypeDef { schema, owner, version, kind: TypeKind::Enum(def) };
+        Ok(Some(SchemaOp::PutType(def.into())))
+    }
+
+    pub(super) fn create_domain(
+        &mut self,
+        request: &CreateDomainRequest,
+    ) -> SqlResult<Option<SchemaOp>> {
+        let CreateDomainRequest { name, owner, ty, typmod, nullable, default, checks } = request;
+        let namespace = self.catalog.namespaces.require(&name.schema)?;
+        self.catalog.check(self.by, Access::CreateIn(namespace))?;
+        self.check_owner(*owner)?;
+        self.check_new_type(&name.schema, &name.name)?;
+        let (oid, array_oid) = (self.draw_oid(), self.draw_oid());
+        let mut known: Vec<CheckDef> = Vec::with_capacity(checks.len());
+        for check in checks {
+            self.add_domain_check(&name.name, &mut known, check)?;
+        }
+        let def = DomainDef {
+            oid,
+            array_oid,
+            name: name.name.clone(),
+            ty: self.current_type(*ty)?,
+            typmod: *typmod,
+            nullable: *nullable,
+            default: default.clone(),
+            checks: known,
+        };
+        let (schema, owner, version) = (name.schema.clone(), *owner, self.version);
+        let def = TypeDef { schema, owner, version, kind: TypeKind::Domain(def.into()) };
+        Ok(Some(SchemaOp::PutType(def.into())))
+    }
+
+    pub(super) fn create_composite(
+        &mut self,
+        name: &ObjectName,
+        fields: &[Field],
+    ) -> SqlResult<Option<SchemaOp>> {
+        let namespace = self.catalog.namespaces.require(&name.schema)?;
+        self.catalog.check(self.by, Access::CreateIn(namespace))?;
+        self.check_new_type(&name.schema, &name.name)?;
+        check_column_count(fields.len())?;
+        for field in fields {
+            check_column(&ColumnDef::plain(&field.name, field.ty, field.typmod))?;
+        }
+        let (oid, array_oid, relation_oid) = (self.draw_oid(), self.draw_oid(), self.draw_oid());
+        let (name, fields) = (name.clone(), fields.to_vec());
+        let def = CompositeDef { oid, array_oid, relation_oid, name: name.name, fields };
+        let (schema, owner, version) = (name.schema, self.by, self.version);
+        let def = TypeDef { schema, owner, version, kind: TypeKind::Composite(def) };
+        Ok(Some(SchemaOp::PutType(def.into())))
+    }
+
+    /// Puts a label at a position, or at the end.
+    fn add_label(&mut self, def: &mut EnumDef, name: &str, at: Option<usize>) -> SqlResult<()> {
+        let at = at.unwrap_or(def.labels.len());
+        let Some(place) = def.place_at(at) else {
+            return Err(SqlError::unsupported("one more value between these two of an enum"));
+        };
+        let oid = self.draw_oid();
+        def.labels.insert(at, EnumLabel { oid, place, name: name.into() });
+        Ok(())
+    }
+
+    /// `42710` for a name that is taken: each relation has a type of its name, too.
+    pub(super) fn check_new_type(&self, schema: &str, name: &str) -> SqlResult<()> {
+        check_name(name)?;
+        let is_taken = self.catalog.types.get(schema, name).is_some()
+            || self.catalog.tables.by_name(schema, name).is_some();
+        if !is_taken {
+            return Ok(());
+        }
+        let message = format!("type \"{name}\" already exists");
+        Err(SqlError::new(SqlState::DuplicateObject, message))
+    }
+
+    /// Gives a column its type as it is now: whoever asked may have known an older one. `42704` if it is gone.
+    pub(super) fn renew_type(&self, column: &mut ColumnDef) -> SqlResult<()> {
+        column.ty = self.current_type(column.ty)?;
+        if let Some(asked) = &column.domain {
+            let def = self.current_def(asked.oid, &asked.name)?;
+            column.domain = def.domain().cloned();
+        }
+        Ok(())
+    }
+
+    fn current_def(&self, oid: u32, name: &str) -> SqlResult<&TypeDef> {
+        self.catalog.types.by_oid(oid).map(|def| &**def).ok_or_else(|| {
+            let message = format!("type \"{name}\" does not exist");
+            SqlError::new(SqlState::UndefinedObject, message)
+        })
+    }
+
+    fn current_type(&self, ty: SqlType) -> SqlResult<SqlType> {
+        if let SqlType::Composite(asked) = ty {
+            return Ok(self.current_def(asked.def().oid, &asked.def().name)?.ty());
+        }
+        let (SqlType::Enum(asked) | SqlType::EnumArray(asked)) = ty else { return Ok(ty) };
+        let def = self.current_def(asked.def().oid, &asked.def().name)?;
+        Ok(match ty {
+            SqlType::Enum(_) => def.ty(),
+            _ => def.ty().array().unwrap_or(ty),
+        })
+    }
+
+    /// The type of this name, if the user may change it.
+    fn own_type(&self, name: &ObjectName) -> SqlResult<&Arc<TypeDef>> {
+        let Some(def) = self.catalog.types.get(&name.schema, &name.name) else {
+            let message = format!("type \"{}\" does not exist", name.name);
+            return Err(SqlError::new(SqlState::UndefinedObject, message));
+        };
+        self.catalog.check(self.by, Access::OwnType(def))?;
+        Ok(def)
+    }
+
+    pub(super) fn alter_type(
+        &mut self,
+        name: &ObjectName,
+        alteration: &TypeAlteration,
+    ) -> SqlResult<Option<SchemaOp>> {
+        let mut def = TypeDef { version: self.version, ..TypeDef::clone(self.own_type(name)?) };
+        match alteration {
+            TypeAlteration::AddValue { label, if_not_exists, next_to } => {
+                if !self.add_value(&mut def, label, *if_not_exists, next_to.as_ref())? {
+                    return Ok(None);
+                }
+            }
+            TypeAlteration::Domain(alteration) => return self.alter_domain(def, alteration),
+            TypeAlteration::RenameValue { from, to } => rename_value(&mut def, from, to)?,
+            TypeAlteration::RenameTo(to) => {
+                self.check_new_type(&def.schema, to)?;
+                def.rename(to);
+            }
+            TypeAlteration::OwnerTo(owner) => {
+                self.check_may_give_to(*owner)?;
+                def.owner = *owner;
+            }
+            TypeAlteration::SetSchema(to) => {
+                let namespace = self.catalog.namespaces.require(to)?;
+                self.catalog.check(self.by, Access::CreateIn(namespace))?;
+                if def.schema != *to {
+                    self.check_new_type(to, def.name())?;
+                }
+                to.clone_into(&mut def.schema);
+            }
+        }
+        let mut ops: Vec<SchemaOp> = Vec::new();
+        for table in self.catalog.tables.iter() {
+            ops.extend(with_type(table, &def).map(|table| SchemaOp::AlterTable(table.into())));
+        }
+        if let SqlType::Enum(ty) = def.ty()
+            && let Some(domain) = self.domain_over(ty)
+        {
+            let what = format!("to change an enum that domain {} is made of", domain.name());
+            return Err(SqlError::unsupported(what));
+        }
+        ops.insert(0, SchemaOp::PutType(def.into()));
+        Ok(SchemaOp::of(ops))
+    }
+
+    fn domain_over(&self, ty: EnumType) -> Option<&Arc<TypeDef>> {
+        let is_over = |def: &&Arc<TypeDef>| def.domain().is_some() && def.ty() == SqlType::Enum(ty);
+        self.catalog.types.iter().find(is_over)
+    }
+
+    /// `false` if the label is there, and that is no error. `next_to`: whether it comes before this one, or behind it.
+    fn add_value(
+        &mut self,
+        def: &mut TypeDef,
+        label: &str,
+        if_not_exists: bool,
+        next_to: Option<&(bool, String)>,
+    ) -> SqlResult<bool> {
+        check_label(label)?;
+        let TypeKind::Enum(def) = &mut def.kind else { return Err(no_enum(def)) };
+        let position = |name: &str| def.labels.iter().position(|known| &*known.name == name);
+        if position(label).is_some() {
+            let message = format!("enum label \"{label}\" already exists");
+            if !if_not_exists {
+                return Err(SqlError::new(SqlState::DuplicateObject, message));
+            }
+            self.skip(SqlState::DuplicateObject, message);
+            return Ok(false);
+        }
+        let at = match next_to {
+            None => None,
+            Some((is_before, neighbour)) => {
+                let at = position(neighbour).ok_or_else(|| no_label(neighbour))?;
+                Some(if *is_before { at } else { at + 1 })
+            }
+        };
+        self.add_label(def, label, at)?;
+        Ok(true)
+    }
+
+    /// The columns of a type or of arrays of it, with their tables, but for those that are `gone`.
+    pub(super) fn columns_of_type<'t>(
+        &'t self,
+        def: &'t TypeDef,
+        gone: &'t BTreeSet<TableId>,
+    ) -> impl Iterator<Item = (&'t ColumnDef, &'t TableDef)> {
+        let tables = self.catalog.tables.iter().filter(|table| !gone.contains(&table.id));
+        tables.flat_map(move |table| {
+            let of_type = table
+                .columns
+                .iter()
+                .filter(move |column| is_over(column, def) && !is_column_set_aside(column));
+            of_type.map(move |column| (column, &**table))
+        })
+    }
+}
+
+fn rename_value(def: &mut TypeDef, from: &str, to: &str) -> SqlResult<()> {
+    check_label(to)?;
+    let TypeKind::Enum(def) = &mut def.kind else { return Err(no_enum(def)) };
+    let position = |name: &str| def.labels.iter().position(|label| &*label.name == name);
+    let at = position(from).ok_or_else(|| no_label(from))?;
+    if position(to).is_some() {
+        let message = format!("enum label \"{to}\" already exists");
+        return Err(SqlError::new(SqlState::DuplicateObject, message));
+    }
+    def.labels[at].name = to.into();
+    Ok(())
+}
+
+fn no_enum(def: &TypeDef) -> SqlError {
+    SqlError::new(SqlState::WrongObjectType, format!("{} is not an enum", def.name()))
+}
+
+fn no_label(label: &str) -> SqlError {
+    let message = format!("\"{label}\" is not an existing enum label");
+    SqlError::new(SqlState::InvalidParameterValue, message)
+}
+
+/// `42602`, as PostgreSQL keeps labels as names.
+fn check_label(label: &str) -> SqlResult<()> {
+    if label.len() <= basalt_base::limits::NAME_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!("invalid enum label \"{label}\"");
+    Err(SqlError::new(SqlState::InvalidName, message)
+        .with_detail("Labels must be 63 bytes or less."))
+}
+
+/// Whether a column is of a type, or of arrays of it.
+pub(super) fn is_over(column: &ColumnDef, def: &TypeDef) -> bool {
+    match def.domain() {
+        Some(domain) => column.domain.as_ref().is_some_and(|known| known.oid == domain.oid),
+        None => column.ty == def.ty() || column.ty.element() == Some(def.ty()),
+    }
+}
+
+/// The definition of a table whose columns are of a type that has changed; `None` where none is.
+pub(super) fn with_type(table: &TableDef, def: &TypeDef) -> Option<TableDef> {
+    if !table.columns.iter().any(|column| is_over(column, def)) {
+        return None;
+    }
+    let mut table = TableDef { version: def.version, ..table.clone() };
+    for column in table.columns.iter_mut().filter(|column| is_over(column, def)) {
+        if let Some(domain) = def.domain() {
+            column.domain = Some(domain.clone());
+            continue;
+        }
+        let ty = def.ty();
+        let now = if column.ty == ty { Some(ty) } else { ty.array() };
+        let before = std::mem::replace(&mut column.ty, now.unwrap_or(ty));
+        column.default = column.default.take().map(|text| renamed_default(text, before, ty));
+    }
+    if let SqlType::Enum(ty) = def.ty() {
+        for column in &mut table.columns {
+            if let Ok(Some(value)) = generation_of(column) {
+                column.generated = Some(with_enum(value, ty).to_bytes());
+            }
+        }
+    }
+    Some(table)
+}
+
+/// An expression with an enum as it is defined now.
+fn with_enum(mut expr: Expr, now: EnumType) -> Expr {
+    let renew = |ty: &mut SqlType| match ty {
+        SqlType::Enum(known) | SqlType::EnumArray(known) if known.def().oid == now.def().oid => {
+            *known = now;
+        }
+        _ => {}
+    };
+    expr.rewrite(&mut |part| match part {
+        Expr::Constant { value, ty } => {
+            renew(ty);
+            if let (Datum::Object { oid, .. }, SqlType::Enum(ty)) = (&*value, &*ty)
+                && let Ok(renewed) = ty.at(*oid)
+            {
+                *value = renewed;
+            }
+        }
+        Expr::Column { ty, .. } | Expr::Cast { ty, .. } | Expr::Array { ty, .. } => renew(ty),
+        _ => {}
+    });
+    expr
+}
+
+/// The text of a default that is a value of an enum, which may have another label now.
+fn renamed_default(text: String, before: SqlType, now: SqlType) -> String {
+    if let (SqlType::Composite(before), SqlType::Composite(now)) = (before, now) {
+        let literal = text.strip_suffix(before.info().sql_name).filter(|text| text.ends_with("::"));
+        return literal.map_or_else(|| text.clone(), |text| text.to_owned() + now.info().sql_name);
+    }
+    let (SqlType::Enum(before), SqlType::Enum(now)) = (before, now) else { return text };
+    let literal = |label: &str, name: &str| format!("'{}'::{name}", label.replace('\'', "''"));
+    for label in &before.def().labels {
+        if text == literal(&label.name, before.info().sql_name) {
+            let renamed = now.def().labels.iter().find(|new| new.place == label.place);
+            let name = renamed.map_or(&label.name, |renamed| &renamed.name);
+            return literal(name, now.info().sql_name);
+        }
+    }
+    text
+}

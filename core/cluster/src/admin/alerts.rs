@@ -1,0 +1,182 @@
+//! What an operator has to look at, the most urgent first.
+
+use std::collections::BTreeSet;
+
+use basalt_base::GroupId;
+use serde_json::{Value, json};
+
+use super::{ClusterView, Part};
+use crate::activity::{Activity, BackendState};
+use crate::parameters;
+use crate::topology::{Instance, Replicaset, ReplicasetState};
+
+/// From this share of its memory, in percent, an instance takes no new rows.
+const MEMORY_PERCENT_MAX: u64 = 85;
+/// Sessions that keep others waiting for so long, in seconds.
+const BLOCKING_SECONDS_MAX: u64 = 10;
+/// Transactions that are open for so long without doing anything, in seconds.
+const IDLE_SECONDS_MAX: u64 = 600;
+
+/// How bad it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Urgency {
+    /// Something cannot be used now.
+    Outage,
+    /// One failure more, or some time, and it becomes an outage.
+    Risk,
+    Notice,
+}
+
+impl Urgency {
+    pub fn name(self) -> &'static str {
+        match self {
+            Urgency::Outage => "outage",
+            Urgency::Risk => "risk",
+            Urgency::Notice => "notice",
+        }
+    }
+}
+
+/// One thing to look at, in a sentence without its full stop.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Concern {
+    pub urgency: Urgency,
+    pub text: String,
+}
+
+impl Concern {
+    fn new(urgency: Urgency, text: String) -> Concern {
+        Concern { urgency, text }
+    }
+
+    pub fn json(&self) -> Value {
+        json!({ "urgency": self.urgency.name(), "text": self.text })
+    }
+}
+
+/// What is to be said of the cluster.
+pub fn of_cluster(view: &ClusterView<'_>) -> Vec<Concern> {
+    let mut concerns = Vec::new();
+    let ring = view.ring;
+    if view.groups.get(&GroupId::RING).is_some_and(|facts| facts.leader.is_none()) {
+        let text = "the ring has no leader: tables, users and instances cannot be changed";
+        concerns.push(Concern::new(Urgency::Outage, text.to_owned()));
+    }
+    ring.replicasets.values().for_each(|set| of_replicaset(view, set, &mut concerns));
+    let members = ring.instances.values().filter(|instance| instance.is_member());
+    members.for_each(|instance| of_instance(view, instance, &mut concerns));
+    concerns.sort();
+    concerns
+}
+
+fn of_replicaset(view: &ClusterView<'_>, set: &Replicaset, concerns: &mut Vec<Concern>) {
+    let (name, buckets) = (&set.name, view.bucket_count(set.id));
+    let facts = view.groups.get(&set.id);
+    if buckets > 0 && facts.is_some_and(|facts| facts.leader.is_none()) {
+        let text =
+            format!("replica set {name} has no leader: nobody can use its {buckets} buckets");
+        concerns.push(Concern::new(Urgency::Outage, text));
+    }
+    let factor = view.ring.tiers.get(&set.tier).map_or(0, |tier| tier.replication_factor);
+    let members = || view.ring.members(set.id);
+    let online = members().filter(|instance| instance.is_online()).count();
+    if buckets > 0 && online < usize::from(factor) {
+        let voters = facts.map_or(members().count(), |facts| facts.voters.len());
+        let stops = if online == voters / 2 + 1 && factor > 1 {
+            "; if one more fails, it stops"
+        } else {
+            ""
+        };
+        let text = format!("replica set {name} has {online} of {factor} copies online{stops}");
+        concerns.push(Concern::new(Urgency::Risk, text));
+    }
+    let could_have_buckets = set.state == ReplicasetState::Ready && set.weight > 0;
+    if buckets == 0 && could_have_buckets && !view.ring.config_bool(parameters::MOVE_BUCKETS) {
+        let text = format!(
+            "replica set {name} has no buckets; ALTER SYSTEM SET {} = true moves some to it",
+            parameters::MOVE_BUCKETS
+        );
+        concerns.push(Concern::new(Urgency::Notice, text));
+    }
+    if buckets == 0 && set.state == ReplicasetState::NotReady {
+        let there: Vec<&Instance> = members().collect();
+        let missing = usize::from(factor).saturating_sub(there.len());
+        if missing > 0 && !there.is_empty() {
+            concerns.push(Concern::new(Urgency::Notice, waits_for(name, missing, &there)));
+        }
+    }
+    if view.ring.is_ending(set.id) || buckets == 0 && set.is_leaving() {
+        let text = format!(
+            "replica set {name} may hold commit decisions that others need: let its instances run until they stop"
+        );
+        concerns.push(Concern::new(Urgency::Notice, text));
+    }
+    if let Some((_, refused)) = facts.and_then(|facts| facts.refused.as_ref()) {
+        let text = format!("replica set {name} refused a schema change: {}", refused.message);
+        concerns.push(Concern::new(Urgency::Notice, text));
+    }
+}
+
+/// Says how many more instances have to join before a replica set gets rows, and which failure domains are taken.
+fn waits_for(name: &str, missing: usize, there: &[&Instance]) -> String {
+    let instances = if missing == 1 { "instance" } else { "instances" };
+    let domains = there.iter().flat_map(|instance| &instance.failure_domain.0);
+    let domains: BTreeSet<String> = domains.map(|(key, value)| format!("{key}={value}")).collect();
+    let mut text =
+        format!("replica set {name} gets no rows before {missing} more {instances} join");
+    if !domains.is_empty() {
+        let domains: Vec<String> = domains.into_iter().collect();
+        text += &format!(", in other failure domains than {}", domains.join(", "));
+    }
+    text
+}
+
+fn of_instance(view: &ClusterView<'_>, instance: &Instance, concerns: &mut Vec<Concern>) {
+    let name = &instance.name;
+    let facts = view.instances.get(&instance.id);
+    if !instance.is_online() {
+        let text = format!("instance {name} is {}", instance.current.presence.name());
+        concerns.push(Concern::new(Urgency::Risk, text));
+    } else if let Some(silent) = facts.filter(|facts| !facts.reachable) {
+        let text = format!("instance {name} has been silent for {} s", silent.for_time.as_secs());
+        concerns.push(Concern::new(Urgency::Risk, text));
+    }
+    if let Some(memory) = facts.map(|facts| facts.memory).filter(|memory| memory.limit > 0) {
+        let percent = memory.held.saturating_mul(100) / memory.limit;
+        if percent >= MEMORY_PERCENT_MAX {
+            let text =
+                format!("instance {name} uses {percent} % of its memory and takes no new rows");
+            concerns.push(Concern::new(Urgency::Outage, text));
+        }
+    }
+    let is_voter = view.part(instance.replicaset, instance.id) == Some(Part::Voter);
+    let lag = view.lag(instance.replicaset, instance.id).unwrap_or(0);
+    if instance.is_online()
+        && is_voter
+        && lag > view.ring.config_number(parameters::CATCH_UP_LAG_MAX)
+    {
+        let text = format!("instance {name} is {lag} log entries behind its leader");
+        concerns.push(Concern::new(Urgency::Notice, text));
+    }
+}
+
+/// What is to be said of sessions. `now`: microseconds since 2000.
+pub fn of_sessions(activity: &Activity, now: i64) -> Vec<Concern> {
+    let mut concerns = Vec::new();
+    for session in super::sessions::long_running(activity, now) {
+        let (pid, seconds, blocks) = (session.pid, session.seconds, session.blocks);
+        let is_idle = session.state != BackendState::Active;
+        if blocks > 0 && seconds >= BLOCKING_SECONDS_MAX {
+            let text = format!(
+                "session {pid} has run for {seconds} s and keeps {blocks} waiting; SELECT \
+                 pg_terminate_backend({pid}) ends it"
+            );
+            concerns.push(Concern::new(Urgency::Risk, text));
+        } else if is_idle && seconds >= IDLE_SECONDS_MAX {
+            let text = format!("session {pid} has had a transaction open for {seconds} s");
+            concerns.push(Concern::new(Urgency::Notice, text));
+        }
+    }
+    concerns.sort();
+    concerns
+}

@@ -1,0 +1,133 @@
+//! `basalt status`: the cluster on one screen.
+
+use basalt_base::{GroupId, InstanceId};
+use basalt_runtime::memory::MemoryUse;
+
+use super::ClusterView;
+use super::alerts::{self, Concern};
+use super::table::Table;
+use crate::topology::{Instance, Replicaset, ReplicasetState};
+
+/// The cluster in four parts: a summary, what needs attention, replica sets, instances. Ends with a newline.
+pub fn status_text(view: &ClusterView<'_>) -> String {
+    let Some(cluster) = &view.ring.cluster else {
+        return "no cluster yet\n".into();
+    };
+    let instances = view.ring.instances.values().filter(|i| i.is_member());
+    let online = instances.clone().filter(|i| i.is_online()).count();
+    let total = instances.count();
+    let mut out = format!("cluster      {} ({})\n", cluster.name, cluster.uuid);
+    let mut line = |label: &str, text: String| out.push_str(&format!("{label:<12} {text}\n"));
+    line("version", cluster.version.to_string());
+    let is_led = view.groups.get(&GroupId::RING).is_none_or(|facts| facts.leader.is_some());
+    let when = if is_led { "" } else { " when the ring was last led" };
+    line("instances", format!("{online} of {total} online{when}"));
+    line("ring", ring(view));
+    line("schema", schema(view));
+    let concerns = alerts::of_cluster(view);
+    format!("{out}\n{}\n{}\n{}", needs(&concerns), replicasets(view), instance_table(view))
+}
+
+fn needs(concerns: &[Concern]) -> String {
+    if concerns.is_empty() {
+        return "Nothing needs attention.\n".to_owned();
+    }
+    let line = |concern: &Concern| format!("  {:<7} {}\n", concern.urgency.name(), concern.text);
+    let lines: String = concerns.iter().map(line).collect();
+    format!("Needs attention:\n{lines}")
+}
+
+/// `1500`, or `900 → 1000` while buckets move.
+fn buckets(view: &ClusterView<'_>, set: &Replicaset) -> String {
+    let (has, wanted) = (view.bucket_count(set.id), view.bucket_share(set));
+    if has == wanted { has.to_string() } else { format!("{has} → {wanted}") }
+}
+
+fn ring(view: &ClusterView<'_>) -> String {
+    let Some(facts) = view.groups.get(&GroupId::RING) else {
+        return format!("applied {}", view.ring.applied);
+    };
+    let voters: Vec<String> = facts.voters.iter().map(|id| name(view, *id)).collect();
+    let leader = facts.leader.map_or("nobody".to_owned(), |id| name(view, id));
+    format!("{leader} leads, voters {}", voters.join(" "))
+}
+
+fn schema(view: &ClusterView<'_>) -> String {
+    let tables = view.ring.catalog.tables.len();
+    let text = format!("{tables} tables, catalog version {}", view.ring.catalog.version);
+    match &view.ring.ddl.pending {
+        Some(pending) => format!(
+            "{text}, in progress: {} ({} waiting)",
+            pending.change.op,
+            view.ring.ddl.queue.len()
+        ),
+        None => text,
+    }
+}
+
+fn name(view: &ClusterView<'_>, id: InstanceId) -> String {
+    view.ring.instances.get(&id).map_or_else(|| format!("#{id}"), |i| i.name.clone())
+}
+
+fn replicasets(view: &ClusterView<'_>) -> String {
+    let mut table = Table::new(&["REPLICA SET", "TIER", "STATE", "LEADER", "ONLINE", "BUCKETS"]);
+    for set in view.ring.replicasets.values().filter(|set| set.state != ReplicasetState::Expelled) {
+        let factor = view.ring.tiers.get(&set.tier).map_or(0, |t| t.replication_factor);
+        let online = view.ring.members(set.id).filter(|i| i.is_online()).count();
+        table.row(vec![
+            set.name.clone(),
+            set.tier.clone(),
+            set.shown_state().to_owned(),
+            view.leader(set.id).map_or(String::new(), |id| name(view, id)),
+            format!("{online}/{factor}"),
+            buckets(view, set),
+        ]);
+    }
+    table.render()
+}
+
+fn instance_table(view: &ClusterView<'_>) -> String {
+    let mut table = Table::new(&[
+        "INSTANCE",
+        "STATE",
+        "REPLICA SET",
+        "ROLE",
+        "RING",
+        "LAG",
+        "MEMORY",
+        "FAILURE DOMAIN",
+        "ADDRESS",
+        "UUID",
+    ]);
+    for instance in view.ring.instances.values().filter(|instance| instance.is_member()) {
+        table.row(instance_row(view, instance));
+    }
+    table.render()
+}
+
+/// The share of the limit that is in use.
+fn memory(used: MemoryUse) -> String {
+    let percent = used.held.saturating_mul(100).checked_div(used.limit);
+    percent.map_or(String::new(), |percent| format!("{percent} %"))
+}
+
+fn instance_row(view: &ClusterView<'_>, i: &Instance) -> Vec<String> {
+    let (current, target) = (i.current.presence.name(), i.target.presence.name());
+    let state =
+        if current == target { current.to_owned() } else { format!("{current}→{target}") };
+    let part = |group| view.part(group, i.id).map_or(String::new(), |p| p.name().to_owned());
+    let domain: Vec<String> = i.failure_domain.0.iter().map(|(k, v)| format!("{k}={v}")).collect();
+    let set = view.ring.replicasets.get(&i.replicaset);
+    vec![
+        i.name.clone(),
+        state,
+        set.map_or(String::new(), |s| s.name.clone()),
+        part(i.replicaset),
+        part(GroupId::RING),
+        view.lag(i.replicaset, i.id).map_or(String::new(), |lag| lag.to_string()),
+        view.instances.get(&i.id).map_or(String::new(), |facts| memory(facts.memory)),
+        domain.join(","),
+        i.endpoints.peer.clone(),
+        i.uuid.to_string(),
+    ]
+}

@@ -1,0 +1,211 @@
+//! Golden pages: the status table, the JSON, the metrics.
+
+use std::time::Duration;
+
+use basalt_base::{SqlState, TableId, TransactionId, UserId};
+use basalt_runtime::memory::MemoryUse;
+
+use super::metrics::{GroupMetrics, TableMetrics, render};
+use super::*;
+use crate::RingEntry;
+use crate::activity::{Activity, Backend, BackendState, Load, Wait, WaitEvent, WantedLock};
+use crate::governor::GroupFacts;
+use crate::placement::parse_failure_domain;
+use crate::testing::{apply, cluster, join, join_request, set_online};
+
+struct Sample {
+    ring: RingState,
+    instances: BTreeMap<InstanceId, InstanceFacts>,
+    groups: BTreeMap<GroupId, GroupFacts>,
+}
+
+fn sample() -> Sample {
+    let mut ring = cluster(3, "dc=a");
+    for (k, dc) in [(2, "dc=b"), (3, "dc=c")] {
+        let domain = parse_failure_domain(dc).unwrap();
+        join(&mut ring, &join_request(k, "default", domain)).unwrap();
+    }
+    set_online(&mut ring, InstanceId(1));
+    set_online(&mut ring, InstanceId(2));
+    let facts = |learners: &[u64]| GroupFacts {
+        leader: Some(InstanceId(2)),
+        voters: [InstanceId(1), InstanceId(2)].into(),
+        learners: learners.iter().map(|id| InstanceId(*id)).collect(),
+        lag: [(InstanceId(1), 4), (InstanceId(3), 1_200)].into(),
+        ..GroupFacts::default()
+    };
+    let memory = MemoryUse { limit: 1 << 30, counted: 700, held: 800, resident: 900 };
+    let reachable = InstanceFacts { reachable: true, for_time: Duration::from_secs(1), memory };
+    Sample {
+        ring,
+        instances: [(InstanceId(1), reachable)].into(),
+        groups: [(GroupId::RING, facts(&[])), (GroupId(1), facts(&[3]))].into(),
+    }
+}
+
+impl Sample {
+    fn view(&self) -> ClusterView<'_> {
+        ClusterView { ring: &self.ring, instances: &self.instances, groups: &self.groups }
+    }
+}
+
+#[test]
+fn status_fits_on_a_screen() {
+    let text = status_text(&sample().view());
+    assert_eq!(text, include_str!("golden/status.txt"), "\n--- got ---\n{text}");
+}
+
+#[test]
+fn status_says_what_it_does_not_know() {
+    let sample = sample();
+    let (instances, groups) = (BTreeMap::new(), BTreeMap::new());
+    let view = ClusterView { ring: &sample.ring, instances: &instances, groups: &groups };
+    let text = status_text(&view);
+    assert!(text.contains("default_1_1  Online   default_1    -     -     -"), "{text}");
+    let empty = RingState::new();
+    let view = ClusterView { ring: &empty, instances: &instances, groups: &groups };
+    assert_eq!(status_text(&view), "no cluster yet\n");
+    assert!(cluster_json(&view).contains("\"name\":null"));
+}
+
+#[test]
+fn the_cluster_is_json() {
+    let value: serde_json::Value = serde_json::from_str(&cluster_json(&sample().view())).unwrap();
+    let text = serde_json::to_string_pretty(&value).unwrap() + "\n";
+    assert_eq!(text, include_str!("golden/cluster.json"), "\n--- got ---\n{text}");
+}
+
+#[test]
+fn a_set_whose_leader_is_gone_has_none_whoever_the_ring_recorded() {
+    let mut sample = sample();
+    let leader = |sample: &Sample| {
+        let value: serde_json::Value = serde_json::from_str(&cluster_json(&sample.view())).unwrap();
+        value["tiers"][0]["replicasets"][0]["leader"].clone()
+    };
+    let master = Some(InstanceId(1));
+    let recorded =
+        RingEntry::SetReplicasetMaster { id: GroupId(1), current: master, target: master };
+    apply(&mut sample.ring, recorded).unwrap();
+    assert_eq!(leader(&sample), 2);
+    sample.groups.get_mut(&GroupId(1)).unwrap().leader = None;
+    assert_eq!(leader(&sample), serde_json::Value::Null);
+    sample.groups.remove(&GroupId(1));
+    assert_eq!(leader(&sample), 1);
+}
+
+#[test]
+fn the_worst_is_told_first_and_a_healthy_cluster_needs_nothing() {
+    let mut sample = sample();
+    set_online(&mut sample.ring, InstanceId(3));
+    assert_eq!(alerts::of_cluster(&sample.view()), []);
+    sample.groups.get_mut(&GroupId(1)).unwrap().leader = None;
+    let silent = sample.instances.get_mut(&InstanceId(1)).unwrap();
+    silent.reachable = false;
+    silent.memory.held = silent.memory.limit / 10 * 9;
+    let concerns = alerts::of_cluster(&sample.view());
+    let told: Vec<_> = concerns.iter().map(|c| (c.urgency.name(), c.text.as_str())).collect();
+    assert_eq!(
+        told,
+        [
+            ("outage", "instance default_1_1 uses 89 % of its memory and takes no new rows"),
+            ("outage", "replica set default_1 has no leader: nobody can use its 3000 buckets"),
+            ("risk", "instance default_1_1 has been silent for 1 s"),
+        ]
+    );
+}
+
+#[test]
+fn a_replica_set_that_waits_for_instances_elsewhere_says_so() {
+    let mut ring = cluster(3, "dc=a");
+    let domain = parse_failure_domain("dc=a").unwrap();
+    join(&mut ring, &join_request(2, "default", domain)).unwrap();
+    let ids = [1, 2].map(InstanceId);
+    ids.iter().for_each(|id| set_online(&mut ring, *id));
+    let notices = |ring: &RingState| {
+        let view = ClusterView { ring, instances: &BTreeMap::new(), groups: &BTreeMap::new() };
+        let all = alerts::of_cluster(&view).into_iter();
+        all.filter(|c| c.urgency.name() == "notice").map(|c| c.text).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        notices(&ring),
+        [
+            "replica set default_2 gets no rows before 2 more instances join, in other failure domains than DC=a"
+        ]
+    );
+}
+
+#[test]
+fn a_session_that_keeps_others_waiting_is_shown_without_what_it_says() {
+    let transaction = |number| TransactionId { instance: InstanceId(1), number };
+    let backend = Backend {
+        pid: 10,
+        user: UserId(1),
+        application_name: "secret".into(),
+        client: None,
+        started: 0,
+        state: BackendState::IdleInTransaction,
+        state_changed: 0,
+        waits_for: None,
+        query: "secret".into(),
+        query_started: Some(0),
+        transaction: Some(transaction(1)),
+        transaction_started: Some(0),
+        copy: None,
+    };
+    let (own, table, blockers) = (transaction(2), TableId(16_384), vec![transaction(1)]);
+    let lock = Some(WantedLock { transaction: own, table, blockers });
+    let wait = Wait { pid: 20, event: WaitEvent::TransactionEnd, since: 0, lock };
+    let load = Load { statements: 50, mean_us: 80, p99_us: 200 };
+    let activity = Activity {
+        backends: vec![backend],
+        waits: vec![wait],
+        loads: [(InstanceId(1), vec![load])].into(),
+        ..Activity::default()
+    };
+    assert_eq!(
+        activity_json(&activity, 61_000_000),
+        r#"{"sessions":1,"active":0,"attention":[{"urgency":"risk","text":"session 10 has run for 61 s and keeps 1 waiting; SELECT pg_terminate_backend(10) ends it"}],"long_running":[{"pid":10,"state":"idle in transaction","seconds":61,"blocks":1}],"load_seconds":5,"load":{"1":{"statements":[50],"mean_us":[80],"p99_us":[200]}}}"#
+    );
+}
+
+#[test]
+fn metrics_are_prometheus_text() {
+    let mut metrics = Metrics {
+        uptime_seconds: 60,
+        connections_opened: 3,
+        connections_closed: 1,
+        statements: 7,
+        ..Metrics::default()
+    };
+    metrics.errors.insert(SqlState::SerializationFailure, 2);
+    for us in [5, 10, 11, 1_500_000, 20_000_000] {
+        metrics.statement_time.observe(Duration::from_micros(us));
+    }
+    let group =
+        GroupMetrics { term: 3, committed_index: 9, applied_index: 9, ..Default::default() };
+    metrics.groups.insert(GroupId(1), group);
+    metrics.tables.insert("od\"d".into(), TableMetrics { rows: 1, bytes: 100 });
+    let text = render(&metrics);
+    assert_eq!(text, include_str!("golden/metrics.txt"), "\n--- got ---\n{text}");
+}
+
+/// Every line is a comment or `name{labels} number`, and each name is announced once, before use.
+#[test]
+fn every_metric_is_announced_before_it_is_used() {
+    let text = render(&Metrics::default());
+    let mut announced = std::collections::BTreeSet::new();
+    for line in text.lines() {
+        if let Some(rest) = line.strip_prefix("# TYPE ") {
+            let name = rest.split(' ').next().unwrap();
+            assert!(announced.insert(name.to_owned()), "{name} announced twice");
+        } else if !line.starts_with('#') {
+            let name = line.split(['{', ' ']).next().unwrap();
+            let base = ["_bucket", "_sum", "_count"].iter().find_map(|s| name.strip_suffix(s));
+            assert!(
+                announced.contains(name) || base.is_some_and(|b| announced.contains(b)),
+                "{line}"
+            );
+            assert!(line.rsplit(' ').next().unwrap().parse::<f64>().is_ok(), "{line}");
+        }
+    }
+}

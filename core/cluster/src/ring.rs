@@ -1,0 +1,941 @@
+//! The ring's state machine: what its log, applied in order, adds up to.
+//!
+//! [`RingState::apply`] runs on every instance, only for committed entries, so nothing is ever
+//! undone. It reads the state and the entry and nothing else, and it iterates in key order, so the
+//! same log gives the same state, byte for byte ([`RingState::hash`]).
+//!
+//! An entry that lost a race — the name was taken meanwhile, the user is gone — is *rejected*: apply
+//! returns an error, the state stays as it was except for `applied`, and every replica agrees. The
+//! proposer passes the error on. An entry that changes nothing is [`Applied::Nothing`], so that
+//! proposing one twice is harmless.
+//!
+//! Snapshot: format byte, then the fields of [`RingState`] in order, see the end of this file.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
+use basalt_base::{
+    BucketId, CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, UserId,
+    Wire,
+};
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::{
+    DdlRequest, DdlResult, DdlState, PendingDdl, QueuedDdl, Resolver, SchemaChange, SchemaOp,
+};
+use basalt_catalog::roles::{
+    ADMIN, DefaultAcl, Grant, GrantedBy, Object, Privilege, Secret, User, UserChange,
+};
+use basalt_catalog::tier::Tier;
+use basalt_runtime::Wall;
+use basalt_types::schema::{Distribution, TableDef, TableRef};
+use bytes::Bytes;
+
+use super::entry::{Bootstrap, CreateUser, RingEntry};
+use super::placement;
+use crate::parameters;
+use crate::topology::{
+    BucketRange, Cluster, FormatVersion, Instance, InstanceSeed, Presence, PresenceAt, Replicaset,
+    ReplicasetSeed, ReplicasetState,
+};
+
+/// What an applied entry did.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Applied {
+    Done,
+    /// It was so already; the text is a notice for the client, or empty.
+    Nothing(String),
+    /// The schema change is in progress or in the queue: ask [`DdlState::status`] for this ticket.
+    Ddl(LogIndex),
+    User(UserId),
+}
+
+/// What apply returns: an error is a deterministic rejection.
+pub type ApplyOutcome = SqlResult<Applied>;
+
+/// The tier of the bucket that has the rows of global tables.
+const NO_TIER: &str = "";
+
+/// The state of the cluster after entry `applied`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RingState {
+    /// The last entry applied.
+    pub applied: LogIndex,
+    /// `None` before the Bootstrap entry.
+    pub cluster: Option<Cluster>,
+    pub tiers: BTreeMap<String, Tier>,
+    pub replicasets: BTreeMap<GroupId, Replicaset>,
+    /// Expelled ones stay, so that no id and no data directory comes back.
+    pub instances: BTreeMap<InstanceId, Instance>,
+    /// Owner of each bucket, by tier and first bucket of a run; runs do not overlap and leave no gap. That of global
+    /// tables belongs to no tier ([`NO_TIER`]); until it moves it is where the cluster began, and not listed.
+    pub buckets: BTreeMap<(String, u16), BucketRange>,
+    /// The replica sets to which each giver may be moving buckets. They may hold the only copy of rows before `buckets`
+    /// names them. The number is the `order` of the [`RingEntry::SetTakers`] that is in force.
+    pub takers: BTreeMap<GroupId, (u64, Vec<GroupId>)>,
+    pub catalog: Arc<Catalog>,
+    pub ddl: DdlState,
+    /// Parameters that differ from their defaults, by name and tier (empty: all).
+    pub config: BTreeMap<(String, String), String>,
+    /// `None` in a cluster that an instance of format 1 founded.
+    pub secret: Option<Secret>,
+}
+
+impl RingState {
+    pub fn new() -> RingState {
+        RingState::default()
+    }
+
+    /// The id the next instance gets.
+    pub fn next_instance_id(&self) -> InstanceId {
+        InstanceId(self.instances.keys().next_back().map_or(1, |id| id.0 + 1))
+    }
+
+    /// The id the next replica set gets.
+    pub fn next_group_id(&self) -> GroupId {
+        GroupId(self.replicasets.keys().next_back().map_or(1, |id| id.0 + 1))
+    }
+
+    /// Whether an instance is the only member of its replica set that can have all rows: others may still be fetching
+    /// them.
+    pub fn has_only_copy(&self, id: InstanceId) -> bool {
+        let Some(own) = self.instances.get(&id) else { return false };
+        let others = || self.members(own.replicaset).filter(|other| other.id != id);
+        others().next().is_none()
+            || own.has_been_online() && !others().any(Instance::has_been_online)
+    }
+
+    /// Instances of a replica set that nobody has asked to remove, by id.
+    pub fn members(&self, set: GroupId) -> impl Iterator<Item = &Instance> {
+        self.instances.values().filter(move |i| i.replicaset == set && i.is_member())
+    }
+
+    pub fn instance_by_name(&self, name: &str) -> Option<&Instance> {
+        let named = || self.instances.values().filter(|i| i.name == name);
+        named().find(|i| i.is_member()).or_else(|| named().next())
+    }
+
+    pub fn replicaset_by_name(&self, name: &str) -> Option<&Replicaset> {
+        self.replicasets.values().find(|set| set.name == name)
+    }
+
+    /// The replica set that owns a bucket of a tier, as far as the ring knows.
+    pub fn bucket_owner(&self, tier: &str, bucket: u16) -> Option<GroupId> {
+        let (_, range) = self
+            .buckets
+            .range((tier.to_owned(), 0)..=(tier.to_owned(), bucket))
+            .next_back()
+            .filter(|((name, _), range)| name == tier && range.last >= bucket)?;
+        Some(range.owner)
+    }
+
+    /// How many buckets the rows of a table are spread over.
+    pub fn bucket_count(&self, table: &TableDef) -> u16 {
+        match &table.distribution {
+            Distribution::Global => 1,
+            Distribution::Sharded { tier, .. } => {
+                self.tiers.get(tier).map_or(1, |tier| tier.bucket_count.max(1))
+            }
+        }
+    }
+
+    /// Buckets of the default tier.
+    pub fn default_bucket_count(&self) -> u16 {
+        self.tiers.values().find(|tier| tier.is_default).map_or(0, |tier| tier.bucket_count)
+    }
+
+    /// Whether a replica set may have rows: the map learns late of buckets that have moved.
+    pub fn owns_buckets(&self, set: GroupId) -> bool {
+        self.global_owner() == set
+            || self.buckets.values().any(|range| range.owner == set)
+            || self.takers.values().any(|(_, takers)| takers.contains(&set))
+    }
+
+    /// Whether a replica set's last instance is being expelled, and the set has not ended yet.
+    pub fn is_ending(&self, set: GroupId) -> bool {
+        let had_instances = self.replicasets.get(&set).is_some_and(|s| s.founder.is_some());
+        had_instances && self.members(set).next().is_none() && !self.has_ended(set)
+    }
+
+    /// Whether a replica set is [`ReplicasetState::Expelled`].
+    pub fn has_ended(&self, set: GroupId) -> bool {
+        self.replicasets.get(&set).is_some_and(|s| s.state == ReplicasetState::Expelled)
+    }
+
+    /// The replica sets that may have rows of buckets which this one gives away.
+    pub fn takers_of(&self, giver: GroupId) -> &[GroupId] {
+        self.takers.get(&giver).map_or(&[], |(_, takers)| takers)
+    }
+
+    /// The replica set with the rows of global tables.
+    pub fn global_owner(&self) -> GroupId {
+        let listed = self.buckets.get(&(NO_TIER.to_owned(), BucketId::GLOBAL.0));
+        listed.map_or(GroupId::FIRST, |range| range.owner)
+    }
+
+    /// Runs of buckets with the rows of sharded tables: tier, first bucket, and who has them up to which.
+    pub fn sharded_buckets(&self) -> impl Iterator<Item = (&str, u16, BucketRange)> {
+        let runs =
+            self.buckets.iter().map(|((tier, first), range)| (tier.as_str(), *first, *range));
+        runs.filter(|(tier, ..)| *tier != NO_TIER)
+    }
+
+    /// The value of a cluster parameter, or of a tier's where it has its own.
+    pub fn config_value(&self, key: &str, tier: &str) -> SqlResult<String> {
+        let parameter = parameters::find(key)?;
+        let own = self.config.get(&(key.to_owned(), tier.to_owned()));
+        let value = own.or_else(|| self.config.get(&(key.to_owned(), String::new())));
+        Ok(value.cloned().unwrap_or_else(|| parameter.default.to_owned()))
+    }
+
+    /// A numeric cluster parameter. `key` must be one of [`config::PARAMETERS`].
+    pub fn config_number(&self, key: &str) -> u64 {
+        let value = self.config_value(key, "").expect("a parameter of this build");
+        value.parse().expect("values are checked when they are set")
+    }
+
+    /// A boolean cluster parameter. `key` must be one of [`config::PARAMETERS`].
+    pub fn config_bool(&self, key: &str) -> bool {
+        self.config_value(key, "").expect("a parameter of this build") == "true"
+    }
+
+    /// The tables as shards have them once they are at `schema_version`: without what is pending.
+    pub fn committed_tables(&self) -> Vec<TableRef> {
+        let creating = self.ddl.pending.as_ref().and_then(|p| match &p.change.op {
+            SchemaOp::CreateTable(table) => Some(table.id),
+            _ => None,
+        });
+        let tables = self.catalog.tables.iter().filter(|t| Some(t.id) != creating);
+        tables.map(|t| Arc::new(TableDef { operable: true, ..TableDef::clone(t) })).collect()
+    }
+
+    /// Applies the committed entry at `index`, which follows `applied`.
+    pub fn apply(&mut self, index: LogIndex, entry: &RingEntry) -> ApplyOutcome {
+        assert!(index > self.applied, "entry {index} applied after {}", self.applied);
+        self.applied = index;
+        if self.cluster.is_none() && !matches!(entry, RingEntry::Bootstrap(..)) {
+            return Err(conflict("there is no cluster yet"));
+        }
+        match entry {
+            RingEntry::Bootstrap(bootstrap, secret) => self.bootstrap(bootstrap, secret.clone()),
+            RingEntry::AddReplicaset(seed) => self.add_replicaset(seed),
+            RingEntry::AddInstance { seed, at } => self.add_instance(seed, *at),
+            RingEntry::UpdateInstance { .. } => self.update_instance(entry),
+            RingEntry::SetInstanceState { id, current, target, reason, at } => {
+                self.set_instance_state(*id, *current, *target, reason, *at)
+            }
+            RingEntry::Expel { id, force, at } => self.expel(*id, *force, *at),
+            RingEntry::ExpelReplicaset { id } => self.expel_replicaset(*id),
+            RingEntry::SetReplicasetMaster { id, current, target } => {
+                self.set_master(*id, *current, *target)
+            }
+            RingEntry::SetReplicasetState { id, state, weight } => {
+                let set = self.replicaset_mut(*id)?;
+                let before = (set.state, set.weight);
+                (set.state, set.weight) = (*state, *weight);
+                if *state == ReplicasetState::Expelled {
+                    self.takers.remove(id);
+                }
+                Ok(done_if(before != (*state, *weight)))
+            }
+            RingEntry::DdlPrepare { by, request } => self.ddl_prepare(index, *by, request),
+            RingEntry::DdlCommit { version } => self.ddl_commit(*version),
+            RingEntry::DdlAbort { version, error } => self.ddl_abort(*version, error),
+            RingEntry::CreateUser(create) => self.create_user(create, false, &[]),
+            RingEntry::CreateUserWith { create, superuser, rights } => {
+                self.create_user(create, *superuser, rights)
+            }
+            RingEntry::AlterUser { id, change } => self.alter_user(*id, change),
+            RingEntry::DropUser { id } => self.drop_user(*id),
+            RingEntry::Grant { grantor, grant } => self.grant(*grantor, grant),
+            RingEntry::Revoke { grant } => self.revoke(grant),
+            RingEntry::SetConfig { key, tier, value } => {
+                self.set_config(key, tier, value.as_deref())
+            }
+            RingEntry::SetClusterVersion { version } => self.set_cluster_version(*version),
+            RingEntry::SetBucketOwner { first, last, owner } => {
+                self.set_bucket_owner(*first, *last, *owner)
+            }
+            RingEntry::SetTakers { giver, order, takers } => {
+                self.set_takers(*giver, *order, takers)
+            }
+        }
+    }
+
+    fn bootstrap(&mut self, bootstrap: &Bootstrap, secret: Option<Secret>) -> ApplyOutcome {
+        if let Some(cluster) = &self.cluster {
+            return Err(conflict(format!("cluster \"{}\" exists already", cluster.name)));
+        }
+        let mut tiers = bootstrap.tiers.clone();
+        placement::check_tiers(&mut tiers)?;
+        if tiers.iter().all(|t| t.name != bootstrap.replicaset.tier) {
+            return Err(SqlError::new(
+                SqlState::InvalidParameterValue,
+                format!("tier \"{}\" is not described", bootstrap.replicaset.tier),
+            ));
+        }
+        let mut state = RingState { applied: self.applied, secret, ..RingState::default() };
+        state.cluster = Some(Cluster {
+            uuid: bootstrap.cluster_uuid,
+            name: bootstrap.cluster_name.clone(),
+            version: bootstrap.version,
+        });
+        state.tiers = tiers.into_iter().map(|t| (t.name.clone(), t)).collect();
+        state.add_replicaset(&bootstrap.replicaset)?;
+        state.add_instance(&bootstrap.instance, bootstrap.at)?;
+        if bootstrap.admin.is_some() {
+            state.alter_user(ADMIN, &UserChange::Password(bootstrap.admin.clone()))?;
+        }
+        *self = state;
+        Ok(Applied::Done)
+    }
+
+    /// Neighbours with one owner are one range.
+    fn set_bucket_owner(&mut self, first: u16, last: u16, owner: GroupId) -> ApplyOutcome {
+        self.replicaset_mut(owner)?;
+        if (first, last) == (BucketId::GLOBAL.0, BucketId::GLOBAL.0) {
+            let is_new = self.global_owner() != owner;
+            self.buckets.insert((NO_TIER.to_owned(), first), BucketRange { last, owner });
+            return Ok(done_if(is_new));
+        }
+        let Some(tier) = self.tiers.values().find(|tier| tier.is_default) else {
+            return Err(conflict("no tier is the default"));
+        };
+        let (name, count) = (tier.name.clone(), tier.bucket_count);
+        if first == 0 || first > last || last > count {
+            return Err(conflict(format!("there are no buckets {first} to {last}")));
+        }
+        let old: Vec<(u16, BucketRange)> = self
+            .buckets
+            .iter()
+            .filter(|((tier, _), _)| *tier == name)
+            .map(|((_, first), range)| (*first, *range))
+            .collect();
+        let before = old.iter().map(|(from, r)| (*from, r.last.min(first - 1), r.owner));
+        let after = old.iter().map(|(from, r)| ((*from).max(last + 1), r.last, r.owner));
+        let runs = before.chain([(first, last, owner)]).chain(after);
+        let mut new: Vec<(u16, BucketRange)> = Vec::new();
+        for (first, last, owner) in runs.filter(|(first, last, _)| first <= last) {
+            match new.last_mut() {
+                Some((_, range)) if range.owner == owner => range.last = last,
+                _ => new.push((first, BucketRange { last, owner })),
+            }
+        }
+        let is_new = old != new;
+        self.buckets.retain(|(tier, _), _| *tier != name);
+        self.buckets.extend(new.into_iter().map(|(first, range)| ((name.clone(), first), range)));
+        Ok(done_if(is_new))
+    }
+
+    fn set_takers(&mut self, giver: GroupId, order: u64, takers: &[GroupId]) -> ApplyOutcome {
+        let has_no_members = |set: &GroupId| self.members(*set).next().is_none();
+        if let Some(set) = takers.iter().chain([&giver]).find(|set| has_no_members(set)) {
+            return Err(conflict(format!("replica set {set} has no instances")));
+        }
+        let is_news = self.takers.get(&giver).is_none_or(|(known, _)| order > *known);
+        if is_news {
+            self.takers.insert(giver, (order, takers.to_vec()));
+        }
+        Ok(done_if(is_news))
+    }
+
+    fn add_replicaset(&mut self, seed: &ReplicasetSeed) -> ApplyOutcome {
+        if seed.id < self.next_group_id() || seed.id == GroupId::RING {
+            return Err(conflict(format!("replica set id {} is taken", seed.id)));
+        }
+        if self.replicaset_by_name(&seed.name).is_some() {
+            return Err(conflict(format!("replica set \"{}\" exists already", seed.name)));
+        }
+        let Some(tier) = self.tiers.get(&seed.tier) else {
+            return Err(conflict(format!("tier \"{}\" does not exist", seed.tier)));
+        };
+        if tier.bucket_count > 0 && !self.buckets.keys().any(|(name, _)| *name == tier.name) {
+            let range = BucketRange { last: tier.bucket_count, owner: seed.id };
+            self.buckets.insert((tier.name.clone(), 1), range);
+        }
+        self.replicasets.insert(seed.id, Replicaset::new(seed.clone()));
+        Ok(Applied::Done)
+    }
+
+    fn add_instance(&mut self, seed: &InstanceSeed, at: Wall) -> ApplyOutcome {
+        if seed.id < self.next_instance_id() {
+            return Err(conflict(format!("instance id {} is taken", seed.id)));
+        }
+        let twin = |i: &&Instance| i.uuid == seed.uuid || (i.is_member() && i.name == seed.name);
+        if let Some(twin) = self.instances.values().find(twin) {
+            return Err(conflict(format!("instance {} ({}) exists already", twin.name, twin.uuid)));
+        }
+        let count = self.members(seed.replicaset).count();
+        let Some(set) = self.replicasets.get_mut(&seed.replicaset) else {
+            return Err(conflict(format!("replica set {} does not exist", seed.replicaset)));
+        };
+        let factor = self.tiers.get(&set.tier).map_or(0, |t| usize::from(t.replication_factor));
+        let is_closed =
+            set.state == ReplicasetState::Expelled || (set.founder.is_some() && count == 0);
+        if count >= factor || is_closed {
+            return Err(conflict(format!("replica set \"{}\" takes no more instances", set.name)));
+        }
+        set.founder.get_or_insert(seed.id);
+        let tier = set.tier.clone();
+        self.instances.insert(seed.id, Instance::new(seed.clone(), tier, at));
+        Ok(Applied::Done)
+    }
+
+    fn update_instance(&mut self, entry: &RingEntry) -> ApplyOutcome {
+        let RingEntry::UpdateInstance { id, endpoints, failure_domain, version, format_version } =
+            entry
+        else {
+            return Err(SqlError::internal("not an UpdateInstance"));
+        };
+        let written = self.cluster.as_ref().map_or(0, |c| c.version);
+        if *format_version < written {
+            return Err(conflict(format!("the cluster writes format {written} by now")));
+        }
+        let instance = self.member_mut(*id)?;
+        let before = instance.clone();
+        instance.endpoints.clone_from(endpoints);
+        instance.failure_domain.clone_from(failure_domain);
+        instance.version.clone_from(version);
+        instance.format_version = *format_version;
+        Ok(done_if(*instance != before))
+    }
+
+    pub(super) fn set_instance_state(
+        &mut self,
+        id: InstanceId,
+        current: Option<Presence>,
+        target: Option<Presence>,
+        reason: &str,
+        at: Wall,
+    ) -> ApplyOutcome {
+        let instance = self.instance_mut(id)?;
+        let before = (instance.current, instance.target);
+        if instance.current.presence == Presence::Expelled {
+            return Err(conflict(format!("instance {} is expelled", instance.name)));
+        }
+        if !instance.is_member() && target.is_some_and(|t| t != Presence::Expelled) {
+            return Err(conflict(format!("instance {} is being expelled", instance.name)));
+        }
+        if let Some(presence) = target.filter(|t| *t != instance.target.presence) {
+            let again = u64::from(presence == Presence::Online);
+            let incarnation = instance.target.incarnation + again;
+            instance.target = PresenceAt { presence, incarnation };
+            reason.clone_into(&mut instance.target_reason);
+            instance.target_changed = at;
+        }
+        if let Some(presence) = current {
+            // One that goes before it was Online has never had the rows.
+            let reached =
+                if presence == Presence::Online { instance.target } else { instance.current };
+            instance.current = PresenceAt { presence, incarnation: reached.incarnation };
+        }
+        Ok(done_if((instance.current, instance.target) != before))
+    }
+
+    fn expel(&mut self, id: InstanceId, force: bool, at: Wall) -> ApplyOutcome {
+        let instance = self.instance_mut(id)?;
+        if !instance.is_member() {
+            return Ok(Applied::Nothing(format!("instance {} is expelled", instance.name)));
+        }
+        let (name, set, online) =
+            (instance.name.clone(), instance.replicaset, instance.is_online());
+        let (last_of_set, is_alone) = (self.has_only_copy(id), self.members(set).count() == 1);
+        if last_of_set && self.owns_buckets(set) {
+            if !is_alone || !online || !self.can_be_emptied(set) {
+                return Err(SqlError::new(
+                    SqlState::DependentObjectsStillExist,
+                    format!("instance {name} is the last one of a replica set that owns buckets"),
+                )
+                .with_hint("Add another instance to the replica set first."));
+            }
+            self.replicaset_mut(set)?.weight = 0;
+            return Ok(Applied::Nothing(format!(
+                "instance {name} leaves when its replica set has given its buckets to others"
+            )));
+        }
+        if online && !force {
+            return Err(SqlError::new(SqlState::ObjectInUse, format!("instance {name} is Online"))
+                .with_hint(
+                    "Stop it and wait until `basalt status` shows it Offline, or use --force.",
+                ));
+        }
+        if !force && self.owns_buckets(set) && self.has_lost_majority(set) {
+            let message = format!(
+                "the replica set of instance {name} has lost its majority, and cannot change its members without one"
+            );
+            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
+                "Start its stopped instances with their data directories: new instances cannot take their place.",
+            ));
+        }
+        if is_alone {
+            // No buckets are sent there any more.
+            self.replicaset_mut(set)?.weight = 0;
+        }
+        self.set_instance_state(id, None, Some(Presence::Expelled), "expel", at)
+    }
+
+    /// Takes a replica set's weight away. The governor then moves its buckets, and expels its instances after the last one.
+    fn expel_replicaset(&mut self, id: GroupId) -> ApplyOutcome {
+        let set = self.replicaset_mut(id)?;
+        let name = set.name.clone();
+        let refuse = |why: &str, hint: String| {
+            let message = format!("replica set {name} cannot be expelled: {why}");
+            Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(hint))
+        };
+        if set.is_leaving() || set.state == ReplicasetState::Expelled {
+            return Ok(done_if(false));
+        }
+        if set.state == ReplicasetState::NotReady {
+            return refuse("it was never complete", "Expel its instances one by one.".into());
+        }
+        if self.owns_buckets(id) && !self.has_taker(id) {
+            let hint = "Add instances until another replica set is ready.";
+            return refuse("no other one can take its buckets", hint.into());
+        }
+        if self.owns_buckets(id) && !self.config_bool(parameters::MOVE_BUCKETS) {
+            let hint = format!("Run ALTER SYSTEM SET {} = true first.", parameters::MOVE_BUCKETS);
+            return refuse("buckets may not move", hint);
+        }
+        self.replicaset_mut(id)?.weight = 0;
+        Ok(done_if(true))
+    }
+
+    /// Whether at most half of the members that have had a replica set's rows are Online.
+    fn has_lost_majority(&self, set: GroupId) -> bool {
+        let replicas = || self.members(set).filter(|member| member.has_been_online());
+        let offline = replicas().filter(|member| !member.is_online()).count();
+        offline > 0 && 2 * offline >= replicas().count()
+    }
+
+    /// Whether others can take all that a replica set has.
+    fn can_be_emptied(&self, id: GroupId) -> bool {
+        self.config_bool(parameters::MOVE_BUCKETS) && self.has_taker(id)
+    }
+
+    /// Whether a replica set is ready, and so is another one of its tier that stays.
+    fn has_taker(&self, id: GroupId) -> bool {
+        let Some(leaving) = self.replicasets.get(&id) else { return false };
+        let takes = |set: &Replicaset| {
+            set.id != id
+                && set.tier == leaving.tier
+                && set.state == ReplicasetState::Ready
+                && set.weight > 0
+        };
+        leaving.state == ReplicasetState::Ready && self.replicasets.values().any(takes)
+    }
+
+    fn set_master(
+        &mut self,
+        id: GroupId,
+        current: Option<InstanceId>,
+        target: Option<InstanceId>,
+    ) -> ApplyOutcome {
+        for master in [current, target].into_iter().flatten() {
+            if self.instances.get(&master).is_none_or(|i| i.replicaset != id) {
+                return Err(conflict(format!("instance {master} is not of replica set {id}")));
+            }
+        }
+        let set = self.replicaset_mut(id)?;
+        let before = (set.current_master, set.target_master);
+        (set.current_master, set.target_master) = (current, target);
+        Ok(done_if(before != (current, target)))
+    }
+
+    fn ddl_prepare(&mut self, ticket: LogIndex, by: UserId, request: &DdlRequest) -> ApplyOutcome {
+        if self.ddl.pending.is_some() {
+            self.ddl.enqueue(QueuedDdl { ticket, by, request: request.clone() })?;
+        } else {
+            self.start_ddl(ticket, by, request)?;
+        }
+        Ok(Applied::Ddl(ticket))
+    }
+
+    /// Makes a request the pending change; it is finished at once if no shard has anything to do.
+    fn start_ddl(&mut self, ticket: LogIndex, by: UserId, request: &DdlRequest) -> SqlResult<()> {
+        let mut resolver = self.resolver(by);
+        let op = resolver.resolve(request)?;
+        let Resolver { version, next_oid, notices, .. } = resolver;
+        let (op, next) = match op {
+            Some(SchemaOp::Stages(mut stages)) if !stages.is_empty() => {
+                (Some(stages.remove(0)), stages)
+            }
+            op => (op, Vec::new()),
+        };
+        let Some(op) = op else {
+            self.ddl.finish(ticket, DdlResult::Done(notices));
+            return Ok(());
+        };
+        // What is decided cannot be refused any more.
+        self.catalog.check_names([&op].into_iter().chain(&next))?;
+        let previous = self.catalog.schema_version;
+        let catalog = Arc::make_mut(&mut self.catalog);
+        catalog.next_oid = next_oid;
+        catalog.version = version;
+        if !op.concerns_shards() {
+            catalog.apply(&op);
+            self.ddl.finish(ticket, DdlResult::Done(notices));
+            return Ok(());
+        }
+        if let SchemaOp::CreateTable(table) = &op {
+            let table = TableDef { operable: false, ..TableDef::clone(table) };
+            catalog.tables.put(Arc::new(table));
+        }
+        for op in op.each() {
+            if let SchemaOp::DropTable(id) = op {
+                catalog.tables.set_operable(*id, false);
+            }
+        }
+        let change = SchemaChange { previous, version, op };
+        self.ddl.pending = Some(PendingDdl { ticket, by, change, next, notices });
+        Ok(())
+    }
+
+    /// Resolves the next schema change of a user.
+    pub fn resolver(&self, by: UserId) -> Resolver<'_> {
+        let version = CatalogVersion(self.catalog.version.0 + 1);
+        let global_owner = self.global_owner();
+        Resolver {
+            catalog: &self.catalog,
+            tiers: &self.tiers,
+            is_spread: self.buckets.values().any(|range| range.owner != global_owner),
+            has_several_sets: self.replicasets.len() > 1,
+            by,
+            version,
+            next_oid: self.catalog.next_oid,
+            notices: Vec::new(),
+        }
+    }
+
+    /// The pending change, if it is the one of this version.
+    fn take_pending(&mut self, version: CatalogVersion) -> SqlResult<PendingDdl> {
+        match self.ddl.pending.take_if(|p| p.change.version == version) {
+            Some(pending) => Ok(pending),
+            None => Err(conflict(format!("schema change {version} is not in progress"))),
+        }
+    }
+
+    fn ddl_commit(&mut self, version: CatalogVersion) -> ApplyOutcome {
+        let mut pending = self.take_pending(version)?;
+        let catalog = self.bump_catalog();
+        catalog.schema_version = version;
+        catalog.apply(&pending.change.op);
+        if !pending.next.is_empty() {
+            let op = pending.next.remove(0);
+            let change = SchemaChange { previous: version, version: catalog.version, op };
+            self.ddl.pending = Some(PendingDdl { change, ..pending });
+            return Ok(Applied::Done);
+        }
+        self.ddl.finish(pending.ticket, DdlResult::Done(pending.notices));
+        self.start_next_ddl();
+        Ok(Applied::Done)
+    }
+
+    /// Shards that already made the change are told everything anew, under a new version.
+    fn ddl_abort(&mut self, version: CatalogVersion, error: &SqlError) -> ApplyOutcome {
+        let can_abort = self.ddl.pending.as_ref().is_none_or(PendingDdl::can_abort);
+        if !can_abort {
+            return Err(conflict("a shard may have removed rows already: it must go on"));
+        }
+        let pending = self.take_pending(version)?;
+        let catalog = self.bump_catalog();
+        catalog.schema_version = catalog.version;
+        match &pending.change.op {
+            SchemaOp::CreateTable(table) => catalog.tables.remove(table.id),
+            SchemaOp::CheckRows(check) => {
+                let tables = check.without(&catalog.tables, catalog.version);
+                tables.into_iter().for_each(|table| catalog.apply(&SchemaOp::AlterTable(table)));
+            }
+            _ => {}
+        }
+        self.ddl.finish(pending.ticket, DdlResult::Failed(error.clone()));
+        self.start_next_ddl();
+        Ok(Applied::Done)
+    }
+
+    /// Starts waiting changes until one is in progress; those with nothing to do finish at once.
+    fn start_next_ddl(&mut self) {
+        while self.ddl.pending.is_none() {
+            let Some(next) = self.ddl.queue.pop_front() else { return };
+            if let Err(error) = self.start_ddl(next.ticket, next.by, &next.request) {
+                self.ddl.finish(next.ticket, DdlResult::Failed(error));
+            }
+        }
+    }
+
+    /// The catalog under the next version, to be changed.
+    fn bump_catalog(&mut self) -> &mut Catalog {
+        let catalog = Arc::make_mut(&mut self.catalog);
+        catalog.version.0 += 1;
+        catalog
+    }
+
+    fn create_user(
+        &mut self,
+        create: &CreateUser,
+        superuser: bool,
+        rights: &[(Object, Privilege)],
+    ) -> ApplyOutcome {
+        if create.if_not_exists && self.catalog.users.by_name(&create.name).is_some() {
+            let notice = format!("role \"{}\" already exists, skipping", create.name);
+            return Ok(Applied::Nothing(notice));
+        }
+        let mut catalog = Catalog::clone(&self.catalog);
+        catalog.version.0 += 1;
+        let id = UserId(catalog.next_oid);
+        catalog.next_oid += 1;
+        catalog.users.create(User {
+            id,
+            name: create.name.clone(),
+            kind: create.kind,
+            superuser,
+            login: create.login,
+            verifier: create.verifier.clone(),
+            owner: create.owner,
+            settings: BTreeMap::new(),
+            schema_version: catalog.version.0,
+        })?;
+        let by = GrantedBy { grantor: create.owner, schema_version: catalog.version.0 };
+        for (object, privilege) in rights {
+            catalog
+                .users
+                .grant(Grant { grantee: id, object: *object, privilege: *privilege }, by)?;
+        }
+        self.catalog = Arc::new(catalog);
+        Ok(Applied::User(id))
+    }
+
+    fn alter_user(&mut self, id: UserId, change: &UserChange) -> ApplyOutcome {
+        let mut catalog = Catalog::clone(&self.catalog);
+        catalog.version.0 += 1;
+        catalog.users.alter(id, change, catalog.version.0)?;
+        self.catalog = Arc::new(catalog);
+        Ok(Applied::Done)
+    }
+
+    fn drop_user(&mut self, id: UserId) -> ApplyOutcome {
+        let tables = self.catalog.tables.iter().filter(|t| t.owner == id);
+        let schemas = self.catalog.namespaces.iter().filter(|n| n.owner == id);
+        let functions = self.catalog.functions.iter().filter(|def| def.owner == id);
+        let types = self.catalog.types.iter().filter(|def| def.owner == id);
+        let owned = tables
+            .map(|t| ("table", t.name.as_str()))
+            .chain(schemas.map(|n| ("schema", n.name.as_str())))
+            .chain(types.map(|def| ("type", def.name())))
+            .chain(functions.map(|def| ("function", &*def.name)));
+        let owned: Vec<String> =
+            owned.map(|(kind, name)| format!("owner of {kind} {name}")).collect();
+        if !owned.is_empty() {
+            let name = self.catalog.users.get(id).map_or("?", |u| u.name.as_str());
+            return Err(SqlError::new(
+                SqlState::DependentObjectsStillExist,
+                format!("role \"{name}\" cannot be dropped because some objects depend on it"),
+            )
+            .with_detail(owned.join("\n")));
+        }
+        let mut catalog = Catalog::clone(&self.catalog);
+        catalog.version.0 += 1;
+        catalog.users.drop(id)?;
+        self.catalog = Arc::new(catalog);
+        Ok(Applied::Done)
+    }
+
+    fn grant(&mut self, grantor: UserId, grant: &Grant) -> ApplyOutcome {
+        if let Object::Table(Some(table)) = grant.object
+            && self.catalog.by_id(table).is_none()
+        {
+            return Err(SqlError::new(
+                SqlState::UndefinedTable,
+                format!("relation with OID {table} does not exist"),
+            ));
+        }
+        if let Object::Schema(Some(schema))
+        | Object::DefaultAcl(DefaultAcl { schema: Some(schema), .. }) = grant.object
+            && self.catalog.namespaces.by_id(schema).is_none()
+        {
+            let message = format!("schema with OID {schema} does not exist");
+            return Err(SqlError::new(SqlState::InvalidSchemaName, message));
+        }
+        let mut catalog = Catalog::clone(&self.catalog);
+        catalog.version.0 += 1;
+        let by = GrantedBy { grantor, schema_version: catalog.version.0 };
+        if !catalog.users.grant(*grant, by)? {
+            return Ok(Applied::Nothing(String::new()));
+        }
+        self.catalog = Arc::new(catalog);
+        Ok(Applied::Done)
+    }
+
+    fn revoke(&mut self, grant: &Grant) -> ApplyOutcome {
+        let mut catalog = Catalog::clone(&self.catalog);
+        catalog.version.0 += 1;
+        if !catalog.users.revoke(grant) {
+            return Ok(Applied::Nothing(String::new()));
+        }
+        self.catalog = Arc::new(catalog);
+        Ok(Applied::Done)
+    }
+
+    fn set_config(&mut self, key: &str, tier: &str, value: Option<&str>) -> ApplyOutcome {
+        let parameter = parameters::find(key)?;
+        if !tier.is_empty() && !self.tiers.contains_key(tier) {
+            return Err(SqlError::new(
+                SqlState::UndefinedObject,
+                format!("tier \"{tier}\" does not exist"),
+            ));
+        }
+        let place = (key.to_owned(), tier.to_owned());
+        let before = match value {
+            Some(value) => {
+                let value = parameter.check(value)?;
+                self.config.insert(place.clone(), value)
+            }
+            None => self.config.remove(&place),
+        };
+        Ok(done_if(self.config.get(&place) != before.as_ref()))
+    }
+
+    fn set_cluster_version(&mut self, version: FormatVersion) -> ApplyOutcome {
+        let behind = self.instances.values().find(|i| i.is_member() && i.format_version < version);
+        if let Some(instance) = behind {
+            return Err(conflict(format!(
+                "instance {} reads formats up to {} only",
+                instance.name, instance.format_version
+            )));
+        }
+        let Some(cluster) = &mut self.cluster else {
+            return Err(conflict("there is no cluster yet"));
+        };
+        if version < cluster.version {
+            return Err(conflict(format!("the cluster writes format {} already", cluster.version)));
+        }
+        let raised = version > cluster.version;
+        cluster.version = version;
+        Ok(done_if(raised))
+    }
+
+    fn instance_mut(&mut self, id: InstanceId) -> SqlResult<&mut Instance> {
+        self.instances.get_mut(&id).ok_or_else(|| conflict(format!("instance {id} does not exist")))
+    }
+
+    fn member_mut(&mut self, id: InstanceId) -> SqlResult<&mut Instance> {
+        let instance = self.instance_mut(id)?;
+        if instance.is_member() {
+            Ok(instance)
+        } else {
+            Err(conflict(format!("instance {} is expelled", instance.name)))
+        }
+    }
+
+    fn replicaset_mut(&mut self, id: GroupId) -> SqlResult<&mut Replicaset> {
+        self.replicasets
+            .get_mut(&id)
+            .ok_or_else(|| conflict(format!("replica set {id} does not exist")))
+    }
+
+    /// The whole state: a format byte, then the fields in the order below. Each format adds a field to the one before:
+    /// 2 the secret, 3 types, 4 comments, 5 functions, 6 takers. The oldest one that can hold the state is written, so that
+    /// older builds can read it.
+    pub fn encode_snapshot(&self) -> Bytes {
+        let mut w = Writer::with_capacity(4096);
+        let Catalog { types, comments, functions, .. } = &*self.catalog;
+        let format = match &self.secret {
+            _ if !self.takers.is_empty() => SNAPSHOT_WITH_TAKERS,
+            _ if !functions.is_empty() => SNAPSHOT_WITH_FUNCTIONS,
+            _ if !comments.is_empty() => SNAPSHOT_WITH_COMMENTS,
+            _ if !types.is_empty() => SNAPSHOT_WITH_TYPES,
+            Some(_) => SNAPSHOT_WITH_SECRET,
+            None => SNAPSHOT_FIRST,
+        };
+        w.u8(format);
+        self.applied.write(&mut w);
+        self.cluster.write(&mut w);
+        self.tiers.write(&mut w);
+        self.replicasets.write(&mut w);
+        self.instances.write(&mut w);
+        self.buckets.write(&mut w);
+        self.catalog.write(&mut w);
+        self.ddl.write(&mut w);
+        self.config.write(&mut w);
+        if format < SNAPSHOT_WITH_TYPES {
+            if let Some(secret) = &self.secret {
+                secret.write(&mut w);
+            }
+            return w.into_bytes();
+        }
+        self.secret.write(&mut w);
+        types.write(&mut w);
+        if format >= SNAPSHOT_WITH_COMMENTS {
+            comments.write(&mut w);
+        }
+        if format >= SNAPSHOT_WITH_FUNCTIONS {
+            functions.write(&mut w);
+        }
+        if format >= SNAPSHOT_WITH_TAKERS {
+            self.takers.write(&mut w);
+        }
+        w.into_bytes()
+    }
+
+    pub fn decode_snapshot(bytes: Bytes) -> CodecResult<RingState> {
+        let mut r = Reader::new(bytes, "ring snapshot");
+        let version = r.u8()?;
+        if version > SNAPSHOT_WITH_TAKERS {
+            return Err(CodecError::NewerVersion {
+                what: "ring snapshot",
+                version: version.into(),
+            });
+        }
+        let mut state = RingState {
+            applied: Wire::read(&mut r)?,
+            cluster: Wire::read(&mut r)?,
+            tiers: Wire::read(&mut r)?,
+            replicasets: Wire::read(&mut r)?,
+            instances: Wire::read(&mut r)?,
+            buckets: Wire::read(&mut r)?,
+            takers: BTreeMap::new(),
+            catalog: Wire::read(&mut r)?,
+            ddl: Wire::read(&mut r)?,
+            config: Wire::read(&mut r)?,
+            secret: match version {
+                SNAPSHOT_FIRST => None,
+                SNAPSHOT_WITH_SECRET => Some(Wire::read(&mut r)?),
+                _ => Wire::read(&mut r)?,
+            },
+        };
+        if version >= SNAPSHOT_WITH_TYPES {
+            Arc::make_mut(&mut state.catalog).types = Wire::read(&mut r)?;
+        }
+        if version >= SNAPSHOT_WITH_COMMENTS {
+            Arc::make_mut(&mut state.catalog).comments = Wire::read(&mut r)?;
+        }
+        if version >= SNAPSHOT_WITH_FUNCTIONS {
+            Arc::make_mut(&mut state.catalog).functions = Wire::read(&mut r)?;
+        }
+        if version >= SNAPSHOT_WITH_TAKERS {
+            state.takers = Wire::read(&mut r)?;
+        }
+        r.finish()?;
+        Ok(state)
+    }
+
+    /// A fingerprint of the whole state: equal on every replica that applied the same entries.
+    pub fn hash(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(&self.encode_snapshot())
+    }
+}
+
+const SNAPSHOT_WITH_TAKERS: u8 = 6;
+const SNAPSHOT_WITH_FUNCTIONS: u8 = 5;
+const SNAPSHOT_WITH_COMMENTS: u8 = 4;
+const SNAPSHOT_WITH_TYPES: u8 = 3;
+const SNAPSHOT_WITH_SECRET: u8 = 2;
+const SNAPSHOT_FIRST: u8 = 1;
+
+fn done_if(changed: bool) -> Applied {
+    if changed { Applied::Done } else { Applied::Nothing(String::new()) }
+}
+
+/// A rejection of an entry that came too late: the proposer looks again and decides anew.
+fn conflict(message: impl Into<String>) -> SqlError {
+    SqlError::new(SqlState::SerializationFailure, message)
+}

@@ -1,0 +1,139 @@
+//! Fixtures that build a small cluster, for the tests of this crate and of the crates above it.
+
+use basalt_base::{GroupId, InstanceId, LogIndex, SqlResult};
+use basalt_catalog::ddl::{CreateTableRequest, DdlRequest};
+use basalt_catalog::roles::ADMIN;
+use basalt_catalog::tier::Tier;
+use basalt_runtime::Wall;
+use basalt_types::SqlType;
+use basalt_types::schema::ColumnDef;
+use uuid::Uuid;
+
+use super::RingEntry;
+use super::entry::Bootstrap;
+use super::placement::{JoinPlan, JoinRequest, parse_failure_domain, plan_join};
+use super::ring::{ApplyOutcome, RingState};
+use crate::topology::{Endpoints, FailureDomain, InstanceSeed, Presence, ReplicasetSeed};
+
+pub fn uuid(n: u64) -> Uuid {
+    Uuid::from_u64_pair(0, n)
+}
+
+pub fn bootstrap(factor: u8, domain: &str) -> RingEntry {
+    let bootstrap = Box::new(Bootstrap {
+        cluster_uuid: uuid(1),
+        cluster_name: "demo".into(),
+        version: 1,
+        tiers: vec![Tier::default_with_factor(factor)],
+        replicaset: ReplicasetSeed {
+            id: GroupId(1),
+            name: "default_1".into(),
+            uuid: uuid(2),
+            tier: "default".into(),
+        },
+        instance: InstanceSeed {
+            id: InstanceId(1),
+            name: "default_1_1".into(),
+            uuid: uuid(101),
+            replicaset: GroupId(1),
+            failure_domain: parse_failure_domain(domain).expect("the fixture is valid"),
+            endpoints: endpoints(1),
+            version: "0.1.0".into(),
+            format_version: 1,
+        },
+        admin: None,
+        at: Wall(1_000_000),
+    });
+    RingEntry::Bootstrap(bootstrap, None)
+}
+
+pub fn endpoints(k: u64) -> Endpoints {
+    Endpoints { peer: format!("h{k}:3301"), pg: format!("h{k}:4327"), http: format!("h{k}:5327") }
+}
+
+/// A cluster of one instance.
+pub fn cluster(factor: u8, domain: &str) -> RingState {
+    let mut state = RingState::new();
+    apply(&mut state, bootstrap(factor, domain)).expect("the fixture is valid");
+    state
+}
+
+/// Applies an entry at the next index.
+pub fn apply(state: &mut RingState, entry: RingEntry) -> ApplyOutcome {
+    let index = LogIndex(state.applied.0 + 1);
+    state.apply(index, &entry)
+}
+
+pub fn join_request(k: u64, tier: &str, domain: FailureDomain) -> JoinRequest {
+    JoinRequest {
+        uuid: uuid(100 + k),
+        new_replicaset_uuid: uuid(1_000 + k),
+        tier: tier.into(),
+        failure_domain: domain,
+        replaces: None,
+        instance_name: None,
+        replicaset_name: None,
+        endpoints: endpoints(k),
+        version: "0.1.0".into(),
+        format_version: 1,
+    }
+}
+
+/// Plans and applies a join.
+pub fn join(state: &mut RingState, request: &JoinRequest) -> SqlResult<InstanceId> {
+    match plan_join(state, request, Wall(2_000_000))? {
+        JoinPlan::Member(id) => Ok(id),
+        JoinPlan::Propose(entries) => {
+            for entry in entries {
+                apply(state, entry)?;
+            }
+            Ok(*state.instances.keys().next_back().expect("the fixture is valid"))
+        }
+    }
+}
+
+/// Makes an instance Online, as the governor would after a while.
+pub fn set_online(state: &mut RingState, id: InstanceId) {
+    let online = Some(Presence::Online);
+    let entry = RingEntry::SetInstanceState {
+        id,
+        current: online,
+        target: online,
+        reason: "wakeup".into(),
+        at: Wall(3_000_000),
+    };
+    apply(state, entry).expect("the fixture is valid");
+}
+
+/// Prepares and commits.
+pub fn run(state: &mut RingState, request: DdlRequest) -> SqlResult<()> {
+    prepare(state, request)?;
+    if state.ddl.pending.is_some() {
+        commit(state)?;
+    }
+    Ok(())
+}
+
+/// `a int4, b text, c json`, primary key (a), sharded by it.
+pub fn table(name: &str) -> CreateTableRequest {
+    let columns =
+        vec![column("a", SqlType::Int4), column("b", SqlType::Text), column("c", SqlType::Json)];
+    CreateTableRequest {
+        columns,
+        primary_key: vec![0],
+        ..CreateTableRequest::new("public".into(), name.into(), ADMIN)
+    }
+}
+
+pub fn prepare(state: &mut RingState, request: DdlRequest) -> ApplyOutcome {
+    apply(state, RingEntry::DdlPrepare { by: ADMIN, request: Box::new(request) })
+}
+
+pub fn commit(state: &mut RingState) -> ApplyOutcome {
+    let version = state.ddl.pending.as_ref().expect("the fixture is valid").change.version;
+    apply(state, RingEntry::DdlCommit { version })
+}
+
+pub fn column(name: &str, ty: SqlType) -> ColumnDef {
+    ColumnDef::plain(name, ty, -1)
+}

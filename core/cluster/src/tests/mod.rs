@@ -1,0 +1,17 @@
+//! Tests of the state that the ring replicates and of the governor.
+
+mod codec;
+mod ddl;
+mod governor;
+mod placement;
+mod ring;
+
+use basalt_base::{GroupId, InstanceId, LogIndex, SqlResult};
+use basalt_catalog::tier::Tier;
+use basalt_runtime::Wall;
+
+use super::RingEntry;
+use super::placement::{JoinPlan, JoinRequest, parse_failure_domain, plan_join, predecessor};
+use super::ring::{ApplyOutcome, RingState};
+use crate::testing::*;
+use crate::topology::{FailureDomain, InstanceSeed, Presence, ReplicasetSeed};

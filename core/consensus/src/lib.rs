@@ -1,0 +1,4 @@
+//! TBD
+
+pub mod group;
+pub mod raft;

@@ -1,0 +1,155 @@
+//! The groups of all rows of a batch.
+//!
+//! The values of each key have numbers, and so have pairs of numbers, until there is one for all keys. A key is made
+//! bytes, and its group looked for, only where that is new.
+//!
+//! ```text
+//!   GROUP BY city, year
+//!
+//!   Bern    2024          1  1         0         group 0
+//!   Basel   2024    ──►   2  1   ──►   1   ──►   group 1
+//!   Bern    2025          1  2         2         group 2
+//!   Bern    2024          1  1         0         group 0
+//! ```
+
+use std::rc::Rc;
+
+use basalt_base::SqlResult;
+use basalt_types::{SqlType, compare};
+
+use crate::ExecContext;
+use crate::hash_table::{CodeTable, KeyTable};
+use crate::vectorized::{Values, Vector};
+
+/// In the place of a group's number: it was not looked for yet.
+const UNKNOWN: u32 = u32::MAX;
+
+/// See the module.
+#[derive(Default)]
+pub struct GroupNumbers {
+    keys: Vec<ValueNumbers>,
+    /// For each key but the first: of what the keys before it have, and what it has.
+    pairs: Vec<CodeTable>,
+    /// The group of each number of all keys.
+    groups: Vec<u32>,
+    /// Bytes of memory that were counted.
+    counted: usize,
+}
+
+impl GroupNumbers {
+    /// The group of each row; `find` gives it for a row whose key is new. There is at least one key.
+    ///
+    /// # Errors
+    /// 53200, 42883 for a type whose values are not compared, and those of `find`.
+    pub fn find(
+        &mut self,
+        keys: &[Rc<Vector>],
+        context: &ExecContext<'_>,
+        mut find: impl FnMut(usize) -> SqlResult<usize>,
+    ) -> SqlResult<Vec<u32>> {
+        self.keys.resize_with(keys.len(), ValueNumbers::default);
+        self.pairs.resize_with(keys.len() - 1, CodeTable::default);
+        let mut numbers = self.keys[0].of(&keys[0])?;
+        for (at, pairs) in self.pairs.iter_mut().enumerate() {
+            let next = self.keys[at + 1].of(&keys[at + 1])?;
+            for (number, next) in numbers.iter_mut().zip(next) {
+                *number = pairs.insert(u64::from(*number) << 32 | u64::from(next)) as u32;
+            }
+        }
+        self.count_memory(context)?;
+        for (row, number) in numbers.iter_mut().enumerate() {
+            let at = *number as usize;
+            if at >= self.groups.len() {
+                self.groups.resize(at + 1, UNKNOWN);
+            }
+            if self.groups[at] == UNKNOWN {
+                self.groups[at] = find(row)? as u32;
+            }
+            *number = self.groups[at];
+        }
+        Ok(numbers)
+    }
+
+    /// Bytes of memory that were counted.
+    pub fn memory_bytes(&self) -> usize {
+        self.counted
+    }
+
+    fn count_memory(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        let keys: usize = self.keys.iter().map(ValueNumbers::memory_bytes).sum();
+        let pairs: usize = self.pairs.iter().map(CodeTable::memory_bytes).sum();
+        let bytes = keys + pairs + self.groups.len() * size_of::<u32>();
+        context.memory.take(bytes - self.counted)?;
+        self.counted = bytes;
+        Ok(())
+    }
+}
+
+/// Numbers of the values of one key: 0 for NULL, then 1, 2, 3, …
+#[derive(Default)]
+struct ValueNumbers {
+    codes: CodeTable,
+    /// Values that are no codes themselves.
+    long: KeyTable,
+}
+
+impl ValueNumbers {
+    fn of(&mut self, values: &Vector) -> SqlResult<Vec<u32>> {
+        let codes = &mut self.codes;
+        let mut numbers: Vec<u32> = match values.values() {
+            Values::Integers(integers) => {
+                integers.iter().map(|value| codes.insert(*value as u64) as u32 + 1).collect()
+            }
+            Values::Bools(bools) => {
+                bools.iter().map(|value| codes.insert((*value).into()) as u32 + 1).collect()
+            }
+            Values::Texts { text, ends } => {
+                let is_padded = values.ty() == SqlType::Bpchar;
+                let (mut start, mut numbers) = (0, Vec::with_capacity(ends.len()));
+                for (row, end) in ends.iter().enumerate() {
+                    let text = &text[start..*end];
+                    start = *end;
+                    let text = if is_padded { compare::trimmed(text) } else { text };
+                    let code = match short_text(text.as_bytes()) {
+                        Some(code) => code,
+                        None => long_code(&mut self.long, values, row)?,
+                    };
+                    numbers.push(codes.insert(code) as u32 + 1);
+                }
+                numbers
+            }
+            _ => {
+                let number = |row| {
+                    let code = long_code(&mut self.long, values, row)?;
+                    Ok(codes.insert(code) as u32 + 1)
+                };
+                (0..values.len()).map(number).collect::<SqlResult<_>>()?
+            }
+        };
+        let nulls = numbers.iter_mut().zip(values.nulls()).filter(|(_, null)| **null);
+        nulls.for_each(|(number, _)| *number = 0);
+        Ok(numbers)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.codes.memory_bytes() + self.long.memory_bytes()
+    }
+}
+
+/// Among the codes of one key, those of values that are in its table have this; those of short texts have not.
+const LONG: u64 = 1 << 63;
+
+fn long_code(table: &mut KeyTable, values: &Vector, row: usize) -> SqlResult<u64> {
+    let mut key = Vec::new();
+    values.group_key(row, &mut key)?;
+    Ok(LONG | table.insert(&key) as u64)
+}
+
+/// A text of up to seven bytes as a number, which says how many they are as well.
+fn short_text(text: &[u8]) -> Option<u64> {
+    if text.len() > 7 {
+        return None;
+    }
+    let bytes = text.iter().fold(0, |code, byte| code << 8 | u64::from(*byte));
+    Some((text.len() as u64) << 56 | bytes)
+}

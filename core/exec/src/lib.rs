@@ -1,0 +1,570 @@
+//! From plan to rows and writes.
+//!
+//! An [`Execution`] runs one prepared statement against one [`Reader`] snapshot, in as many
+//! [slices](slice) as it takes. Rows go to a [`RowSink`]; changes are collected and come back as
+//! [`RowWrite`]s, so a statement changes everything or nothing. The same snapshot, parameters and
+//! context give the same rows and writes, however the work is cut.
+//!
+//! ```text
+//!   Physical ──open──► Operator tree ──batches of rows──► RowSink
+//!                          │                          └─► Changes ──► Vec<RowWrite>
+//!                          └── Reader: get, scan
+//! ```
+//! Subqueries and the queries of WITH come before the statement that names their rows; a change of rows in WITH that
+//! nobody names comes behind it, as in PostgreSQL. All of them read the same snapshot. What they change is one set of
+//! changes, whose foreign keys are judged at the end.
+
+mod aggregate;
+mod apply;
+mod batches;
+mod count;
+mod distinct;
+mod dml;
+mod dml_finish;
+mod exchange;
+mod external_sort;
+mod foreign_key;
+mod hash_table;
+mod join;
+pub mod key;
+mod lock_rows;
+mod mark_join;
+pub mod memory;
+mod merge;
+pub mod operator;
+pub mod point;
+mod project_set;
+pub mod reader;
+mod recursive_cte;
+mod scan;
+mod set_op;
+pub mod sink;
+pub mod slice;
+mod sort;
+mod spill_file;
+mod subquery;
+pub mod table_rewrite;
+pub mod validation;
+mod vectorized;
+pub mod violation;
+mod window;
+mod write_set;
+
+pub use foreign_key::{ConstraintName, Judged, Orphan, When};
+pub use memory::{Memory, Pool};
+pub use reader::{
+    KeyRange, NOT_HERE_YET, Reader, ScanPosition, ScanRequest, ScanSource, StoredRows,
+};
+pub use sink::{Nowhere, RowSink};
+pub use slice::Slice;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::rc::Rc;
+use std::task::{Poll, ready};
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_expr::regex::Patterns;
+use basalt_expr::{EvalContext, Failure};
+use basalt_parser::SessionStmt;
+use basalt_plan::catalog::VirtualTable;
+use basalt_plan::explain::{self, Instrumentation};
+use basalt_plan::{Plan, Prepared, Subquery, SubqueryKind};
+use basalt_types::{Datum, RowWrite};
+
+use dml::Change;
+use dml_finish::Ending;
+use operator::{Opened, Row, open};
+use subquery::{Answer, Inquiry};
+use write_set::Changes;
+
+/// What a running statement may look at, and for how long.
+#[derive(Clone, Copy)]
+pub struct ExecContext<'a> {
+    pub reader: &'a dyn Reader,
+    /// Parameters: the statement's own, then the values of its subqueries.
+    pub eval: EvalContext<'a>,
+    pub memory: &'a Memory,
+    pub slice: &'a Slice,
+    /// Rows of the queries of WITH that are run once.
+    pub shared: &'a SharedRows,
+    pub virtuals: &'a VirtualRows,
+    /// For a statement whose plan is to be shown with what it did.
+    pub instrumentation: Option<&'a Instrumentation>,
+}
+
+/// Rows by the parameter that stands for their query.
+pub type SharedRows = BTreeMap<usize, Rc<Vec<Row>>>;
+
+/// The rows of virtual tables that a statement has read, by the table's id: they are made once, however often it reads them.
+pub type VirtualRows = RefCell<BTreeMap<TableId, Rc<Vec<Row>>>>;
+
+impl ExecContext<'_> {
+    /// All rows of a virtual table.
+    fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Rc<Vec<Row>>> {
+        if let Some(known) = self.virtuals.borrow().get(&table.id) {
+            return Ok(known.clone());
+        }
+        let rows = Rc::new(self.reader.virtual_rows(table)?);
+        self.virtuals.borrow_mut().insert(table.id, rows.clone());
+        Ok(rows)
+    }
+}
+
+/// What a statement did.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExecOutcome {
+    pub tag: CommandTag,
+    /// At most one a row, ordered by bucket and key.
+    pub writes: Vec<RowWrite>,
+}
+
+/// The command tag of a statement that is executed here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommandTag {
+    Select(u64),
+    Insert(u64),
+    Update(u64),
+    Delete(u64),
+    Merge(u64),
+    Explain,
+    SetConstraints,
+}
+
+impl CommandTag {
+    /// Tag and count, as one instance tells another.
+    pub fn to_wire(self) -> (u8, u64) {
+        match self {
+            CommandTag::Select(count) => (1, count),
+            CommandTag::Insert(count) => (2, count),
+            CommandTag::Update(count) => (3, count),
+            CommandTag::Delete(count) => (4, count),
+            CommandTag::Explain => (5, 0),
+            CommandTag::SetConstraints => (6, 0),
+            CommandTag::Merge(count) => (7, count),
+        }
+    }
+
+    /// `None` for a tag of a newer version.
+    pub fn from_wire(tag: u8, count: u64) -> Option<CommandTag> {
+        match tag {
+            1 => Some(CommandTag::Select(count)),
+            2 => Some(CommandTag::Insert(count)),
+            3 => Some(CommandTag::Update(count)),
+            4 => Some(CommandTag::Delete(count)),
+            5 => Some(CommandTag::Explain),
+            6 => Some(CommandTag::SetConstraints),
+            7 => Some(CommandTag::Merge(count)),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for CommandTag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CommandTag::Select(count) => write!(f, "SELECT {count}"),
+            CommandTag::Insert(count) => write!(f, "INSERT 0 {count}"),
+            CommandTag::Update(count) => write!(f, "UPDATE {count}"),
+            CommandTag::Delete(count) => write!(f, "DELETE {count}"),
+            CommandTag::Merge(count) => write!(f, "MERGE {count}"),
+            CommandTag::Explain => write!(f, "EXPLAIN"),
+            CommandTag::SetConstraints => write!(f, "SET CONSTRAINTS"),
+        }
+    }
+}
+
+/// A query or a change of rows under way.
+pub struct Execution<'p> {
+    prepared: &'p Prepared,
+    /// The statement's parameters, then the values of its subqueries, then room for what subqueries
+    /// take from the rows around them.
+    params: Vec<Datum>,
+    memory: Memory,
+    /// Subqueries that were looked at.
+    answered: usize,
+    /// Those of them that failed.
+    failures: Vec<Failure>,
+    inquiry: Option<Asked<'p>>,
+    judged: Judged,
+    shared: SharedRows,
+    virtuals: VirtualRows,
+    patterns: Patterns,
+    work: Option<Work<'p>>,
+    /// What the statement itself has done, once it has.
+    done: Option<CommandTag>,
+    /// Of all parts that are done; at most one for each table.
+    changes: Vec<Changes<'p>>,
+    ending: Option<Ending<'p>>,
+    /// See [`Prepared::analyzes`].
+    instrumentation: Option<Instrumentation>,
+}
+
+/// The part of a statement that gives or changes rows.
+enum Work<'p> {
+    Query { operator: Opened<'p>, rows: u64 },
+    Change(Box<Change<'p>>),
+}
+
+/// A subquery under way.
+enum Asked<'p> {
+    Query(Inquiry<'p>),
+    /// With the rows of RETURNING so far.
+    Change(Box<Change<'p>>, Vec<Row>),
+}
+
+/// Keeps the rows that a change in WITH returns.
+struct Returned<'a> {
+    rows: &'a mut Vec<Row>,
+    memory: &'a Memory,
+}
+
+impl RowSink for Returned<'_> {
+    fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
+        let row = values.to_vec();
+        self.memory.take_row(&row)?;
+        self.rows.push(row);
+        Ok(())
+    }
+
+    fn restart(&mut self) {
+        self.rows.clear();
+    }
+}
+
+impl Execution<'_> {
+    /// Frees up to `count` of the rows that a statement which has ended would have changed; `false` once there are
+    /// none. All at once may take too long.
+    pub fn free(&mut self, count: usize) -> bool {
+        if let Some(Work::Change(change)) = &mut self.work
+            && change.free(count)
+        {
+            return true;
+        }
+        self.changes.iter_mut().any(|changes| changes.free(count))
+            || self.ending.as_mut().is_some_and(|ending| ending.free(count))
+    }
+}
+
+impl<'p> Execution<'p> {
+    /// `params` are the values of the statement's parameters, of the types in [`Prepared::params`].
+    ///
+    /// # Errors
+    /// 08P01 when there are too many or too few of them.
+    pub fn new(
+        prepared: &'p Prepared,
+        params: &[Datum],
+        memory: Memory,
+    ) -> SqlResult<Execution<'p>> {
+        if params.len() != prepared.params.len() {
+            return Err(SqlError::new(
+                SqlState::ProtocolViolation,
+                format!(
+                    "bind message supplies {} parameters, but prepared statement requires {}",
+                    params.len(),
+                    prepared.params.len()
+                ),
+            ));
+        }
+        let mut params = params.to_vec();
+        let more = prepared.subqueries.len() + prepared.outer_params;
+        params.resize(params.len() + more, Datum::Null);
+        let (answered, failures) = (0, Vec::new());
+        Ok(Execution {
+            prepared,
+            params,
+            memory,
+            answered,
+            failures,
+            inquiry: None,
+            judged: Judged::default(),
+            shared: SharedRows::new(),
+            virtuals: VirtualRows::default(),
+            patterns: Patterns::default(),
+            work: None,
+            done: None,
+            changes: Vec::new(),
+            ending: None,
+            instrumentation: prepared.analyzes.map(|_| Instrumentation::default()),
+        })
+    }
+
+    /// Says when the foreign keys are judged that it concerns.
+    #[must_use]
+    pub fn judged(self, judged: Judged) -> Execution<'p> {
+        Execution { judged, ..self }
+    }
+
+    /// The rows that need a parent when the transaction commits.
+    pub fn take_orphans(&mut self) -> Vec<Orphan> {
+        self.ending.as_mut().map_or(Vec::new(), Ending::take_orphans)
+    }
+
+    /// Whether it has nothing to do until an operation on a temporary file ends, which wakes the task that has called
+    /// [`Execution::advance`] last.
+    pub fn waits_for_disk(&self) -> bool {
+        self.memory.takes_disk_wait()
+    }
+
+    /// Goes on until the end, or until the slice is spent: `Pending` then, to be called again with the
+    /// same snapshot. When it fails, rows may already have gone to the sink.
+    ///
+    /// Whatever `eval` says, the parameters are those of [`Execution::new`], steps count in the slice, and
+    /// failures are those of the subqueries here; so are compiled patterns.
+    pub fn advance(
+        &mut self,
+        reader: &dyn Reader,
+        eval: EvalContext<'_>,
+        slice: &Slice,
+        sink: &mut dyn RowSink,
+    ) -> Poll<SqlResult<ExecOutcome>> {
+        // What was waited for last time may be there.
+        self.memory.takes_disk_wait();
+        if self.instrumentation.is_none() {
+            return self.advance_plan(reader, eval, slice, sink);
+        }
+        let outcome = ready!(self.advance_plan(reader, eval, slice, &mut Nowhere))?;
+        if let Some(instrumentation) = &self.instrumentation {
+            let rows = if let CommandTag::Select(rows) = outcome.tag { rows } else { 0 };
+            for line in explain::analyzed(self.prepared, instrumentation, rows) {
+                sink.row(&[Datum::text(line)])?;
+            }
+        }
+        Poll::Ready(Ok(ExecOutcome { tag: CommandTag::Explain, ..outcome }))
+    }
+
+    fn advance_plan(
+        &mut self,
+        reader: &dyn Reader,
+        eval: EvalContext<'_>,
+        slice: &Slice,
+        sink: &mut dyn RowSink,
+    ) -> Poll<SqlResult<ExecOutcome>> {
+        let tag = match self.done {
+            Some(tag) => tag,
+            None => {
+                ready!(self.answer_subqueries(false, reader, eval, slice))?;
+                let tag = ready!(self.work(reader, eval, slice, sink))?;
+                self.answered = 0;
+                *self.done.insert(tag)
+            }
+        };
+        ready!(self.answer_subqueries(true, reader, eval, slice))?;
+        if self.changes.is_empty() && self.ending.is_none() {
+            return Poll::Ready(Ok(ExecOutcome { tag, writes: Vec::new() }));
+        }
+        let Execution {
+            prepared,
+            params,
+            memory,
+            failures,
+            shared,
+            virtuals,
+            patterns,
+            instrumentation,
+            ..
+        } = self;
+        let eval = EvalContext { params, failures, patterns, work: slice.work(), ..eval };
+        let instrumentation = instrumentation.as_ref();
+        let context =
+            ExecContext { reader, eval, memory, slice, shared, virtuals, instrumentation };
+        let changes = &mut self.changes;
+        let ending = self.ending.get_or_insert_with(|| {
+            Ending::new(prepared.references.as_ref(), std::mem::take(changes), self.judged.clone())
+        });
+        ending.advance(tag, &context)
+    }
+
+    /// Does what the statement itself does, but for what comes at the [`Ending`].
+    fn work(
+        &mut self,
+        reader: &dyn Reader,
+        eval: EvalContext<'_>,
+        slice: &Slice,
+        sink: &mut dyn RowSink,
+    ) -> Poll<SqlResult<CommandTag>> {
+        let Execution {
+            prepared,
+            params,
+            memory,
+            work,
+            failures,
+            shared,
+            virtuals,
+            patterns,
+            changes,
+            instrumentation,
+            ..
+        } = self;
+        let eval = EvalContext { params, failures, patterns, work: slice.work(), ..eval };
+        let instrumentation = instrumentation.as_ref();
+        let context =
+            ExecContext { reader, eval, memory, slice, shared, virtuals, instrumentation };
+        let work = match work {
+            Some(work) => work,
+            None => match &prepared.plan {
+                Plan::Query(plan) => work.insert(Work::Query { operator: open(plan), rows: 0 }),
+                Plan::Point(plan) => {
+                    let mut buffer = point::KeyBuffer::default();
+                    let row = point::execute(plan, context.eval.params, reader, &mut buffer)?;
+                    let sent = point::send(plan, row.as_deref(), sink)?;
+                    return Poll::Ready(Ok(CommandTag::Select(sent)));
+                }
+                Plan::Explain(plan) => {
+                    for line in explain::lines(plan, None) {
+                        sink.row(&[Datum::text(line)])?;
+                    }
+                    return Poll::Ready(Ok(CommandTag::Explain));
+                }
+                Plan::Session(SessionStmt::SetConstraints { .. }) => {
+                    return Poll::Ready(Ok(CommandTag::SetConstraints));
+                }
+                plan => match Change::new(plan, changes) {
+                    Some(change) => work.insert(Work::Change(Box::new(change))),
+                    None => {
+                        let message = "a statement that the session runs came to the executor";
+                        return Poll::Ready(Err(SqlError::internal(message)));
+                    }
+                },
+            },
+        };
+        let tag = match work {
+            Work::Query { operator, rows } => {
+                ready!(send_rows(operator, rows, &context, sink))?;
+                CommandTag::Select(*rows)
+            }
+            Work::Change(change) => ready!(change.advance(&context, sink))?,
+        };
+        if let Some(Work::Change(change)) = self.work.take() {
+            self.changes.push(change.into_changes());
+        }
+        Poll::Ready(Ok(tag))
+    }
+
+    /// Runs the subqueries that come before the statement, or those behind it.
+    fn answer_subqueries(
+        &mut self,
+        last: bool,
+        reader: &dyn Reader,
+        eval: EvalContext<'_>,
+        slice: &Slice,
+    ) -> Poll<SqlResult<()>> {
+        while let Some(subquery) = self.prepared.subqueries.get(self.answered) {
+            if subquery.is_last == last {
+                let param = self.prepared.params.len() + self.answered;
+                match ready!(self.answer(subquery, reader, eval, slice)) {
+                    Ok(Answer::Value(value)) => self.params[param] = value,
+                    Ok(Answer::Rows(rows)) => drop(self.shared.insert(param, Rc::new(rows))),
+                    // A change is made whoever looks at its rows.
+                    Err(error) if is_of_values(&error) && is_query(subquery) => {
+                        self.failures.push(Failure { param, error });
+                    }
+                    Err(error) => return Poll::Ready(Err(error)),
+                }
+                self.inquiry = None;
+            }
+            self.answered += 1;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn answer(
+        &mut self,
+        subquery: &'p Subquery,
+        reader: &dyn Reader,
+        eval: EvalContext<'_>,
+        slice: &Slice,
+    ) -> Poll<SqlResult<Answer>> {
+        let changes = &mut self.changes;
+        let asked = match &mut self.inquiry {
+            Some(asked) => asked,
+            asked => asked.insert(match (&subquery.plan, subquery.kind) {
+                (Plan::Query(plan), SubqueryKind::Scalar) => Asked::Query(Inquiry::scalar(plan)),
+                (Plan::Query(plan), SubqueryKind::Exists) => Asked::Query(Inquiry::exists(plan)),
+                (Plan::Query(plan), SubqueryKind::Rows) => Asked::Query(Inquiry::rows(plan)),
+                (plan, _) => match Change::new(plan, changes) {
+                    Some(change) => Asked::Change(Box::new(change), Vec::new()),
+                    None => {
+                        let message = "a subquery that is no query";
+                        return Poll::Ready(Err(SqlError::internal(message)));
+                    }
+                },
+            }),
+        };
+        let (params, failures, patterns) = (&self.params, &self.failures, &self.patterns);
+        let eval = EvalContext { params, failures, patterns, work: slice.work(), ..eval };
+        let (memory, shared, virtuals) = (&self.memory, &self.shared, &self.virtuals);
+        let instrumentation = self.instrumentation.as_ref();
+        let context =
+            ExecContext { reader, eval, memory, slice, shared, virtuals, instrumentation };
+        let rows = match asked {
+            Asked::Query(inquiry) => return inquiry.answer(&context),
+            Asked::Change(change, rows) => {
+                ready!(change.advance(&context, &mut Returned { rows, memory }))?;
+                std::mem::take(rows)
+            }
+        };
+        if let Some(Asked::Change(change, _)) = self.inquiry.take() {
+            self.changes.push(change.into_changes());
+        }
+        Poll::Ready(Ok(Answer::Rows(rows)))
+    }
+}
+
+fn is_query(subquery: &Subquery) -> bool {
+    matches!(subquery.plan, Plan::Query(_))
+}
+
+/// Whether an error says that values do not fit, and so concerns only who needs the outcome: not one
+/// of memory, of the time, of an old plan.
+fn is_of_values(error: &SqlError) -> bool {
+    matches!(&error.state.code()[..2], "21" | "22" | "42")
+}
+
+fn send_rows(
+    operator: &mut Opened<'_>,
+    count: &mut u64,
+    context: &ExecContext<'_>,
+    sink: &mut dyn RowSink,
+) -> Poll<SqlResult<()>> {
+    while let Some(batch) = ready!(next_batch(operator, context))? {
+        *count += batch.len() as u64;
+        for row in &batch {
+            sink.row(row)?;
+        }
+    }
+    Poll::Ready(Ok(()))
+}
+
+/// The next rows for the top of a statement. Rows that an operator kept come without a look at a table:
+/// here they count as well.
+fn next_batch(
+    operator: &mut Opened<'_>,
+    context: &ExecContext<'_>,
+) -> Poll<SqlResult<Option<Vec<Row>>>> {
+    if context.slice.is_spent() {
+        return Poll::Pending;
+    }
+    let batch = ready!(operator.next(context))?;
+    context.slice.look_at(batch.as_ref().map_or(0, Vec::len));
+    Poll::Ready(Ok(batch))
+}
+
+/// Runs a statement in one go.
+///
+/// # Errors
+/// As [`Execution::new`] and [`Execution::advance`].
+pub fn execute(
+    prepared: &Prepared,
+    reader: &dyn Reader,
+    eval: EvalContext<'_>,
+    memory: Memory,
+    sink: &mut dyn RowSink,
+) -> SqlResult<ExecOutcome> {
+    let mut execution = Execution::new(prepared, eval.params, memory)?;
+    match execution.advance(reader, eval, &Slice::endless(), sink) {
+        Poll::Ready(result) => result,
+        Poll::Pending => Err(SqlError::internal("an endless slice was spent")),
+    }
+}

@@ -1,0 +1,65 @@
+//! `FOR UPDATE SKIP LOCKED`: rows are locked as they pass, and left out where another transaction has them.
+
+use std::task::{Poll, ready};
+
+use basalt_base::SqlResult;
+use basalt_plan::logical::LockedTable;
+use basalt_types::Datum;
+
+use super::operator::{Opened, Operator, Row};
+use super::{ExecContext, key};
+
+/// Locks rows one by one: whoever asks may want no more.
+pub struct RowLocking<'p> {
+    input: Opened<'p>,
+    tables: &'p [LockedTable],
+    /// Rows of the input that are still to be locked.
+    rest: std::vec::IntoIter<Row>,
+}
+
+impl<'p> RowLocking<'p> {
+    pub fn new(input: Opened<'p>, tables: &'p [LockedTable]) -> RowLocking<'p> {
+        RowLocking { input, tables, rest: Vec::new().into_iter() }
+    }
+}
+
+impl Operator for RowLocking<'_> {
+    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        loop {
+            if context.slice.is_spent() {
+                return Poll::Pending;
+            }
+            let Some(row) = self.rest.next() else {
+                match ready!(self.input.next(context))? {
+                    Some(rows) => self.rest = rows.into_iter(),
+                    None => return Poll::Ready(Ok(None)),
+                }
+                continue;
+            };
+            context.slice.look_at(1);
+            if lock(self.tables, &row, context)? {
+                return Poll::Ready(Ok(Some(vec![row])));
+            }
+        }
+    }
+}
+
+/// Locks the rows that a row was made of; false if another transaction has one of them.
+fn lock(tables: &[LockedTable], row: &Row, context: &ExecContext<'_>) -> SqlResult<bool> {
+    for LockedTable { table, key: places } in tables {
+        let mut values = vec![Datum::Null; table.columns.len()];
+        for (column, place) in table.primary_key.iter().zip(places) {
+            values[usize::from(*column)] = row[*place].clone();
+        }
+        // An outer join has found no row of it.
+        if table.primary_key.iter().any(|column| values[usize::from(*column)].is_null()) {
+            continue;
+        }
+        let count = || context.reader.bucket_count(table);
+        let bucket = key::bucket(table, count, |column| &values[usize::from(column)])?;
+        if !context.reader.try_lock(table, bucket, &key::primary_key(table, &values)?)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}

@@ -1,0 +1,617 @@
+//! Reading tables, virtual tables and series.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::task::{Poll, ready};
+
+use basalt_base::{BucketId, SqlError, SqlResult, SqlState};
+use basalt_expr::context::NoRow;
+use basalt_expr::{EvalContext, Expr};
+use basalt_plan::access_path;
+use basalt_plan::logical::Series;
+use basalt_plan::physical::{Access, Buckets, Limit, RangeExprs, TableScan, VirtualScan};
+use basalt_types::datetime::{Interval, arithmetic};
+use basalt_types::schema::{ColumnIndex, TableDef};
+use basalt_types::{Datum, KeyOrder, RowRef, SqlType, memcomparable};
+
+use super::ExecContext;
+use super::batches::Found;
+use super::key::{self, End, Fit, fit};
+use super::operator::{BATCH_ROWS, HeldError, Operator, Row, project};
+use super::reader::{KeyRange, RowCounter, ScanPosition, ScanRequest, ScanSource, StoredRows};
+use crate::exchange;
+use crate::vectorized::{self, Batch, FoundRows, RowCopies};
+
+/// Reads a table by its access path.
+pub struct TableScanning<'p> {
+    plan: &'p TableScan,
+    state: ScanState<'p>,
+    /// Rows that were read and have to be looked at one by one.
+    stored: RowCopies,
+    /// How many of them were.
+    looked_at: usize,
+    /// Rows that were read last.
+    batch_rows: usize,
+    failed: HeldError,
+    /// It gives one row at a time: whoever asks may want no more, and looking at one can be noticed.
+    one_by_one: bool,
+    first: Option<TopNScan>,
+}
+
+enum ScanState<'p> {
+    New,
+    Keys {
+        keys: Vec<(BucketId, Vec<u8>)>,
+        at: usize,
+    },
+    Range {
+        request: ScanRequest<'p>,
+        /// What all keys of the range begin with.
+        prefix: Vec<u8>,
+        position: ScanPosition,
+        /// The ranges that are read after this one.
+        others: std::vec::IntoIter<PrefixedRange>,
+    },
+}
+
+/// A range, and what all of its keys begin with.
+type PrefixedRange = (Vec<u8>, KeyRange);
+
+/// A scan below a top-N whose sort columns follow the equality prefix of the key. The sort keeps the best N rows, and
+/// narrows the range of keys by the last of them:
+///
+/// ```text
+///   ORDER BY id LIMIT 2       bucket 0: 3 8 9       the first two so far are 3 and 8
+///                             bucket 1: 1 7 …       … end before 8; now they are 1 and 3
+///                             bucket 2:             … end before 3
+/// ```
+struct TopNScan {
+    columns: Vec<(SqlType, KeyOrder)>,
+    /// The greatest keys come first.
+    is_reversed: bool,
+    /// Rows that are read in the next step.
+    batch_rows: usize,
+}
+
+/// Where only the first rows are wanted, so many are read at first.
+const FIRST_ROWS_MIN: usize = 16;
+
+/// A batch of fewer rows is faster gone through one by one. Tests have few rows, and take both ways.
+const BATCH_ROWS_MIN: usize = if cfg!(test) { 2 } else { 16 };
+
+impl<'p> TableScanning<'p> {
+    /// `is_limited`: not all of its rows may be wanted.
+    pub fn new(plan: &'p TableScan, is_limited: bool) -> TableScanning<'p> {
+        TableScanning {
+            one_by_one: is_limited && plan.filter.as_ref().is_some_and(Expr::is_volatile),
+            plan,
+            state: ScanState::New,
+            stored: RowCopies::default(),
+            looked_at: 0,
+            batch_rows: 0,
+            failed: HeldError::default(),
+            first: None,
+        }
+    }
+
+    /// The next rows that the filter keeps, with the columns of the scan, as `make` has them; `None` at the end. Where `make` or the filter fails,
+    /// the rows come one by one, so that whoever fails for a row does so in its turn.
+    pub fn next_with<T>(
+        &mut self,
+        context: &ExecContext<'_>,
+        make: impl FnOnce(&Batch<'_>, &EvalContext<'_>) -> SqlResult<T>,
+    ) -> Poll<SqlResult<Option<Found<T>>>> {
+        self.failed.raise()?;
+        if context.slice.is_spent() {
+            return Poll::Pending;
+        }
+        if self.looked_at == self.stored.len() {
+            let mut found = FoundRows::new(std::mem::take(&mut self.stored), self.batch_rows);
+            self.looked_at = 0;
+            if !self.fetch(&mut found, context)? {
+                return Poll::Ready(Ok(None));
+            }
+            let rows = found.rows();
+            self.batch_rows = rows.len();
+            let is_volatile = self.plan.filter.as_ref().is_some_and(Expr::is_volatile);
+            if rows.len() >= BATCH_ROWS_MIN && !context.reader.locks_rows() && !is_volatile {
+                let made = vectorized::try_vectorized(context, |eval| {
+                    let batch = Batch::stored(&self.plan.layout, rows);
+                    let batch = match &self.plan.filter {
+                        Some(filter) => vectorized::select(filter, batch, eval)?,
+                        None => batch,
+                    };
+                    make(&batch.with_columns(&self.plan.columns), eval)
+                });
+                if let Some(made) = made {
+                    return Poll::Ready(Ok(Some(Found::Batch(made))));
+                }
+            }
+            self.stored = found.into_copies();
+        }
+        Poll::Ready(self.look_at_rows(context).map(|rows| Some(Found::Rows(rows))))
+    }
+
+    /// How many rows are next, whatever the filter says; `None` at the end.
+    pub fn next_count(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<usize>>> {
+        if context.slice.is_spent() {
+            return Poll::Pending;
+        }
+        let mut counter = RowCounter::default();
+        let has_more = self.fetch(&mut counter, context)?;
+        Poll::Ready(Ok(has_more.then_some(counter.0)))
+    }
+
+    /// Reads the next stored rows, unfiltered; false at the end.
+    fn fetch<'s>(
+        &mut self,
+        found: &mut dyn StoredRows<'s>,
+        context: &ExecContext<'s>,
+    ) -> SqlResult<bool> {
+        if matches!(self.state, ScanState::New) {
+            self.state = start(self.plan, context)?;
+            if let (Some(first), ScanState::Range { request, position, .. }) =
+                (&self.first, &mut self.state)
+            {
+                // Of many buckets each is small; and from first to last is faster.
+                let is_one = request.source != ScanSource::AllBuckets
+                    || self.plan.table.distribution_columns().is_empty();
+                position.backwards = first.is_reversed && is_one;
+            }
+        }
+        let table: &'p TableDef = &self.plan.table;
+        match &mut self.state {
+            ScanState::New => Err(SqlError::internal("a scan that did not start")),
+            ScanState::Keys { keys, at } => {
+                if *at >= keys.len() {
+                    return Ok(false);
+                }
+                let end = keys.len().min(*at + context.slice.batch_rows());
+                context.slice.look_at(end - *at);
+                for (bucket, key) in &keys[*at..end] {
+                    let row = match self.plan.skips_locked {
+                        true => context.reader.get_unchecked(table, *bucket, key)?,
+                        false => context.reader.get(table, *bucket, key)?,
+                    };
+                    if let Some(row) = row {
+                        found.add_shared(&row);
+                    }
+                }
+                *at = end;
+                Ok(true)
+            }
+            ScanState::Range { request, prefix, position, others } => {
+                if position.done {
+                    let Some(next) = others.next() else { return Ok(false) };
+                    (*prefix, request.range) = next;
+                    let backwards = position.backwards;
+                    *position = ScanPosition { backwards, ..ScanPosition::default() };
+                }
+                let mut limit = context.slice.batch_rows();
+                if let Some(first) = &mut self.first {
+                    limit = limit.min(first.batch_rows);
+                    first.batch_rows = limit * 2;
+                }
+                let looked_at = context.reader.scan(request, position, limit, found)?;
+                context.slice.look_at(looked_at);
+                Ok(true)
+            }
+        }
+    }
+
+    /// Goes through the rows that were read, one by one, until the slice is spent.
+    fn look_at_rows(&mut self, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
+        let locks = context.reader.locks_rows();
+        // What is locked is what the query asked for: a LIMIT may want no more.
+        let one_by_one = locks || self.one_by_one;
+        let left = self.stored.len() - self.looked_at;
+        let mut batch = Vec::with_capacity(if one_by_one { 1 } else { left });
+        while self.looked_at < self.stored.len() {
+            let row = RowRef::new(&self.plan.layout, self.stored.row(self.looked_at))?;
+            self.looked_at += 1;
+            let wanted = match &self.plan.filter {
+                Some(filter) => filter.eval_condition(&row, &context.eval),
+                None => Ok(true),
+            };
+            let wanted = match wanted {
+                Ok(wanted) => wanted,
+                Err(error) => {
+                    self.failed.hold(error, batch.len())?;
+                    break;
+                }
+            };
+            if wanted {
+                if locks {
+                    lock(&self.plan.table, &row.datums()?, context)?;
+                }
+                batch.push(project(row, &self.plan.columns)?);
+            }
+            if context.slice.charge() || one_by_one && !batch.is_empty() {
+                break;
+            }
+        }
+        Ok(batch)
+    }
+}
+
+impl Operator for TableScanning<'_> {
+    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        loop {
+            let width = self.plan.columns.len();
+            let found = ready!(self.next_with(context, |batch, _| batch.to_rows(width)))?;
+            match found {
+                None => return Poll::Ready(Ok(None)),
+                Some(Found::Batch(rows) | Found::Rows(rows)) if !rows.is_empty() => {
+                    return Poll::Ready(Ok(Some(rows)));
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
+        let plan = self.plan;
+        if plan.filter.as_ref().is_some_and(Expr::is_volatile) {
+            return 0;
+        }
+        let wanted_columns = columns.iter().map(|(at, order)| (plan.columns[*at], *order));
+        let found = access_path::matching_key_order(&plan.table, &plan.access, wanted_columns);
+        let Some((columns, is_reversed)) = found else { return 0 };
+        let count = columns.len();
+        let batch_rows = wanted.clamp(FIRST_ROWS_MIN, BATCH_ROWS);
+        self.first = Some(TopNScan { columns, is_reversed, batch_rows });
+        count
+    }
+
+    fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
+        let Some(TopNScan { columns, is_reversed, .. }) = &self.first else { return };
+        let ScanState::Range { request, prefix, .. } = &mut self.state else { return };
+        let mut equal = prefix.clone();
+        for ((ty, order), value) in columns.iter().zip(values) {
+            if memcomparable::encode(*ty, value, *order, &mut equal).is_err() {
+                return;
+            }
+        }
+        let KeyRange { start, end } = &mut request.range;
+        let equal = key::prefix_range(equal);
+        if *is_reversed {
+            let first = if excludes_equal { equal.end.unwrap_or_default() } else { equal.start };
+            *start = std::mem::take(start).max(first);
+        } else {
+            let last = if excludes_equal { Some(equal.start) } else { equal.end };
+            *end = last.into_iter().chain(end.take()).min();
+        }
+    }
+}
+
+fn lock(table: &TableDef, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
+    let count = || context.reader.bucket_count(table);
+    let bucket = key::bucket(table, count, |column| &row[usize::from(column)])?;
+    context.reader.lock(table, bucket, &key::primary_key(table, row)?);
+    Ok(())
+}
+
+/// Where a scan begins: its keys, or its range, from the values of its expressions.
+fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanState<'p>> {
+    let table: &TableDef = &plan.table;
+    let nothing = ScanState::Keys { keys: Vec::new(), at: 0 };
+    let (source, ranges) = match &plan.access {
+        Access::Get { keys } => {
+            let keys = whole_keys(table, keys, context)?;
+            return Ok(ScanState::Keys { keys, at: 0 });
+        }
+        Access::Full => (ScanSource::AllBuckets, vec![(Vec::new(), KeyRange::default())]),
+        Access::KeyRange { range, buckets } => {
+            let columns: Vec<(SqlType, KeyOrder)> = table
+                .primary_key
+                .iter()
+                .map(|c| (table.columns[usize::from(*c)].ty, KeyOrder::ASCENDING))
+                .collect();
+            let source = match buckets {
+                Buckets::All => ScanSource::AllBuckets,
+                Buckets::One(values) => match bucket_of(table, values, context)? {
+                    Some(bucket) => ScanSource::Bucket(bucket),
+                    None => return Ok(nothing),
+                },
+            };
+            (source, key_ranges(&columns, range, context)?)
+        }
+        Access::Index { index, range } => {
+            let def = &table.indexes[*index];
+            let columns: Vec<(SqlType, KeyOrder)> = def
+                .columns
+                .iter()
+                .map(|c| (table.columns[usize::from(c.column)].ty, c.order()))
+                .collect();
+            (ScanSource::Index(def.id), key_ranges(&columns, range, context)?)
+        }
+    };
+    let mut others = ranges.into_iter();
+    let Some((prefix, range)) = others.next() else { return Ok(nothing) };
+    let filter = plan.filter.as_ref().filter(|_| context.reader.takes_filters());
+    let filter = filter.and_then(|filter| exchange::closed(filter, context)).map(|f| f.to_bytes());
+    let request =
+        ScanRequest { table: &plan.table, source, range, is_unchecked: plan.skips_locked, filter };
+    Ok(ScanState::Range { request, prefix, position: ScanPosition::default(), others })
+}
+
+fn value(expr: &Expr, context: &ExecContext<'_>) -> SqlResult<Datum> {
+    expr.eval(&NoRow, &context.eval)
+}
+
+/// The values of the keys of a `Get`, in which an array stands for several values of a column.
+fn key_values(
+    table: &TableDef,
+    keys: &[Vec<Expr>],
+    context: &ExecContext<'_>,
+) -> SqlResult<Vec<Vec<Datum>>> {
+    let mut all = Vec::with_capacity(keys.len());
+    for key in keys {
+        let mut found = vec![Vec::with_capacity(key.len())];
+        for (expr, column) in key.iter().zip(&table.primary_key) {
+            let ty = table.columns[usize::from(*column)].ty;
+            let mut values = fitting_values(expr, ty, context)?;
+            if let ([key], [_]) = (&mut found[..], &values[..]) {
+                key.append(&mut values);
+                continue;
+            }
+            let with = |key: Vec<Datum>| {
+                let with = |value: &Datum| key.iter().chain([value]).cloned().collect();
+                values.iter().map(with).collect::<Vec<Vec<Datum>>>()
+            };
+            found = found.into_iter().flat_map(with).collect();
+        }
+        all.append(&mut found);
+    }
+    Ok(all)
+}
+
+/// The keys of a `Get` with their buckets, each once, in order; those that no row can have are
+/// left out.
+fn whole_keys(
+    table: &TableDef,
+    keys: &[Vec<Expr>],
+    context: &ExecContext<'_>,
+) -> SqlResult<Vec<(BucketId, Vec<u8>)>> {
+    let mut found = BTreeSet::new();
+    for values in key_values(table, keys, context)? {
+        let of = |column: ColumnIndex| {
+            let at = table.primary_key.iter().position(|key| *key == column);
+            &values[at.expect("the primary key contains the distribution columns")]
+        };
+        let bucket = key::bucket(table, || context.reader.bucket_count(table), of)?;
+        let mut bytes = Vec::new();
+        for (value, column) in values.iter().zip(&table.primary_key) {
+            let ty = table.columns[usize::from(*column)].ty;
+            memcomparable::encode(ty, value, KeyOrder::ASCENDING, &mut bytes)?;
+        }
+        found.insert((bucket, bytes));
+    }
+    Ok(found.into_iter().collect())
+}
+
+fn bucket_of(
+    table: &TableDef,
+    exprs: &[Expr],
+    context: &ExecContext<'_>,
+) -> SqlResult<Option<BucketId>> {
+    let columns = table.distribution_columns();
+    let mut values = Vec::with_capacity(exprs.len());
+    for (expr, column) in exprs.iter().zip(columns) {
+        match fit(value(expr, context)?, table.columns[usize::from(*column)].ty) {
+            Fit::Exact(value) => values.push(value),
+            _ => return Ok(None),
+        }
+    }
+    let of = |column: ColumnIndex| {
+        let at = columns.iter().position(|known| *known == column);
+        &values[at.expect("a distribution column is among them")]
+    };
+    key::bucket(table, || context.reader.bucket_count(table), of).map(Some)
+}
+
+/// The ranges of keys over columns of these types and orders, in order; none where no key fits.
+fn key_ranges(
+    columns: &[(SqlType, KeyOrder)],
+    range: &RangeExprs,
+    context: &ExecContext<'_>,
+) -> SqlResult<Vec<PrefixedRange>> {
+    let mut prefix = Vec::new();
+    for (expr, (ty, order)) in range.equal.iter().zip(columns) {
+        match fit(value(expr, context)?, *ty) {
+            Fit::Exact(value) => memcomparable::encode(*ty, &value, *order, &mut prefix)?,
+            _ => return Ok(Vec::new()),
+        }
+    }
+    let next = columns.get(range.equal.len());
+    let next = next.ok_or_else(|| SqlError::internal("a range over no column"));
+    if !range.among.is_empty() {
+        let (ty, order) = next?;
+        let mut keys = Vec::new();
+        for expr in &range.among {
+            for value in fitting_values(expr, *ty, context)? {
+                let mut key = prefix.clone();
+                memcomparable::encode(*ty, &value, *order, &mut key)?;
+                keys.push(key);
+            }
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        return Ok(keys.into_iter().map(|key| (key.clone(), key::prefix_range(key))).collect());
+    }
+    if range.lower.is_none() && range.upper.is_none() && !range.is_not_null {
+        return Ok(vec![(prefix.clone(), key::prefix_range(prefix))]);
+    }
+    let (ty, order) = next?;
+    let lower = end(range.lower.as_ref(), context)?;
+    let upper = end(range.upper.as_ref(), context)?;
+    let range = key::bounded_range(&prefix, *ty, *order, lower, upper)?;
+    Ok(range.into_iter().map(|range| (prefix.clone(), range)).collect())
+}
+
+/// The values of a key column of type `ty` that an expression stands for: its own, or its elements if it is an array and
+/// the column is none. Those that no row can have are left out.
+fn fitting_values(expr: &Expr, ty: SqlType, context: &ExecContext<'_>) -> SqlResult<Vec<Datum>> {
+    let fitting = |value: Datum| match fit(value, ty) {
+        Fit::Exact(value) => Some(value),
+        _ => None,
+    };
+    Ok(match value(expr, context)? {
+        Datum::Array(elements) if ty.element().is_none() => {
+            elements.iter().cloned().filter_map(fitting).collect()
+        }
+        value => fitting(value).into_iter().collect(),
+    })
+}
+
+fn end(limit: Option<&Limit>, context: &ExecContext<'_>) -> SqlResult<Option<End>> {
+    let Some(limit) = limit else { return Ok(None) };
+    Ok(Some(End { value: value(&limit.value, context)?, inclusive: limit.inclusive }))
+}
+
+/// Reads a virtual table, which is small and comes as a whole.
+pub struct VirtualScanning<'p> {
+    plan: &'p VirtualScan,
+    /// The filter, with the values of what depends on no row.
+    filter: Option<Expr>,
+    rows: Option<Rc<Vec<Row>>>,
+    /// Rows that were looked at.
+    at: usize,
+}
+
+impl<'p> VirtualScanning<'p> {
+    pub fn new(plan: &'p VirtualScan) -> VirtualScanning<'p> {
+        VirtualScanning { plan, filter: None, rows: None, at: 0 }
+    }
+}
+
+impl Operator for VirtualScanning<'_> {
+    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        if context.slice.is_spent() {
+            return Poll::Pending;
+        }
+        let rows = match &mut self.rows {
+            Some(rows) => rows,
+            None => {
+                self.filter.clone_from(&self.plan.filter);
+                if let Some(filter) = &mut self.filter {
+                    // What fails does so at the first row that comes to it.
+                    let _ = exchange::close(filter, context);
+                }
+                self.rows.insert(context.virtual_rows(&self.plan.table)?)
+            }
+        };
+        let mut batch = Vec::new();
+        let first = self.at;
+        for row in &rows[first..] {
+            self.at += 1;
+            let wanted = match &self.filter {
+                Some(filter) => filter.eval_condition(row, &context.eval)?,
+                None => true,
+            };
+            if wanted {
+                batch.push(self.plan.columns.iter().map(|at| row[*at].clone()).collect());
+            }
+            if batch.len() == BATCH_ROWS || context.slice.charge() {
+                break;
+            }
+        }
+        context.slice.look_at(self.at - first);
+        if batch.is_empty() && self.at < rows.len() {
+            return Poll::Pending;
+        }
+        Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
+    }
+}
+
+/// Gives `generate_series`.
+pub struct SeriesScan<'p> {
+    plan: &'p Series,
+    /// Next value, last value and step; the outer `None` before the start, the inner at the end.
+    left: Option<Option<(i64, i64, Step)>>,
+}
+
+/// How a series goes on.
+#[derive(Clone, Copy)]
+enum Step {
+    Number(i64),
+    Interval(Interval),
+}
+
+impl Step {
+    fn sign(self) -> i128 {
+        match self {
+            Step::Number(step) => i128::from(step.signum()),
+            Step::Interval(step) => step.span().signum(),
+        }
+    }
+}
+
+impl<'p> SeriesScan<'p> {
+    pub fn new(plan: &'p Series) -> SeriesScan<'p> {
+        SeriesScan { plan, left: None }
+    }
+
+    fn start(&self, context: &ExecContext<'_>) -> SqlResult<Option<(i64, i64, Step)>> {
+        let bound = |expr| -> SqlResult<Option<Step>> {
+            Ok(match value(expr, context)? {
+                Datum::Int2(v) => Some(Step::Number(i64::from(v))),
+                Datum::Int4(v) => Some(Step::Number(i64::from(v))),
+                Datum::Int8(v) | Datum::Timestamp(v) => Some(Step::Number(v)),
+                Datum::Interval(v) => Some(Step::Interval(v)),
+                _ => None,
+            })
+        };
+        let bounds = (bound(&self.plan.start)?, bound(&self.plan.stop)?, bound(&self.plan.step)?);
+        let (Some(Step::Number(start)), Some(Step::Number(stop)), Some(step)) = bounds else {
+            return Ok(None);
+        };
+        if step.sign() == 0 {
+            return Err(SqlError::new(
+                SqlState::InvalidParameterValue,
+                "step size cannot equal zero",
+            ));
+        }
+        Ok(Some((start, stop, step)))
+    }
+
+    /// The value behind `last`; `None` where numbers end.
+    fn after(&self, last: i64, step: Step, context: &ExecContext<'_>) -> SqlResult<Option<i64>> {
+        match step {
+            Step::Number(step) => Ok(last.checked_add(step)),
+            Step::Interval(step) if self.plan.ty == SqlType::TimestampTz => {
+                arithmetic::add_in_zone(last, step, context.eval.zone()).map(Some)
+            }
+            Step::Interval(step) => arithmetic::add(last, step).map(Some),
+        }
+    }
+}
+
+impl Operator for SeriesScan<'_> {
+    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        if context.slice.is_spent() {
+            return Poll::Pending;
+        }
+        let mut left = match self.left {
+            Some(left) => left,
+            None => self.start(context)?,
+        };
+        let mut batch = Vec::new();
+        while let Some((next, stop, step)) = left {
+            let within = if step.sign() > 0 { next <= stop } else { next >= stop };
+            if !within || batch.len() == context.slice.batch_rows() {
+                left = left.filter(|_| within);
+                break;
+            }
+            batch.push(vec![match self.plan.ty {
+                SqlType::Int8 => Datum::Int8(next),
+                SqlType::Int4 => Datum::Int4(next as i32),
+                _ => Datum::Timestamp(next),
+            }]);
+            left = self.after(next, step, context)?.map(|next| (next, stop, step));
+        }
+        self.left = Some(left);
+        context.slice.look_at(batch.len());
+        Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
+    }
+}

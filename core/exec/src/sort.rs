@@ -1,0 +1,126 @@
+//! ORDER BY, whole or only the first rows.
+
+use std::task::{Poll, ready};
+
+use basalt_base::SqlResult;
+use basalt_expr::Expr;
+use basalt_plan::logical::SortKey;
+use basalt_plan::physical::{TOP_ROWS_MAX, Top};
+use basalt_types::Datum;
+
+use super::ExecContext;
+use super::memory::Memory;
+use super::operator::{Input, Opened, Operator, Row, evaluated, limit_value, offset_value};
+use crate::external_sort::{Order, Sorted, SortedBy, Sorter};
+
+/// Sorts its input by keys; equal rows keep their order.
+pub struct Sorting<'p> {
+    input: Input<'p>,
+    keys: &'p [SortKey],
+    top: Option<&'p Top>,
+    stage: Stage,
+}
+
+enum Stage {
+    New,
+    Taking(Taking),
+    Giving(Sorted),
+}
+
+/// The input on its way into order.
+struct Taking {
+    sorter: Sorter,
+    /// Rows that are enough for the limit above; `None` for all.
+    wanted: Option<usize>,
+    /// Leading sort keys by which the input can skip rows; 0 for none.
+    narrowing: usize,
+    /// The input was given a bound.
+    is_narrowed: bool,
+    /// No more rows come.
+    is_over: bool,
+}
+
+impl Taking {
+    /// A new bound for the input: the leading keys of the N-th row so far. `None` if there are too few new rows, or if the
+    /// input has no use for a bound.
+    fn last_wanted(&mut self, memory: &Memory) -> Option<&[Datum]> {
+        let wanted = self.wanted.filter(|wanted| *wanted > 0 && self.narrowing > 0)?;
+        // Each bound costs a sort: the next one waits for half as many rows again.
+        let enough = if self.is_narrowed { wanted + wanted / 2 + 1 } else { wanted };
+        if self.sorter.rows_in_memory() < enough {
+            return None;
+        }
+        self.is_narrowed = true;
+        self.sorter.last_of(wanted, memory).map(|keys| &keys[..self.narrowing])
+    }
+}
+
+impl<'p> Sorting<'p> {
+    pub fn new(input: Opened<'p>, keys: &'p [SortKey], top: Option<&'p Top>) -> Sorting<'p> {
+        Sorting { input: Input::new(input), keys, top, stage: Stage::New }
+    }
+
+    fn start(&mut self, context: &ExecContext<'_>) -> SqlResult<Taking> {
+        let wanted = match self.top {
+            None => None,
+            Some(top) => {
+                let limit = limit_value(Some(&top.limit), context)?;
+                let wanted = limit.saturating_add(offset_value(top.offset.as_ref(), context)?);
+                (wanted <= TOP_ROWS_MAX).then_some(wanted as usize)
+            }
+        };
+        let columns = self.keys.iter().map(|key| match key.expr {
+            Expr::Column { index, .. } => Some(index),
+            _ => None,
+        });
+        let columns: Vec<Option<usize>> = columns.collect();
+        let narrowing = match wanted {
+            Some(wanted) if context.reader.takes_narrower_ranges() => {
+                let leading = columns.iter().zip(self.keys);
+                let leading = leading.map_while(|(column, key)| Some(((*column)?, key.order())));
+                self.input.operator.push_top_n(&leading.collect::<Vec<_>>(), wanted)
+            }
+            _ => 0,
+        };
+        let sorter = Sorter::new(SortedBy::new(Order::new(self.keys), columns), wanted);
+        let (is_narrowed, is_over) = (false, false);
+        Ok(Taking { sorter, wanted, narrowing, is_narrowed, is_over })
+    }
+}
+
+impl Operator for Sorting<'_> {
+    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        if matches!(self.stage, Stage::New) {
+            self.stage = Stage::Taking(self.start(context)?);
+        }
+        if let Stage::Taking(taking) = &mut self.stage {
+            while !taking.is_over {
+                ready!(taking.sorter.poll_room(context))?;
+                let has_more = ready!(self.input.take_some(context, |row| {
+                    let keys = evaluated(self.keys.iter().map(|key| &key.expr), &row, context)?;
+                    taking.sorter.add(keys, row, context.memory)
+                }))?;
+                taking.is_over = !has_more;
+                if has_more && let Some(last) = taking.last_wanted(context.memory) {
+                    self.input.operator.narrow_range(last, last.len() == self.keys.len());
+                }
+            }
+            self.stage = Stage::Giving(ready!(taking.sorter.poll_end(context))?);
+        }
+        let Stage::Giving(rows) = &mut self.stage else { return Poll::Ready(Ok(None)) };
+        if context.slice.is_spent() {
+            return Poll::Pending;
+        }
+        let batch = ready!(rows.poll_batch(context))?;
+        context.slice.look_at(batch.len());
+        Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        match &self.stage {
+            Stage::New => 0,
+            Stage::Taking(taking) => taking.sorter.disk_bytes(),
+            Stage::Giving(rows) => rows.disk_bytes(),
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! The rows of a table as a new definition has them: what `ALTER TABLE` does to what is there.
+//!
+//! Each row is read, computed anew if its columns change, and checked. A violation is worded as PostgreSQL words it for
+//! rows that were there before the rule.
+
+use std::sync::Arc;
+use std::task::Poll;
+
+use basalt_base::{BucketId, CatalogVersion, SqlError, SqlResult};
+use basalt_expr::Expr;
+use basalt_plan::{Arbiter, Check, layout_of};
+use basalt_types::row::RowLayout;
+use basalt_types::schema::{ForeignKeyDef, TableRef};
+use basalt_types::sequence::SequenceValue;
+use basalt_types::{Datum, RowRef, RowWrite, SqlType};
+use bytes::Bytes;
+
+use super::operator::{Row, evaluated};
+use super::reader::{KeyRange, ScanPosition, ScanRequest, ScanSource};
+use super::{CommandTag, ExecContext, violation};
+use crate::foreign_key::has_parent;
+use crate::write_set::{Changes, Place};
+
+/// What is done to each row.
+pub struct Rewrite {
+    from: TableRef,
+    from_layout: Arc<RowLayout>,
+    into: TableRef,
+    layout: Arc<RowLayout>,
+    columns: Vec<Expr>,
+    pub numbered: Vec<Numbered>,
+    checks: Vec<Check>,
+    /// Whether a row had to go to another bucket.
+    pub redistributes: bool,
+}
+
+/// A column that a sequence numbers.
+pub struct Numbered {
+    pub column: usize,
+    pub sequence: TableRef,
+    /// How far it has come.
+    pub at: SequenceValue,
+}
+
+impl Rewrite {
+    /// `columns` are those of a row of `into` over a row of `from`; none if the rows stay as they are.
+    ///
+    /// # Errors
+    /// `XX001` for a constraint that cannot be read.
+    pub fn new(from: TableRef, into: TableRef, columns: Vec<Expr>) -> SqlResult<Rewrite> {
+        let checks = Check::of_constraints(&into)?.into_iter().zip(&into.constraints.checks);
+        let validated = checks.filter(|(_, def)| def.is_validated).map(|(check, _)| check);
+        let checks = Check::of_generated(&into)?.into_iter().chain(validated);
+        let checks = checks.chain(Check::of_domains(&into)?).collect();
+        let (from_layout, layout) = (layout_of(&from), layout_of(&into));
+        Ok(Rewrite {
+            from,
+            from_layout,
+            into,
+            layout,
+            columns,
+            numbered: Vec::new(),
+            checks,
+            redistributes: false,
+        })
+    }
+
+    /// The version of the definition that the rows have so far.
+    pub fn version_before(&self) -> CatalogVersion {
+        self.from.version
+    }
+
+    /// Looks at up to `limit` more rows and gives what is to be written for them.
+    ///
+    /// # Errors
+    /// That of a row that does not fit the new definition.
+    pub fn next(
+        &mut self,
+        position: &mut ScanPosition,
+        limit: usize,
+        context: &ExecContext<'_>,
+        belongs_here: &dyn Fn(BucketId) -> bool,
+    ) -> SqlResult<Vec<RowWrite>> {
+        let source = ScanSource::AllBuckets;
+        let request = ScanRequest {
+            table: &self.from,
+            source,
+            range: KeyRange::default(),
+            is_unchecked: false,
+            filter: None,
+        };
+        let mut found = Vec::new();
+        context.reader.scan(&request, position, limit, &mut found)?;
+        self.write(found, context, belongs_here)
+    }
+
+    /// What is to be written for these rows, as they are stored, if they belong here.
+    ///
+    /// # Errors
+    /// That of a row that does not fit the new definition.
+    pub fn write(
+        &mut self,
+        found: Vec<Bytes>,
+        context: &ExecContext<'_>,
+        belongs_here: &dyn Fn(BucketId) -> bool,
+    ) -> SqlResult<Vec<RowWrite>> {
+        let mut changes = Changes::new(&self.into, &self.layout, &self.checks);
+        for bytes in found {
+            if self.columns.is_empty() {
+                // A new column is NULL.
+                let mut row = RowRef::new(&self.layout, &bytes)?.datums()?;
+                changes.complete_row(&mut row, context).map_err(violation::of_row_there)?;
+                continue;
+            }
+            let old = RowRef::new(&self.from_layout, &bytes)?.datums()?;
+            let (bucket, _) =
+                Changes::new(&self.from, &self.from_layout, &[]).place(&old, context)?;
+            let mut row = evaluated(self.columns.iter(), &old, context)?;
+            for numbered in &mut self.numbered {
+                row[numbered.column] = numbered.next(&self.into)?;
+            }
+            changes.complete_row(&mut row, context).map_err(violation::of_row_there)?;
+            let place = changes.place(&row, context)?;
+            self.redistributes |= place.0 != bucket;
+            if belongs_here(place.0) {
+                put(row, place, &mut changes, context)?;
+            }
+        }
+        match changes.finish(CommandTag::Insert(0), context.slice) {
+            Poll::Ready(outcome) => Ok(outcome.writes),
+            Poll::Pending => Err(SqlError::internal("an endless slice was spent")),
+        }
+    }
+}
+
+/// A foreign key that rows which are there have to satisfy from now on.
+pub struct KeyCheck {
+    /// The table with the rows, as it is known to their store.
+    stored: TableRef,
+    /// As it is defined from now on: it may have more columns.
+    child: TableRef,
+    child_layout: Arc<RowLayout>,
+    parent: TableRef,
+    parent_layout: Arc<RowLayout>,
+    key: ForeignKeyDef,
+}
+
+impl KeyCheck {
+    pub fn new(
+        (stored, child): (TableRef, TableRef),
+        parent: TableRef,
+        key: ForeignKeyDef,
+    ) -> KeyCheck {
+        let (child_layout, parent_layout) = (layout_of(&child), layout_of(&parent));
+        KeyCheck { stored, child, child_layout, parent, parent_layout, key }
+    }
+
+    /// Looks at up to `limit` more rows; `23503` for one without a parent.
+    pub fn next(
+        &self,
+        position: &mut ScanPosition,
+        limit: usize,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let KeyCheck { stored, child, parent, key, .. } = self;
+        let source = ScanSource::AllBuckets;
+        let request = ScanRequest {
+            table: stored,
+            source,
+            range: KeyRange::default(),
+            is_unchecked: false,
+            filter: None,
+        };
+        let mut found = Vec::new();
+        context.reader.scan(&request, position, limit, &mut found)?;
+        let arbiter = match parent.indexes.iter().position(|index| index.id == key.index) {
+            Some(at) => Arbiter::Index(at),
+            None => Arbiter::PrimaryKey,
+        };
+        let parents = Changes::new(parent, &self.parent_layout, &[]);
+        for bytes in found {
+            let row = RowRef::new(&self.child_layout, &bytes)?.datums()?;
+            let values: Vec<Datum> =
+                key.columns.iter().map(|column| row[usize::from(*column)].clone()).collect();
+            let target = (&key.referenced[..], arbiter);
+            if !has_parent(&parents, target, key.match_full, &values, context)? {
+                return Err(violation::no_parent(child, parent, &key.name, &key.columns, &row));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn put(
+    row: Row,
+    place: Place,
+    changes: &mut Changes<'_>,
+    context: &ExecContext<'_>,
+) -> SqlResult<()> {
+    match changes.conflict(&place, &row, context)? {
+        Some(conflict) => Err(changes.duplicated(conflict.arbiter, &row)),
+        None => changes.put(place, &row, context).map(drop),
+    }
+}
+
+impl Numbered {
+    fn next(&mut self, table: &TableRef) -> SqlResult<Datum> {
+        let Some(def) = self.sequence.sequence() else {
+            return Err(SqlError::internal(format!(
+                "\"{}\" is not a sequence",
+                self.sequence.name
+            )));
+        };
+        let last = def.next(&self.sequence.name, self.at)?;
+        self.at = SequenceValue { last, is_called: true };
+        // The sequence has the column's type, and so have its values.
+        Ok(match table.columns[self.column].ty {
+            SqlType::Int2 => Datum::Int2(last as i16),
+            SqlType::Int4 => Datum::Int4(last as i32),
+            _ => Datum::Int8(last),
+        })
+    }
+}

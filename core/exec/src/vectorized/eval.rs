@@ -1,0 +1,389 @@
+//! Expressions over all rows of a batch.
+//!
+//! A node whose values are kept in one of the ways that [`Values`] knows is worked out for all rows in one loop. Any
+//! other one, and one in which something does not fit, as a sum that overflows, is evaluated row by row.
+
+use std::borrow::Cow;
+use std::rc::Rc;
+
+use basalt_base::SqlResult;
+use basalt_expr::context::NoRow;
+use basalt_expr::function::Function;
+use basalt_expr::{CompareOp, EvalContext, Expr};
+use basalt_types::{Datum, SqlType, compare};
+
+use super::batch::Batch;
+use super::vector::{DIGITS_END, Values, Vector, is_integer, is_text, text_at};
+
+/// The rows of a batch for which a condition holds. Of several, each is looked at where those before it hold.
+///
+/// # Errors
+/// That of any row.
+pub fn select<'a>(
+    condition: &Expr,
+    mut batch: Batch<'a>,
+    context: &EvalContext<'_>,
+) -> SqlResult<Batch<'a>> {
+    if let Expr::And(operands) = condition {
+        for operand in operands {
+            batch = select(operand, batch, context)?;
+        }
+        return Ok(batch);
+    }
+    let holds = condition_holds(condition, &batch, context)?;
+    Ok(batch.filter(&holds))
+}
+
+/// For each row, whether a condition holds: NULL does not.
+///
+/// # Errors
+/// That of any row.
+pub fn condition_holds(
+    condition: &Expr,
+    batch: &Batch<'_>,
+    context: &EvalContext<'_>,
+) -> SqlResult<Vec<bool>> {
+    let found = eval(condition, batch, context)?;
+    let mut holds = match found.values() {
+        Values::Bools(values) => values.clone(),
+        _ => vec![false; batch.len()],
+    };
+    holds.iter_mut().zip(found.nulls()).for_each(|(holds, null)| *holds &= !null);
+    Ok(holds)
+}
+
+/// The value of an expression for each row.
+///
+/// # Errors
+/// That of any row.
+pub fn eval(expr: &Expr, batch: &Batch<'_>, context: &EvalContext<'_>) -> SqlResult<Rc<Vector>> {
+    if let Some(values) = eval_whole(expr, batch, context)? {
+        return Ok(values);
+    }
+    let values = batch.rows().map(|row| expr.eval(&row, context));
+    Ok(Rc::new(Vector::of(expr.ty(), values.collect::<SqlResult<_>>()?)))
+}
+
+/// `None` where rows have to be gone through one by one.
+fn eval_whole(
+    expr: &Expr,
+    batch: &Batch<'_>,
+    context: &EvalContext<'_>,
+) -> SqlResult<Option<Rc<Vector>>> {
+    if batch.is_empty() {
+        return Ok(Some(Rc::new(Vector::of(expr.ty(), Vec::new()))));
+    }
+    let whole = match expr {
+        Expr::Column { index, ty, .. } => return batch.column(*index, *ty).map(Some),
+        Expr::Constant { .. } | Expr::Param { .. } => {
+            Some(Vector::repeated(expr.ty(), &expr.eval(&NoRow, context)?, batch.len()))
+        }
+        Expr::Cast { input, ty, typmod: -1, .. } if is_widening(input.ty(), *ty) => {
+            widened(&*eval(input, batch, context)?, *ty)
+        }
+        Expr::Call { function, args } => match (arithmetic(function), args.as_slice()) {
+            (Some(operation), [left, right]) => {
+                let (left, right) = (eval(left, batch, context)?, eval(right, batch, context)?);
+                calculated(operation, function.result, &left, &right)
+            }
+            _ => None,
+        },
+        Expr::Compare { op, left, right } => {
+            let (left, right) = (eval(left, batch, context)?, eval(right, batch, context)?);
+            compared(*op, &left, &right)
+        }
+        Expr::IsNull { input, negated } => {
+            let input = eval(input, batch, context)?;
+            let is_null = (0..batch.len()).map(|row| input.is_null(row) != *negated);
+            Some(Vector::new(SqlType::Bool, Values::Bools(is_null.collect()), Vec::new()))
+        }
+        Expr::Not(input) => {
+            let input = eval(input, batch, context)?;
+            let Values::Bools(values) = input.values() else { return Ok(None) };
+            let values = values.iter().map(|value| !value).collect();
+            Some(Vector::new(SqlType::Bool, Values::Bools(values), input.nulls().to_vec()))
+        }
+        // Operands behind the one that decides are not to be looked at, unless they cannot fail.
+        Expr::And(operands) | Expr::Or(operands) if operands.iter().all(cannot_fail) => {
+            junction(operands, matches!(expr, Expr::Or(_)), batch, context)?
+        }
+        _ => None,
+    };
+    Ok(whole.map(Rc::new))
+}
+
+/// AND (`decisive` is false) or OR (`decisive` is true).
+fn junction(
+    operands: &[Expr],
+    decisive: bool,
+    batch: &Batch<'_>,
+    context: &EvalContext<'_>,
+) -> SqlResult<Option<Vector>> {
+    let mut decided = vec![false; batch.len()];
+    let mut nulls = vec![false; batch.len()];
+    for operand in operands {
+        let operand = eval(operand, batch, context)?;
+        let Values::Bools(values) = operand.values() else { return Ok(None) };
+        for (row, value) in values.iter().enumerate() {
+            let is_null = operand.is_null(row);
+            nulls[row] |= is_null;
+            decided[row] |= !is_null && *value == decisive;
+        }
+    }
+    nulls.iter_mut().zip(&decided).for_each(|(null, decided)| *null &= !decided);
+    let values = decided.iter().map(|decided| *decided == decisive).collect();
+    Ok(Some(Vector::new(SqlType::Bool, Values::Bools(values), nulls)))
+}
+
+/// Whether it has a value for every row.
+pub fn cannot_fail(expr: &Expr) -> bool {
+    match expr {
+        Expr::Column { .. } | Expr::Constant { .. } => true,
+        Expr::Compare { .. } | Expr::IsNull { .. } | Expr::Not(_) | Expr::And(_) | Expr::Or(_) => {
+            expr.children().into_iter().all(cannot_fail)
+        }
+        Expr::Cast { input, ty, typmod: -1, .. } => {
+            is_widening(input.ty(), *ty) && cannot_fail(input)
+        }
+        _ => false,
+    }
+}
+
+/// Whether every value of one type is one of the other, and keeps its look.
+fn is_widening(from: SqlType, to: SqlType) -> bool {
+    use SqlType::{Float8, Int2, Int4, Int8, Numeric, Text, Varchar};
+    match (from, to) {
+        (Int2, Int4 | Int8) | (Int4, Int8) => true,
+        (Int2 | Int4, Float8) | (Int2 | Int4 | Int8, Numeric) => true,
+        (Varchar, Text) => true,
+        _ => from == to && !matches!(from, SqlType::Enum(_)),
+    }
+}
+
+fn widened(input: &Vector, ty: SqlType) -> Option<Vector> {
+    let values = match (input.values(), ty) {
+        (Values::Integers(values), SqlType::Float8) => {
+            Values::Floats(values.iter().map(|v| *v as f64).collect())
+        }
+        (Values::Integers(values), SqlType::Numeric) => {
+            Values::Decimals { digits: values.iter().map(|v| (*v).into()).collect(), scale: 0 }
+        }
+        _ => return Some(input.with_type(ty)),
+    };
+    Some(Vector::new(ty, values, input.nulls().to_vec()))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Arithmetic {
+    Add,
+    Subtract,
+    Multiply,
+}
+
+/// What a function behind an operator does, if it is one of those that are worked out here.
+fn arithmetic(function: &Function) -> Option<Arithmetic> {
+    let [left, right] = function.args else { return None };
+    let is_known = is_integer(*left) && is_integer(*right)
+        || left == right && matches!(left, SqlType::Float8 | SqlType::Numeric);
+    match function.name {
+        _ if !is_known => None,
+        "float8pl" | "numeric_add" => Some(Arithmetic::Add),
+        "float8mi" | "numeric_sub" => Some(Arithmetic::Subtract),
+        "float8mul" | "numeric_mul" => Some(Arithmetic::Multiply),
+        name if name.starts_with("int") && name.ends_with("pl") => Some(Arithmetic::Add),
+        name if name.starts_with("int") && name.ends_with("mi") => Some(Arithmetic::Subtract),
+        name if name.starts_with("int") && name.ends_with("mul") => Some(Arithmetic::Multiply),
+        _ => None,
+    }
+}
+
+/// `None` where something does not fit.
+fn calculated(operation: Arithmetic, ty: SqlType, left: &Vector, right: &Vector) -> Option<Vector> {
+    let values = match (left.values(), right.values()) {
+        (Values::Integers(a), Values::Integers(b)) => {
+            let values = match operation {
+                Arithmetic::Add => checked(a, b, i64::overflowing_add),
+                Arithmetic::Subtract => checked(a, b, i64::overflowing_sub),
+                Arithmetic::Multiply => checked(a, b, i64::overflowing_mul),
+            }?;
+            let range = match ty {
+                SqlType::Int2 => i16::MIN.into()..=i16::MAX.into(),
+                SqlType::Int4 => i32::MIN.into()..=i32::MAX.into(),
+                _ => i64::MIN..=i64::MAX,
+            };
+            if !all(&values, |value| range.contains(value)) {
+                return None;
+            }
+            Values::Integers(values)
+        }
+        (Values::Floats(a), Values::Floats(b)) => {
+            let pairs = a.iter().zip(b);
+            let values: Vec<f64> = match operation {
+                Arithmetic::Add => pairs.map(|(a, b)| a + b).collect(),
+                Arithmetic::Subtract => pairs.map(|(a, b)| a - b).collect(),
+                Arithmetic::Multiply => pairs.map(|(a, b)| a * b).collect(),
+            };
+            // An overflow or underflow, or none: that is told row by row.
+            let is_plain = |value: &f64| {
+                value.is_finite() && (*value != 0.0 || operation != Arithmetic::Multiply)
+            };
+            if !all(&values, is_plain) {
+                return None;
+            }
+            Values::Floats(values)
+        }
+        (Values::Decimals { digits: a, scale }, Values::Decimals { digits: b, scale: other }) => {
+            decimal(operation, (a, *scale), (b, *other))?
+        }
+        _ => return None,
+    };
+    Some(Vector::new(ty, values, either_null(left, right)))
+}
+
+/// As `Iterator::all`, for what nearly always holds: without a branch for each.
+fn all<T>(values: &[T], holds: impl Fn(&T) -> bool) -> bool {
+    values.iter().fold(true, |all, value| all & holds(value))
+}
+
+/// `None` where any overflows.
+fn checked<T: Copy>(a: &[T], b: &[T], of: impl Fn(T, T) -> (T, bool)) -> Option<Vec<T>> {
+    let mut any_overflows = false;
+    let values = a.iter().zip(b).map(|(a, b)| {
+        let (value, overflows) = of(*a, *b);
+        any_overflows |= overflows;
+        value
+    });
+    let values = values.collect();
+    (!any_overflows).then_some(values)
+}
+
+/// As [`Numeric`](crate::base::Numeric) has it: a sum has the larger scale, a product both.
+fn decimal(
+    operation: Arithmetic,
+    (a, scale): (&[i128], u16),
+    (b, other): (&[i128], u16),
+) -> Option<Values> {
+    /// More is for the general way.
+    const SCALE_MAX: u16 = 1_000;
+    if operation == Arithmetic::Multiply {
+        let scale = scale.checked_add(other).filter(|scale| *scale <= SCALE_MAX)?;
+        let digits = match are_short(a) && are_short(b) {
+            // One multiplication of the processor each.
+            true => {
+                let product =
+                    |(a, b): (&i128, &i128)| i128::from(*a as i64) * i128::from(*b as i64);
+                a.iter().zip(b).map(product).collect()
+            }
+            false => checked(a, b, i128::overflowing_mul)?,
+        };
+        return all(&digits, fits).then_some(Values::Decimals { digits, scale });
+    }
+    let (left, right, scale) = factors(scale, other)?;
+    let (a, b) = (scaled(a, left)?, scaled(b, right)?);
+    let digits = match operation {
+        Arithmetic::Add => checked(&a, &b, i128::overflowing_add),
+        _ => checked(&a, &b, i128::overflowing_sub),
+    }?;
+    all(&digits, fits).then_some(Values::Decimals { digits, scale })
+}
+
+/// Whether all fit 64 bits.
+fn are_short(digits: &[i128]) -> bool {
+    all(digits, |digits| *digits == i128::from(*digits as i64))
+}
+
+/// The digits at a larger scale.
+fn scaled(digits: &[i128], factor: i128) -> Option<Cow<'_, [i128]>> {
+    if factor == 1 {
+        return Some(Cow::Borrowed(digits));
+    }
+    let scaled = match i64::try_from(factor) {
+        Ok(factor) if are_short(digits) => {
+            digits.iter().map(|digits| i128::from(*digits as i64) * i128::from(factor)).collect()
+        }
+        _ => digits.iter().map(|digits| digits.checked_mul(factor)).collect::<Option<_>>()?,
+    };
+    Some(Cow::Owned(scaled))
+}
+
+/// Whether digits may be among [`Values::Decimals`].
+fn fits(digits: &i128) -> bool {
+    digits.unsigned_abs() < DIGITS_END
+}
+
+/// What brings digits of two scales to the larger one, and that scale.
+fn factors(a: u16, b: u16) -> Option<(i128, i128, u16)> {
+    let scale = a.max(b);
+    let factor = |own: u16| 10i128.checked_pow(u32::from(scale - own));
+    Some((factor(a)?, factor(b)?, scale))
+}
+
+fn either_null(left: &Vector, right: &Vector) -> Vec<bool> {
+    match (left.nulls(), right.nulls()) {
+        ([], nulls) | (nulls, []) => nulls.to_vec(),
+        (a, b) => a.iter().zip(b).map(|(a, b)| *a || *b).collect(),
+    }
+}
+
+/// `None` where the types are not compared here.
+fn compared(op: CompareOp, left: &Vector, right: &Vector) -> Option<Vector> {
+    let is_comparable = left.ty() == right.ty()
+        || is_integer(left.ty()) && is_integer(right.ty())
+        || is_text(left.ty()) && is_text(right.ty());
+    if !is_comparable {
+        return None;
+    }
+    let values = match (left.values(), right.values()) {
+        (Values::Integers(a), Values::Integers(b)) => ordered(op, a, b),
+        (Values::Bools(a), Values::Bools(b)) => ordered(op, a, b),
+        (Values::Floats(a), Values::Floats(b)) => {
+            let pairs = a.iter().zip(b);
+            pairs.map(|(a, b)| op.holds(compare::compare_f64(*a, *b))).collect()
+        }
+        (Values::Decimals { digits: a, scale }, Values::Decimals { digits: b, scale: other }) => {
+            let (left, right, _) = factors(*scale, *other)?;
+            ordered(op, &scaled(a, left)?, &scaled(b, right)?)
+        }
+        (left_values, right_values) if is_text(left.ty()) && is_text(right.ty()) => {
+            let ty = compare::common_type(left.ty(), right.ty());
+            let (a, b) = (texts(left_values, ty)?, texts(right_values, ty)?);
+            a.zip(b).take(left.len()).map(|(a, b)| op.holds(a.cmp(b))).collect()
+        }
+        _ => return None,
+    };
+    Some(Vector::new(SqlType::Bool, Values::Bools(values), either_null(left, right)))
+}
+
+/// A loop for each operator, so that none is looked up for each row.
+fn ordered<T: Ord>(op: CompareOp, a: &[T], b: &[T]) -> Vec<bool> {
+    let pairs = a.iter().zip(b);
+    match op {
+        CompareOp::Eq => pairs.map(|(a, b)| a == b).collect(),
+        CompareOp::Ne => pairs.map(|(a, b)| a != b).collect(),
+        CompareOp::Lt => pairs.map(|(a, b)| a < b).collect(),
+        CompareOp::Le => pairs.map(|(a, b)| a <= b).collect(),
+        CompareOp::Gt => pairs.map(|(a, b)| a > b).collect(),
+        CompareOp::Ge => pairs.map(|(a, b)| a >= b).collect(),
+    }
+}
+
+/// The bytes by which texts of a type are compared.
+fn texts(values: &Values, ty: SqlType) -> Option<Box<dyn Iterator<Item = &[u8]> + '_>> {
+    let bytes = move |text| match ty {
+        SqlType::Bpchar => compare::trimmed(text).as_bytes(),
+        _ => str::as_bytes(text),
+    };
+    match values {
+        Values::Texts { text, ends } => {
+            Some(Box::new((0..ends.len()).map(move |row| bytes(text_at(text, ends, row)))))
+        }
+        Values::Repeated(Datum::Text(text)) => Some(Box::new(std::iter::repeat(bytes(text)))),
+        Values::Others(values) if values.iter().all(|v| matches!(v, Datum::Text(_))) => {
+            Some(Box::new(values.iter().map(move |value| match value {
+                Datum::Text(text) => bytes(text),
+                _ => &[],
+            })))
+        }
+        _ => None,
+    }
+}

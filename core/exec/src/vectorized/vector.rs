@@ -1,0 +1,496 @@
+//! The values of a column or an expression for the rows of a batch.
+
+use basalt_base::SqlResult;
+use basalt_types::{
+    ColumnReader, Datum, Numeric, RowLayout, RowRef, SqlType, binary_format, memcomparable,
+};
+
+use crate::key::group_key;
+
+/// The digits of [`Values::Decimals`] are below it: a batch of them can be added up.
+pub const DIGITS_END: u128 = 1 << 100;
+
+/// In the place of a row's number: there is none, and its values are NULL.
+pub const NO_ROW: u32 = u32::MAX;
+
+/// Values that are kept alike. Where a value is NULL, what stands in its place means nothing.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Values {
+    /// Integers of all widths, days, and microseconds.
+    Integers(Vec<i64>),
+    Floats(Vec<f64>),
+    /// Numerics that all have one scale: `digits × 10^-scale`.
+    Decimals {
+        digits: Vec<i128>,
+        scale: u16,
+    },
+    Bools(Vec<bool>),
+    /// Texts, one behind the other, and where each ends.
+    Texts {
+        text: String,
+        ends: Vec<usize>,
+    },
+    /// Whatever else there is.
+    Others(Vec<Datum>),
+    /// The same one for all rows.
+    Repeated(Datum),
+}
+
+/// One value of a type for each row.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Vector {
+    ty: SqlType,
+    len: usize,
+    values: Values,
+    /// The rows whose value is NULL; empty where there are none.
+    nulls: Vec<bool>,
+}
+
+/// Whether values of the type are kept as [`Values::Integers`].
+pub fn is_integral(ty: SqlType) -> bool {
+    is_integer(ty)
+        || matches!(ty, SqlType::Date | SqlType::Timestamp | SqlType::TimestampTz | SqlType::Time)
+}
+
+pub fn is_integer(ty: SqlType) -> bool {
+    matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8)
+}
+
+/// Whether values of the type are kept as [`Values::Texts`]: those that equal bytes make equal, but for the blanks
+/// at the end of `char(n)`.
+pub fn is_text(ty: SqlType) -> bool {
+    matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Bpchar)
+}
+
+impl Vector {
+    /// `nulls` may be empty: no value is NULL then.
+    pub fn new(ty: SqlType, values: Values, nulls: Vec<bool>) -> Vector {
+        let len = match &values {
+            Values::Integers(values) => values.len(),
+            Values::Floats(values) => values.len(),
+            Values::Decimals { digits, .. } => digits.len(),
+            Values::Bools(values) => values.len(),
+            Values::Texts { ends, .. } => ends.len(),
+            Values::Others(values) => values.len(),
+            Values::Repeated(_) => nulls.len(),
+        };
+        let nulls = if nulls.contains(&true) { nulls } else { Vec::new() };
+        Vector { ty, len, values, nulls }
+    }
+
+    /// The same value for so many rows.
+    pub fn repeated(ty: SqlType, value: &Datum, len: usize) -> Vector {
+        let values = match value {
+            Datum::Float8(value) => Values::Floats(vec![*value; len]),
+            Datum::Bool(value) => Values::Bools(vec![*value; len]),
+            Datum::Numeric(Numeric::Small { digits, scale }) => {
+                Values::Decimals { digits: vec![(*digits).into(); len], scale: *scale }
+            }
+            value => match integer(value).filter(|_| is_integral(ty)) {
+                Some(integer) => Values::Integers(vec![integer; len]),
+                None => Values::Repeated(value.clone()),
+            },
+        };
+        let nulls = if value.is_null() { vec![true; len] } else { Vec::new() };
+        Vector { ty, len, values, nulls }
+    }
+
+    /// A column of stored rows.
+    ///
+    /// # Errors
+    /// Those of bytes that are no row.
+    pub fn decode(
+        ty: SqlType,
+        layout: &RowLayout,
+        column: usize,
+        rows: &[&[u8]],
+    ) -> SqlResult<Vector> {
+        let source = (layout, column, rows);
+        let (values, nulls) = match ty {
+            SqlType::Int2 => integers(source, |b: [u8; 2]| i16::from_be_bytes(b).into())?,
+            SqlType::Int4 | SqlType::Date => {
+                integers(source, |b: [u8; 4]| i32::from_be_bytes(b).into())?
+            }
+            ty if is_integral(ty) => integers(source, i64::from_be_bytes)?,
+            SqlType::Float8 => {
+                let float = |b: Option<&[u8]>| f64::from_be_bytes(fixed(b.unwrap_or_default()));
+                let (values, nulls) = read(source, float)?;
+                (Values::Floats(values), nulls)
+            }
+            SqlType::Bool => {
+                let (values, nulls) = read(source, |bytes| bytes == Some(&[1]))?;
+                (Values::Bools(values), nulls)
+            }
+            ty if is_text(ty) => texts(source)?,
+            SqlType::Numeric => match numerics(source)? {
+                Some(found) => found,
+                None => return Vector::decode_each(ty, source),
+            },
+            _ => return Vector::decode_each(ty, source),
+        };
+        Ok(Vector::new(ty, values, nulls))
+    }
+
+    fn decode_each(ty: SqlType, (layout, column, rows): Source<'_>) -> SqlResult<Vector> {
+        let value = |row: &&[u8]| RowRef::new(layout, row)?.datum(column);
+        Ok(Vector::of(ty, rows.iter().map(value).collect::<SqlResult<_>>()?))
+    }
+
+    /// Values of a type, as expressions give them.
+    pub fn of(ty: SqlType, values: Vec<Datum>) -> Vector {
+        let nulls = values.iter().map(Datum::is_null).collect();
+        let packed = match ty {
+            ty if is_integral(ty) => {
+                values.iter().map(integer).collect::<Option<_>>().map(Values::Integers)
+            }
+            SqlType::Float8 => values.iter().map(float).collect::<Option<_>>().map(Values::Floats),
+            SqlType::Bool => values.iter().map(bool).collect::<Option<_>>().map(Values::Bools),
+            SqlType::Numeric => decimals(&values),
+            _ => None,
+        };
+        Vector::new(ty, packed.unwrap_or(Values::Others(values)), nulls)
+    }
+
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Bytes that it takes in memory.
+    pub fn memory_bytes(&self) -> usize {
+        let values = match &self.values {
+            Values::Integers(_) | Values::Floats(_) => 8 * self.len,
+            Values::Decimals { .. } => 16 * self.len,
+            Values::Bools(_) => self.len,
+            Values::Texts { text, .. } => text.len() + 8 * self.len,
+            Values::Others(values) => values.iter().map(Datum::memory_bytes).sum(),
+            Values::Repeated(value) => value.memory_bytes(),
+        };
+        values + self.nulls.len()
+    }
+
+    /// Bytes of the longest value, as far as values of the type have various lengths.
+    pub fn longest_bytes(&self) -> usize {
+        match &self.values {
+            Values::Texts { ends, .. } => {
+                let starts = std::iter::once(&0).chain(ends);
+                starts.zip(ends).map(|(start, end)| end - start).max().unwrap_or(0)
+            }
+            Values::Others(values) => values.iter().map(Datum::memory_bytes).max().unwrap_or(0),
+            _ => 0,
+        }
+    }
+
+    pub fn ty(&self) -> SqlType {
+        self.ty
+    }
+
+    pub fn values(&self) -> &Values {
+        &self.values
+    }
+
+    /// The rows whose value is NULL; empty where there are none.
+    pub fn nulls(&self) -> &[bool] {
+        &self.nulls
+    }
+
+    pub fn is_null(&self, row: usize) -> bool {
+        self.nulls.get(row).is_some_and(|null| *null)
+    }
+
+    /// The same values as ones of another type that is kept alike.
+    pub fn with_type(&self, ty: SqlType) -> Vector {
+        Vector { ty, ..self.clone() }
+    }
+
+    /// The value for a row.
+    pub fn datum(&self, row: usize) -> Datum {
+        if self.is_null(row) {
+            return Datum::Null;
+        }
+        match &self.values {
+            Values::Integers(values) => {
+                let value = values[row];
+                match self.ty {
+                    SqlType::Int2 => Datum::Int2(value as i16),
+                    SqlType::Int4 => Datum::Int4(value as i32),
+                    SqlType::Date => Datum::Date(value as i32),
+                    SqlType::Timestamp | SqlType::TimestampTz => Datum::Timestamp(value),
+                    SqlType::Time => Datum::Time(value),
+                    _ => Datum::Int8(value),
+                }
+            }
+            Values::Floats(values) => Datum::Float8(values[row]),
+            Values::Decimals { digits, scale } => {
+                Datum::Numeric(Numeric::from_digits(digits[row], *scale))
+            }
+            Values::Bools(values) => Datum::Bool(values[row]),
+            Values::Texts { text, ends } => Datum::text(text_at(text, ends, row)),
+            Values::Others(values) => values[row].clone(),
+            Values::Repeated(value) => value.clone(),
+        }
+    }
+
+    /// Appends bytes that are equal for values that are not distinct, as
+    /// [`group_key`](crate::exec::key::group_key).
+    ///
+    /// # Errors
+    /// 42883 for a type whose values are not compared.
+    pub fn group_key(&self, row: usize, out: &mut Vec<u8>) -> SqlResult<()> {
+        match &self.values {
+            Values::Texts { text, ends } if !self.is_null(row) => {
+                memcomparable::encode_text(self.ty, text_at(text, ends, row), out);
+                Ok(())
+            }
+            _ => group_key(self.ty, &self.datum(row), out),
+        }
+    }
+
+    /// The values of the rows that are to be kept.
+    pub fn filter(&self, keep: &[bool]) -> Vector {
+        let values = match &self.values {
+            Values::Integers(values) => Values::Integers(kept(values, keep)),
+            Values::Floats(values) => Values::Floats(kept(values, keep)),
+            Values::Decimals { digits, scale } => {
+                Values::Decimals { digits: kept(digits, keep), scale: *scale }
+            }
+            Values::Bools(values) => Values::Bools(kept(values, keep)),
+            Values::Texts { .. } | Values::Others(_) | Values::Repeated(_) => {
+                let rows = (0..).zip(keep).filter(|(_, keep)| **keep).map(|(row, _)| row);
+                return self.take(&rows.collect::<Vec<u32>>());
+            }
+        };
+        Vector::new(self.ty, values, kept(&self.nulls, &keep[..self.nulls.len()]))
+    }
+
+    /// The values of these rows; NULL for [`NO_ROW`].
+    pub fn take(&self, rows: &[u32]) -> Vector {
+        fn some<T: Copy + Default>(values: &[T], rows: &[u32]) -> Vec<T> {
+            rows.iter().map(|row| values.get(*row as usize).copied().unwrap_or_default()).collect()
+        }
+        let is_null = |row: &u32| *row == NO_ROW || self.is_null(*row as usize);
+        let nulls = match self.nulls.is_empty() && !rows.contains(&NO_ROW) {
+            true => Vec::new(),
+            false => rows.iter().map(is_null).collect(),
+        };
+        let values = match &self.values {
+            Values::Integers(values) => Values::Integers(some(values, rows)),
+            Values::Floats(values) => Values::Floats(some(values, rows)),
+            Values::Decimals { digits, scale } => {
+                Values::Decimals { digits: some(digits, rows), scale: *scale }
+            }
+            Values::Bools(values) => Values::Bools(some(values, rows)),
+            Values::Texts { text, ends } => {
+                let (mut taken, mut taken_ends) = (String::new(), Vec::with_capacity(rows.len()));
+                for row in rows {
+                    if *row != NO_ROW {
+                        taken.push_str(text_at(text, ends, *row as usize));
+                    }
+                    taken_ends.push(taken.len());
+                }
+                Values::Texts { text: taken, ends: taken_ends }
+            }
+            Values::Others(values) => {
+                let value = |row: &u32| values.get(*row as usize).cloned().unwrap_or(Datum::Null);
+                Values::Others(rows.iter().map(value).collect())
+            }
+            Values::Repeated(value) => Values::Repeated(value.clone()),
+        };
+        Vector { len: rows.len(), ..Vector::new(self.ty, values, nulls) }
+    }
+
+    /// Adds the values of the rows that come next. Gives whether all of them have to be kept one by one from now on, as they
+    /// have no common form.
+    pub fn append(&mut self, next: &Vector) -> bool {
+        if self.len == 0 || next.len == 0 {
+            if self.len == 0 {
+                *self = next.clone();
+            }
+            return false;
+        }
+        let (was_null, is_null) = (self.is_all_null(), next.is_all_null());
+        let mut is_mixed = false;
+        if !(self.nulls.is_empty() && next.nulls.is_empty()) {
+            self.nulls.resize(self.len, false);
+            self.nulls.extend_from_slice(&next.nulls);
+            self.nulls.resize(self.len + next.len, false);
+        }
+        match (&mut self.values, &next.values) {
+            (Values::Integers(values), Values::Integers(next)) => values.extend_from_slice(next),
+            (Values::Floats(values), Values::Floats(next)) => values.extend_from_slice(next),
+            (
+                Values::Decimals { digits, scale },
+                Values::Decimals { digits: next, scale: other },
+            ) if scale == other || was_null || is_null => {
+                // NULL has any scale.
+                *scale = if was_null { *other } else { *scale };
+                digits.extend_from_slice(next);
+            }
+            (Values::Bools(values), Values::Bools(next)) => values.extend_from_slice(next),
+            (Values::Texts { text, ends }, Values::Texts { text: next, ends: next_ends }) => {
+                ends.extend(next_ends.iter().map(|end| text.len() + end));
+                text.push_str(next);
+            }
+            (Values::Texts { text, ends }, _) => {
+                for row in 0..next.len {
+                    if let Datum::Text(next) = next.datum(row) {
+                        text.push_str(&next);
+                    }
+                    ends.push(text.len());
+                }
+            }
+            (Values::Others(values), _) => values.extend((0..next.len).map(|row| next.datum(row))),
+            _ => {
+                let all = (0..self.len).map(|row| self.datum(row));
+                let all = all.chain((0..next.len).map(|row| next.datum(row)));
+                self.values = Values::Others(all.collect());
+                is_mixed = true;
+            }
+        }
+        self.len += next.len;
+        is_mixed
+    }
+
+    fn is_all_null(&self) -> bool {
+        self.nulls.len() == self.len && self.nulls.iter().all(|is_null| *is_null)
+    }
+}
+
+/// The values that are to be kept.
+pub fn kept<T: Copy>(values: &[T], keep: &[bool]) -> Vec<T> {
+    // Whether a value is kept can seldom be foretold: each is written, and the next one over it if it is not.
+    let mut kept = Vec::with_capacity(values.len());
+    let Some(first) = values.first() else { return kept };
+    kept.resize(values.len(), *first);
+    let mut count = 0;
+    for (value, keep) in values.iter().zip(keep) {
+        kept[count] = *value;
+        count += usize::from(*keep);
+    }
+    kept.truncate(count);
+    kept
+}
+
+/// The text of a row among [`Values::Texts`].
+pub fn text_at<'a>(text: &'a str, ends: &[usize], row: usize) -> &'a str {
+    let start = row.checked_sub(1).map_or(0, |before| ends[before]);
+    &text[start..ends[row]]
+}
+
+/// Bytes of a fixed width; zeros where the value is NULL.
+fn fixed<const N: usize>(bytes: &[u8]) -> [u8; N] {
+    bytes.try_into().unwrap_or([0; N])
+}
+
+/// A column of rows.
+type Source<'a> = (&'a RowLayout, usize, &'a [&'a [u8]]);
+
+/// What `read` makes of the column's bytes, `None` being NULL, and the rows where it is NULL: empty if there are none.
+fn read<T>(
+    (layout, column, rows): Source<'_>,
+    mut read: impl FnMut(Option<&[u8]>) -> T,
+) -> SqlResult<(Vec<T>, Vec<bool>)> {
+    let mut reader = ColumnReader::new(layout, column);
+    let (mut values, mut nulls) = (Vec::with_capacity(rows.len()), Vec::new());
+    for (at, row) in rows.iter().enumerate() {
+        let bytes = reader.raw(row)?;
+        values.push(read(bytes));
+        if bytes.is_none() {
+            nulls.resize(rows.len(), false);
+            nulls[at] = true;
+        }
+    }
+    Ok((values, nulls))
+}
+
+fn integers<const N: usize>(
+    source: Source<'_>,
+    integer: impl Fn([u8; N]) -> i64,
+) -> SqlResult<(Values, Vec<bool>)> {
+    let (values, nulls) = read(source, |bytes| integer(fixed(bytes.unwrap_or_default())))?;
+    Ok((Values::Integers(values), nulls))
+}
+
+fn texts(source: Source<'_>) -> SqlResult<(Values, Vec<bool>)> {
+    let mut bytes = Vec::new();
+    let (ends, nulls) = read(source, |text| {
+        bytes.extend_from_slice(text.unwrap_or_default());
+        bytes.len()
+    })?;
+    // Looked at as one text, which is faster.
+    let are_texts =
+        |all: &str| !all.contains('\0') && ends.iter().all(|end| all.is_char_boundary(*end));
+    let text = match String::from_utf8(bytes) {
+        Ok(all) if are_texts(&all) => all,
+        _ => {
+            let mut text = String::new();
+            let mut reader = ColumnReader::new(source.0, source.1);
+            for row in source.2 {
+                let bytes = reader.raw(row)?.unwrap_or_default();
+                text.push_str(binary_format::decode_text(bytes)?);
+            }
+            text
+        }
+    };
+    Ok((Values::Texts { text, ends }, nulls))
+}
+
+/// `None` unless all have the same scale, and digits that fit 64 bits.
+fn numerics(source: Source<'_>) -> SqlResult<Option<(Values, Vec<bool>)>> {
+    let (mut common, mut are_alike) = (None, true);
+    let (digits, nulls) = read(source, |bytes| {
+        let Some(bytes) = bytes else { return 0 };
+        match binary_format::decode_small_numeric(bytes) {
+            Some((digits, scale)) if *common.get_or_insert(scale) == scale => i128::from(digits),
+            _ => {
+                are_alike = false;
+                0
+            }
+        }
+    })?;
+    let values = Values::Decimals { digits, scale: common.unwrap_or(0) };
+    Ok(are_alike.then_some((values, nulls)))
+}
+
+fn integer(value: &Datum) -> Option<i64> {
+    match value {
+        Datum::Null => Some(0),
+        Datum::Int2(v) => Some((*v).into()),
+        Datum::Int4(v) | Datum::Date(v) => Some((*v).into()),
+        Datum::Int8(v) | Datum::Timestamp(v) | Datum::Time(v) => Some(*v),
+        _ => None,
+    }
+}
+
+fn float(value: &Datum) -> Option<f64> {
+    match value {
+        Datum::Null => Some(0.0),
+        Datum::Float8(v) => Some(*v),
+        _ => None,
+    }
+}
+
+fn bool(value: &Datum) -> Option<bool> {
+    match value {
+        Datum::Null => Some(false),
+        Datum::Bool(v) => Some(*v),
+        _ => None,
+    }
+}
+
+/// Numerics whose digits fit 64 bits, if all have the same scale.
+fn decimals(values: &[Datum]) -> Option<Values> {
+    let mut common = None;
+    let mut digits = Vec::with_capacity(values.len());
+    for value in values {
+        match value {
+            Datum::Null => digits.push(0),
+            Datum::Numeric(Numeric::Small { digits: own, scale })
+                if *common.get_or_insert(*scale) == *scale =>
+            {
+                digits.push(i128::from(*own));
+            }
+            _ => return None,
+        }
+    }
+    Some(Values::Decimals { digits, scale: common.unwrap_or(0) })
+}

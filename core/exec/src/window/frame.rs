@@ -1,0 +1,237 @@
+//! Which rows of its partition belong to a row's frame.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::context::NoRow;
+use basalt_parser::Exclusion;
+use basalt_plan::logical::SortKey;
+use basalt_plan::window::{Frame, FrameBound, FrameOffset, FrameUnit};
+use basalt_types::{Datum, compare};
+
+use crate::ExecContext;
+use crate::operator::Row;
+
+/// The rows of one partition, in order.
+#[derive(Default)]
+pub struct Partition {
+    pub rows: Vec<Row>,
+    /// Where each group of peers begins.
+    pub groups: Vec<usize>,
+}
+
+/// A row and its group of peers, by their positions.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Place {
+    pub row: usize,
+    pub group: usize,
+}
+
+/// How many rows or groups the ends of a frame are away; 0 where they are no offsets, or by values.
+pub struct Distances {
+    start: usize,
+    end: usize,
+}
+
+impl Distances {
+    /// Errors: 22004 for NULL, 22013 for a negative one.
+    pub fn of(frame: &Frame, context: &ExecContext<'_>) -> SqlResult<Distances> {
+        let distance = |bound: &FrameBound, which: &str| match bound {
+            FrameBound::Unbounded | FrameBound::Current => Ok(0),
+            FrameBound::Offset(offset) => {
+                let value = offset.distance.eval(&NoRow, &context.eval)?;
+                checked_distance(&value, frame.unit, which)
+            }
+        };
+        let start = distance(&frame.start, "starting")?;
+        Ok(Distances { start, end: distance(&frame.end, "ending")? })
+    }
+}
+
+fn checked_distance(value: &Datum, unit: FrameUnit, which: &str) -> SqlResult<usize> {
+    let is_negative = match value {
+        Datum::Null => {
+            let message = format!("frame {which} offset must not be null");
+            return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
+        }
+        Datum::Int2(value) => *value < 0,
+        Datum::Int4(value) => *value < 0,
+        Datum::Int8(value) => *value < 0,
+        Datum::Float8(value) => value.is_nan() || *value < 0.0,
+        Datum::Numeric(value) => value.sign() == basalt_types::Numeric::from(-1_i64),
+        Datum::Interval(value) => value.span() < 0,
+        other => return Err(SqlError::internal(format!("{other:?} as the offset of a frame"))),
+    };
+    let invalid = |message| Err(SqlError::new(SqlState::InvalidPrecedingOrFollowingSize, message));
+    match (value, unit) {
+        (_, FrameUnit::Range) if is_negative => {
+            invalid("invalid preceding or following size in window function".to_owned())
+        }
+        (_, FrameUnit::Range) => Ok(0),
+        _ if is_negative => invalid(format!("frame {which} offset must not be negative")),
+        (Datum::Int8(value), _) => Ok(usize::try_from(*value).unwrap_or(usize::MAX)),
+        (other, _) => Err(SqlError::internal(format!("{other:?} as a number of rows"))),
+    }
+}
+
+/// The rows of a frame: up to three ranges, in order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FrameRows([Range<usize>; 3]);
+
+impl FrameRows {
+    pub fn len(&self) -> usize {
+        self.0.iter().map(ExactSizeIterator::len).sum()
+    }
+
+    /// The position in the partition of a row, counted from 0.
+    pub fn nth(&self, mut nth: usize) -> Option<usize> {
+        for piece in &self.0 {
+            if nth < piece.len() {
+                return Some(piece.start + nth);
+            }
+            nth -= piece.len();
+        }
+        None
+    }
+
+    /// The only range, unless something in it may be left out.
+    pub fn whole(&self) -> Option<Range<usize>> {
+        let [whole, rest @ ..] = &self.0;
+        rest.iter().all(Range::is_empty).then(|| whole.clone())
+    }
+
+    pub fn of(range: Range<usize>) -> FrameRows {
+        FrameRows([range, 0..0, 0..0])
+    }
+}
+
+impl Partition {
+    /// The rows of a group of peers.
+    pub fn group(&self, group: usize) -> Range<usize> {
+        let bound = |group: usize| self.groups.get(group).copied().unwrap_or(self.rows.len());
+        bound(group)..bound(group.saturating_add(1))
+    }
+
+    /// The place of the next row.
+    pub fn behind(&self, place: Place) -> Place {
+        let row = place.row + 1;
+        let is_peer = self.group(place.group).contains(&row);
+        Place { row, group: place.group + usize::from(!is_peer) }
+    }
+
+    pub fn frame(
+        &self,
+        frame: &Frame,
+        distances: &Distances,
+        order: &[SortKey],
+        place: Place,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<FrameRows> {
+        let search = Search { partition: self, order, place, context };
+        let start = match (&frame.start, frame.unit) {
+            (FrameBound::Unbounded, _) => 0,
+            (FrameBound::Current, FrameUnit::Rows) => place.row,
+            (FrameBound::Current, _) => self.group(place.group).start,
+            (FrameBound::Offset(offset), FrameUnit::Range) => search.limit(offset, false)?,
+            (FrameBound::Offset(offset), unit) => {
+                self.moved(place, distances.start, offset.follows, unit).start
+            }
+        };
+        let end = match (&frame.end, frame.unit) {
+            (FrameBound::Unbounded, _) => self.rows.len(),
+            (FrameBound::Current, FrameUnit::Rows) => place.row + 1,
+            (FrameBound::Current, _) => self.group(place.group).end,
+            (FrameBound::Offset(offset), FrameUnit::Range) => search.limit(offset, true)?,
+            (FrameBound::Offset(offset), unit) => {
+                self.moved(place, distances.end, offset.follows, unit).end
+            }
+        };
+        let start = start.min(end);
+        Ok(self.without(start..end, frame.exclusion, place))
+    }
+
+    /// The row, or group of rows, so far away; where there is none, nothing at that end of the partition.
+    fn moved(&self, place: Place, distance: usize, follows: bool, unit: FrameUnit) -> Range<usize> {
+        let is_rows = unit == FrameUnit::Rows;
+        let from = if is_rows { place.row } else { place.group };
+        let to =
+            if follows { Some(from.saturating_add(distance)) } else { from.checked_sub(distance) };
+        match to {
+            None => 0..0,
+            Some(row) if is_rows => {
+                row.min(self.rows.len())..row.saturating_add(1).min(self.rows.len())
+            }
+            Some(group) => self.group(group),
+        }
+    }
+
+    fn without(&self, frame: Range<usize>, exclusion: Exclusion, place: Place) -> FrameRows {
+        let row = place.row..place.row + 1;
+        let (cut, kept) = match exclusion {
+            Exclusion::Nothing => return FrameRows::of(frame),
+            Exclusion::CurrentRow => (row, 0..0),
+            Exclusion::Group => (self.group(place.group), 0..0),
+            Exclusion::Ties => (self.group(place.group), row),
+        };
+        let within = |range: Range<usize>| {
+            let start = range.start.max(frame.start);
+            start..range.end.min(frame.end).max(start)
+        };
+        FrameRows([within(0..cut.start), within(kept), within(cut.end..usize::MAX)])
+    }
+}
+
+/// A search for the ends of a frame by values.
+struct Search<'a> {
+    partition: &'a Partition,
+    order: &'a [SortKey],
+    place: Place,
+    context: &'a ExecContext<'a>,
+}
+
+impl Search<'_> {
+    /// Where the rows begin, or end, that are within the offset. For a NULL that is its peers.
+    fn limit(&self, offset: &FrameOffset, is_end: bool) -> SqlResult<usize> {
+        let ([key], Some(limit)) = (self.order, &offset.limit) else {
+            return Err(SqlError::internal("a frame by values without a sort key"));
+        };
+        let eval = &self.context.eval;
+        let row = &self.partition.rows[self.place.row];
+        if key.expr.eval(row, eval)?.is_null() {
+            let peers = self.partition.group(self.place.group);
+            return Ok(if is_end { peers.end } else { peers.start });
+        }
+        let order = key.order();
+        let ty = compare::common_type(key.expr.ty(), limit.ty());
+        let limit = match limit.eval(row, eval) {
+            Ok(limit) => limit,
+            // It is beyond all values of the type.
+            Err(error) if error.state == SqlState::NumericValueOutOfRange => {
+                return self.first_behind(|value| {
+                    Ok(if value.is_null() { key.nulls_first } else { offset.follows })
+                });
+            }
+            Err(error) => return Err(error),
+        };
+        self.first_behind(|value| {
+            Ok(match compare::compare_ordered(ty, value, &limit, order) {
+                Ordering::Less => true,
+                Ordering::Equal => is_end,
+                Ordering::Greater => false,
+            })
+        })
+    }
+
+    /// The first row for whose sort key `is_before` does not hold.
+    fn first_behind(&self, is_before: impl Fn(&Datum) -> SqlResult<bool>) -> SqlResult<usize> {
+        let (mut low, mut high) = (0, self.partition.rows.len());
+        while low < high {
+            let middle = low + (high - low) / 2;
+            let value =
+                self.order[0].expr.eval(&self.partition.rows[middle], &self.context.eval)?;
+            if is_before(&value)? { low = middle + 1 } else { high = middle }
+        }
+        Ok(low)
+    }
+}

@@ -1,0 +1,1115 @@
+//! The table of aggregates and their accumulators.
+//!
+//! An accumulator takes the rows of one group and gives one value. It can also give its state as
+//! plain values and take over such a state, which is how a distributed aggregation works: each
+//! shard accumulates its rows, the states travel as rows, and one instance merges them.
+//!
+//! ```text
+//!   shard 1: avg(7), avg(8)  ─ state (15, 2) ─┐
+//!   shard 2: avg(3)          ─ state (3, 1)  ─┴─ merge ─ finish ─ 6.0000000000000000
+//! ```
+//!
+//! NULL arguments are skipped, but by `count(*)` and `array_agg`. Sums of integers are exact;
+//! sums of floats depend on the order of rows in their last digits, as everywhere.
+
+use std::cmp::Ordering;
+
+use basalt_base::{SqlError, SqlResult, SqlState, limits};
+use basalt_types::{Array, Datum, Numeric, SqlType, compare, json, numeric};
+
+use super::cast::{CastContext, can_coerce, float_overflow};
+use super::function::ANY;
+use super::statistics::{self, Moments, Statistic};
+use crate::overload::{self, Choice};
+use crate::typecheck::untyped;
+
+/// What an aggregate computes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    CountRows,
+    CountValues,
+    SumInteger,
+    SumNumeric,
+    SumFloat,
+    AverageInteger,
+    AverageNumeric,
+    AverageFloat,
+    SumInterval,
+    AverageInterval,
+    Min,
+    Max,
+    BoolAnd,
+    BoolOr,
+    BitAnd,
+    BitOr,
+    BitXor,
+    Spread(Statistic),
+    /// The first argument is a share, the last one what is sorted.
+    PercentileCont,
+    PercentileDisc,
+    Mode,
+    StringAgg,
+    ArrayAgg,
+    /// The last argument is what is joined: an element as JSON, or a field with its key.
+    JsonArray,
+    JsonObject,
+}
+
+/// A row of the table.
+#[derive(Debug)]
+pub struct Aggregate {
+    /// PostgreSQL's oid in `pg_proc`: identity in plans on the wire.
+    pub oid: u32,
+    pub name: &'static str,
+    /// Types of the arguments; empty for `count(*)`; [`ANY`] takes any type.
+    pub args: &'static [SqlType],
+    pub result: SqlType,
+    kind: Kind,
+}
+
+impl PartialEq for Aggregate {
+    fn eq(&self, other: &Aggregate) -> bool {
+        self.oid == other.oid
+    }
+}
+
+const fn row(
+    oid: u32,
+    name: &'static str,
+    args: &'static [SqlType],
+    result: SqlType,
+    kind: Kind,
+) -> Aggregate {
+    Aggregate { oid, name, args, result, kind }
+}
+
+const BOOL: SqlType = SqlType::Bool;
+const INT2: SqlType = SqlType::Int2;
+const INT4: SqlType = SqlType::Int4;
+const INT8: SqlType = SqlType::Int8;
+const FLOAT4: SqlType = SqlType::Float4;
+const FLOAT8: SqlType = SqlType::Float8;
+const FLOAT8S: SqlType = SqlType::Float8Array;
+const NUMERIC: SqlType = SqlType::Numeric;
+const TEXT: SqlType = SqlType::Text;
+const BYTEA: SqlType = SqlType::Bytea;
+const BPCHAR: SqlType = SqlType::Bpchar;
+const DATE: SqlType = SqlType::Date;
+const TIMESTAMP: SqlType = SqlType::Timestamp;
+const TIMESTAMPTZ: SqlType = SqlType::TimestampTz;
+const OID: SqlType = SqlType::Oid;
+const TIME: SqlType = SqlType::Time;
+const TIMETZ: SqlType = SqlType::TimeTz;
+const INTERVAL: SqlType = SqlType::Interval;
+const JSON: SqlType = SqlType::Json;
+const JSONB: SqlType = SqlType::Jsonb;
+
+/// Every aggregate. PostgreSQL's one polymorphic `array_agg` is a row for each element type here, and so
+/// are `min` and `max` of arrays; all but the first have oids from the range it leaves to system objects made at initdb.
+#[rustfmt::skip]
+pub static AGGREGATES: &[Aggregate] = &[
+    row(2803, "count", &[], INT8, Kind::CountRows),
+    row(2147, "count", &[ANY], INT8, Kind::CountValues),
+    row(2109, "sum", &[INT2], INT8, Kind::SumInteger),
+    row(2108, "sum", &[INT4], INT8, Kind::SumInteger),
+    row(2107, "sum", &[INT8], NUMERIC, Kind::SumInteger),
+    row(2114, "sum", &[NUMERIC], NUMERIC, Kind::SumNumeric),
+    row(2110, "sum", &[FLOAT4], FLOAT4, Kind::SumFloat),
+    row(2111, "sum", &[FLOAT8], FLOAT8, Kind::SumFloat),
+    row(2102, "avg", &[INT2], NUMERIC, Kind::AverageInteger),
+    row(2101, "avg", &[INT4], NUMERIC, Kind::AverageInteger),
+    row(2100, "avg", &[INT8], NUMERIC, Kind::AverageInteger),
+    row(2103, "avg", &[NUMERIC], NUMERIC, Kind::AverageNumeric),
+    row(2104, "avg", &[FLOAT4], FLOAT8, Kind::AverageFloat),
+    row(2105, "avg", &[FLOAT8], FLOAT8, Kind::AverageFloat),
+    row(2113, "sum", &[INTERVAL], INTERVAL, Kind::SumInterval),
+    row(2106, "avg", &[INTERVAL], INTERVAL, Kind::AverageInterval),
+    row(2139, "min", &[TIME], TIME, Kind::Min),
+    row(2140, "min", &[TIMETZ], TIMETZ, Kind::Min),
+    row(2144, "min", &[INTERVAL], INTERVAL, Kind::Min),
+    row(2123, "max", &[TIME], TIME, Kind::Max),
+    row(2124, "max", &[TIMETZ], TIMETZ, Kind::Max),
+    row(2128, "max", &[INTERVAL], INTERVAL, Kind::Max),
+    row(2133, "min", &[INT2], INT2, Kind::Min),
+    row(2132, "min", &[INT4], INT4, Kind::Min),
+    row(2131, "min", &[INT8], INT8, Kind::Min),
+    row(2134, "min", &[OID], OID, Kind::Min),
+    row(2135, "min", &[FLOAT4], FLOAT4, Kind::Min),
+    row(2136, "min", &[FLOAT8], FLOAT8, Kind::Min),
+    row(2146, "min", &[NUMERIC], NUMERIC, Kind::Min),
+    row(2138, "min", &[DATE], DATE, Kind::Min),
+    row(2142, "min", &[TIMESTAMP], TIMESTAMP, Kind::Min),
+    row(2143, "min", &[TIMESTAMPTZ], TIMESTAMPTZ, Kind::Min),
+    row(2145, "min", &[TEXT], TEXT, Kind::Min),
+    row(2245, "min", &[BPCHAR], BPCHAR, Kind::Min),
+    row(3565, "min", &[SqlType::Inet], SqlType::Inet, Kind::Min),
+    row(3564, "max", &[SqlType::Inet], SqlType::Inet, Kind::Max),
+    row(2117, "max", &[INT2], INT2, Kind::Max),
+    row(2116, "max", &[INT4], INT4, Kind::Max),
+    row(2115, "max", &[INT8], INT8, Kind::Max),
+    row(2118, "max", &[OID], OID, Kind::Max),
+    row(2119, "max", &[FLOAT4], FLOAT4, Kind::Max),
+    row(2120, "max", &[FLOAT8], FLOAT8, Kind::Max),
+    row(2130, "max", &[NUMERIC], NUMERIC, Kind::Max),
+    row(2122, "max", &[DATE], DATE, Kind::Max),
+    row(2126, "max", &[TIMESTAMP], TIMESTAMP, Kind::Max),
+    row(2127, "max", &[TIMESTAMPTZ], TIMESTAMPTZ, Kind::Max),
+    row(2129, "max", &[TEXT], TEXT, Kind::Max),
+    row(2244, "max", &[BPCHAR], BPCHAR, Kind::Max),
+    row(2051, "min", &[SqlType::TextArray], SqlType::TextArray, Kind::Min),
+    row(2050, "max", &[SqlType::TextArray], SqlType::TextArray, Kind::Max),
+    row(16_141, "min", &[SqlType::Int4Array], SqlType::Int4Array, Kind::Min),
+    row(16_171, "max", &[SqlType::Int4Array], SqlType::Int4Array, Kind::Max),
+    row(16_142, "min", &[SqlType::Int8Array], SqlType::Int8Array, Kind::Min),
+    row(16_172, "max", &[SqlType::Int8Array], SqlType::Int8Array, Kind::Max),
+    row(16_143, "min", &[SqlType::Int2Array], SqlType::Int2Array, Kind::Min),
+    row(16_173, "max", &[SqlType::Int2Array], SqlType::Int2Array, Kind::Max),
+    row(16_144, "min", &[SqlType::BoolArray], SqlType::BoolArray, Kind::Min),
+    row(16_174, "max", &[SqlType::BoolArray], SqlType::BoolArray, Kind::Max),
+    row(16_145, "min", &[SqlType::Float4Array], SqlType::Float4Array, Kind::Min),
+    row(16_175, "max", &[SqlType::Float4Array], SqlType::Float4Array, Kind::Max),
+    row(16_146, "min", &[SqlType::Float8Array], SqlType::Float8Array, Kind::Min),
+    row(16_176, "max", &[SqlType::Float8Array], SqlType::Float8Array, Kind::Max),
+    row(16_147, "min", &[SqlType::NumericArray], SqlType::NumericArray, Kind::Min),
+    row(16_177, "max", &[SqlType::NumericArray], SqlType::NumericArray, Kind::Max),
+    row(16_148, "min", &[SqlType::VarcharArray], SqlType::VarcharArray, Kind::Min),
+    row(16_178, "max", &[SqlType::VarcharArray], SqlType::VarcharArray, Kind::Max),
+    row(16_149, "min", &[SqlType::BpcharArray], SqlType::BpcharArray, Kind::Min),
+    row(16_179, "max", &[SqlType::BpcharArray], SqlType::BpcharArray, Kind::Max),
+    row(16_150, "min", &[SqlType::NameArray], SqlType::NameArray, Kind::Min),
+    row(16_180, "max", &[SqlType::NameArray], SqlType::NameArray, Kind::Max),
+    row(16_151, "min", &[SqlType::OidArray], SqlType::OidArray, Kind::Min),
+    row(16_181, "max", &[SqlType::OidArray], SqlType::OidArray, Kind::Max),
+    row(16_152, "min", &[SqlType::ByteaArray], SqlType::ByteaArray, Kind::Min),
+    row(16_182, "max", &[SqlType::ByteaArray], SqlType::ByteaArray, Kind::Max),
+    row(16_153, "min", &[SqlType::DateArray], SqlType::DateArray, Kind::Min),
+    row(16_183, "max", &[SqlType::DateArray], SqlType::DateArray, Kind::Max),
+    row(16_154, "min", &[SqlType::TimestampArray], SqlType::TimestampArray, Kind::Min),
+    row(16_184, "max", &[SqlType::TimestampArray], SqlType::TimestampArray, Kind::Max),
+    row(16_155, "min", &[SqlType::TimestampTzArray], SqlType::TimestampTzArray, Kind::Min),
+    row(16_185, "max", &[SqlType::TimestampTzArray], SqlType::TimestampTzArray, Kind::Max),
+    row(16_156, "min", &[SqlType::UuidArray], SqlType::UuidArray, Kind::Min),
+    row(16_186, "max", &[SqlType::UuidArray], SqlType::UuidArray, Kind::Max),
+    row(16_157, "min", &[SqlType::TimeArray], SqlType::TimeArray, Kind::Min),
+    row(16_187, "max", &[SqlType::TimeArray], SqlType::TimeArray, Kind::Max),
+    row(16_158, "min", &[SqlType::TimeTzArray], SqlType::TimeTzArray, Kind::Min),
+    row(16_188, "max", &[SqlType::TimeTzArray], SqlType::TimeTzArray, Kind::Max),
+    row(16_159, "min", &[SqlType::IntervalArray], SqlType::IntervalArray, Kind::Min),
+    row(16_189, "max", &[SqlType::IntervalArray], SqlType::IntervalArray, Kind::Max),
+    row(16_160, "min", &[SqlType::JsonbArray], SqlType::JsonbArray, Kind::Min),
+    row(16_190, "max", &[SqlType::JsonbArray], SqlType::JsonbArray, Kind::Max),
+    row(2517, "bool_and", &[BOOL], BOOL, Kind::BoolAnd),
+    row(2519, "every", &[BOOL], BOOL, Kind::BoolAnd),
+    row(2518, "bool_or", &[BOOL], BOOL, Kind::BoolOr),
+    row(2236, "bit_and", &[INT2], INT2, Kind::BitAnd),
+    row(2238, "bit_and", &[INT4], INT4, Kind::BitAnd),
+    row(2240, "bit_and", &[INT8], INT8, Kind::BitAnd),
+    row(2237, "bit_or", &[INT2], INT2, Kind::BitOr),
+    row(2239, "bit_or", &[INT4], INT4, Kind::BitOr),
+    row(2241, "bit_or", &[INT8], INT8, Kind::BitOr),
+    row(3538, "string_agg", &[TEXT, TEXT], TEXT, Kind::StringAgg),
+    row(3545, "string_agg", &[BYTEA, BYTEA], BYTEA, Kind::StringAgg),
+    row(2335, "array_agg", &[TEXT], SqlType::TextArray, Kind::ArrayAgg),
+    row(16_310, "array_agg", &[INT4], SqlType::Int4Array, Kind::ArrayAgg),
+    row(16_311, "array_agg", &[INT8], SqlType::Int8Array, Kind::ArrayAgg),
+    row(16_312, "array_agg", &[INT2], SqlType::Int2Array, Kind::ArrayAgg),
+    row(16_313, "array_agg", &[BOOL], SqlType::BoolArray, Kind::ArrayAgg),
+    row(16_314, "array_agg", &[FLOAT4], SqlType::Float4Array, Kind::ArrayAgg),
+    row(16_315, "array_agg", &[FLOAT8], SqlType::Float8Array, Kind::ArrayAgg),
+    row(16_316, "array_agg", &[NUMERIC], SqlType::NumericArray, Kind::ArrayAgg),
+    row(16_317, "array_agg", &[SqlType::Varchar], SqlType::VarcharArray, Kind::ArrayAgg),
+    row(16_318, "array_agg", &[BPCHAR], SqlType::BpcharArray, Kind::ArrayAgg),
+    row(16_319, "array_agg", &[SqlType::Name], SqlType::NameArray, Kind::ArrayAgg),
+    row(16_320, "array_agg", &[OID], SqlType::OidArray, Kind::ArrayAgg),
+    row(16_321, "array_agg", &[BYTEA], SqlType::ByteaArray, Kind::ArrayAgg),
+    row(16_322, "array_agg", &[DATE], SqlType::DateArray, Kind::ArrayAgg),
+    row(16_323, "array_agg", &[TIMESTAMP], SqlType::TimestampArray, Kind::ArrayAgg),
+    row(16_324, "array_agg", &[TIMESTAMPTZ], SqlType::TimestampTzArray, Kind::ArrayAgg),
+    row(16_325, "array_agg", &[SqlType::Uuid], SqlType::UuidArray, Kind::ArrayAgg),
+    row(16_326, "array_agg", &[TIME], SqlType::TimeArray, Kind::ArrayAgg),
+    row(16_327, "array_agg", &[TIMETZ], SqlType::TimeTzArray, Kind::ArrayAgg),
+    row(16_328, "array_agg", &[INTERVAL], SqlType::IntervalArray, Kind::ArrayAgg),
+    row(16_381, "array_agg", &[JSON], SqlType::JsonArray, Kind::ArrayAgg),
+    row(16_382, "array_agg", &[JSONB], SqlType::JsonbArray, Kind::ArrayAgg),
+    // Of arrays, one with a dimension more.
+    row(16_400, "array_agg", &[SqlType::TextArray], SqlType::TextArray, Kind::ArrayAgg),
+    row(16_401, "array_agg", &[SqlType::Int4Array], SqlType::Int4Array, Kind::ArrayAgg),
+    row(16_402, "array_agg", &[SqlType::Int8Array], SqlType::Int8Array, Kind::ArrayAgg),
+    row(16_403, "array_agg", &[SqlType::Int2Array], SqlType::Int2Array, Kind::ArrayAgg),
+    row(16_404, "array_agg", &[SqlType::BoolArray], SqlType::BoolArray, Kind::ArrayAgg),
+    row(16_405, "array_agg", &[SqlType::Float4Array], SqlType::Float4Array, Kind::ArrayAgg),
+    row(16_406, "array_agg", &[SqlType::Float8Array], SqlType::Float8Array, Kind::ArrayAgg),
+    row(16_407, "array_agg", &[SqlType::NumericArray], SqlType::NumericArray, Kind::ArrayAgg),
+    row(16_408, "array_agg", &[SqlType::VarcharArray], SqlType::VarcharArray, Kind::ArrayAgg),
+    row(16_409, "array_agg", &[SqlType::BpcharArray], SqlType::BpcharArray, Kind::ArrayAgg),
+    row(16_410, "array_agg", &[SqlType::NameArray], SqlType::NameArray, Kind::ArrayAgg),
+    row(16_411, "array_agg", &[SqlType::OidArray], SqlType::OidArray, Kind::ArrayAgg),
+    row(16_412, "array_agg", &[SqlType::ByteaArray], SqlType::ByteaArray, Kind::ArrayAgg),
+    row(16_413, "array_agg", &[SqlType::DateArray], SqlType::DateArray, Kind::ArrayAgg),
+    row(16_414, "array_agg", &[SqlType::TimestampArray], SqlType::TimestampArray, Kind::ArrayAgg),
+    row(16_415, "array_agg", &[SqlType::TimestampTzArray], SqlType::TimestampTzArray, Kind::ArrayAgg),
+    row(16_416, "array_agg", &[SqlType::UuidArray], SqlType::UuidArray, Kind::ArrayAgg),
+    row(16_417, "array_agg", &[SqlType::TimeArray], SqlType::TimeArray, Kind::ArrayAgg),
+    row(16_418, "array_agg", &[SqlType::TimeTzArray], SqlType::TimeTzArray, Kind::ArrayAgg),
+    row(16_419, "array_agg", &[SqlType::IntervalArray], SqlType::IntervalArray, Kind::ArrayAgg),
+    row(16_420, "array_agg", &[SqlType::JsonArray], SqlType::JsonArray, Kind::ArrayAgg),
+    row(16_421, "array_agg", &[SqlType::JsonbArray], SqlType::JsonbArray, Kind::ArrayAgg),
+    row(2718, "var_pop", &[INT8], NUMERIC, Kind::Spread(Statistic::VarPop)),
+    row(2719, "var_pop", &[INT4], NUMERIC, Kind::Spread(Statistic::VarPop)),
+    row(2720, "var_pop", &[INT2], NUMERIC, Kind::Spread(Statistic::VarPop)),
+    row(2721, "var_pop", &[FLOAT4], FLOAT8, Kind::Spread(Statistic::VarPop)),
+    row(2722, "var_pop", &[FLOAT8], FLOAT8, Kind::Spread(Statistic::VarPop)),
+    row(2723, "var_pop", &[NUMERIC], NUMERIC, Kind::Spread(Statistic::VarPop)),
+    row(2641, "var_samp", &[INT8], NUMERIC, Kind::Spread(Statistic::VarSamp)),
+    row(2642, "var_samp", &[INT4], NUMERIC, Kind::Spread(Statistic::VarSamp)),
+    row(2643, "var_samp", &[INT2], NUMERIC, Kind::Spread(Statistic::VarSamp)),
+    row(2644, "var_samp", &[FLOAT4], FLOAT8, Kind::Spread(Statistic::VarSamp)),
+    row(2645, "var_samp", &[FLOAT8], FLOAT8, Kind::Spread(Statistic::VarSamp)),
+    row(2646, "var_samp", &[NUMERIC], NUMERIC, Kind::Spread(Statistic::VarSamp)),
+    row(2148, "variance", &[INT8], NUMERIC, Kind::Spread(Statistic::VarSamp)),
+    row(2149, "variance", &[INT4], NUMERIC, Kind::Spread(Statistic::VarSamp)),
+    row(2150, "variance", &[INT2], NUMERIC, Kind::Spread(Statistic::VarSamp)),
+    row(2151, "variance", &[FLOAT4], FLOAT8, Kind::Spread(Statistic::VarSamp)),
+    row(2152, "variance", &[FLOAT8], FLOAT8, Kind::Spread(Statistic::VarSamp)),
+    row(2153, "variance", &[NUMERIC], NUMERIC, Kind::Spread(Statistic::VarSamp)),
+    row(2724, "stddev_pop", &[INT8], NUMERIC, Kind::Spread(Statistic::StddevPop)),
+    row(2725, "stddev_pop", &[INT4], NUMERIC, Kind::Spread(Statistic::StddevPop)),
+    row(2726, "stddev_pop", &[INT2], NUMERIC, Kind::Spread(Statistic::StddevPop)),
+    row(2727, "stddev_pop", &[FLOAT4], FLOAT8, Kind::Spread(Statistic::StddevPop)),
+    row(2728, "stddev_pop", &[FLOAT8], FLOAT8, Kind::Spread(Statistic::StddevPop)),
+    row(2729, "stddev_pop", &[NUMERIC], NUMERIC, Kind::Spread(Statistic::StddevPop)),
+    row(2712, "stddev_samp", &[INT8], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
+    row(2713, "stddev_samp", &[INT4], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
+    row(2714, "stddev_samp", &[INT2], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
+    row(2715, "stddev_samp", &[FLOAT4], FLOAT8, Kind::Spread(Statistic::StddevSamp)),
+    row(2716, "stddev_samp", &[FLOAT8], FLOAT8, Kind::Spread(Statistic::StddevSamp)),
+    row(2717, "stddev_samp", &[NUMERIC], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
+    row(2154, "stddev", &[INT8], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
+    row(2155, "stddev", &[INT4], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
+    row(2156, "stddev", &[INT2], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
+    row(2157, "stddev", &[FLOAT4], FLOAT8, Kind::Spread(Statistic::StddevSamp)),
+    row(2158, "stddev", &[FLOAT8], FLOAT8, Kind::Spread(Statistic::StddevSamp)),
+    row(2159, "stddev", &[NUMERIC], NUMERIC, Kind::Spread(Statistic::StddevSamp)),
+    row(2818, "regr_count", &[FLOAT8, FLOAT8], INT8, Kind::Spread(Statistic::RegrCount)),
+    row(2819, "regr_sxx", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrSxx)),
+    row(2820, "regr_syy", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrSyy)),
+    row(2821, "regr_sxy", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrSxy)),
+    row(2822, "regr_avgx", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrAvgx)),
+    row(2823, "regr_avgy", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrAvgy)),
+    row(2824, "regr_r2", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrR2)),
+    row(2825, "regr_slope", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrSlope)),
+    row(2826, "regr_intercept", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::RegrIntercept)),
+    row(2827, "covar_pop", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::CovarPop)),
+    row(2828, "covar_samp", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::CovarSamp)),
+    row(2829, "corr", &[FLOAT8, FLOAT8], FLOAT8, Kind::Spread(Statistic::Corr)),
+    row(6164, "bit_xor", &[INT2], INT2, Kind::BitXor),
+    row(6165, "bit_xor", &[INT4], INT4, Kind::BitXor),
+    row(6166, "bit_xor", &[INT8], INT8, Kind::BitXor),
+    row(3974, "percentile_cont", &[FLOAT8, FLOAT8], FLOAT8, Kind::PercentileCont),
+    row(3976, "percentile_cont", &[FLOAT8, INTERVAL], INTERVAL, Kind::PercentileCont),
+    // Of several shares, a value for each.
+    row(3980, "percentile_cont", &[FLOAT8S, FLOAT8], FLOAT8S, Kind::PercentileCont),
+    row(3982, "percentile_cont", &[FLOAT8S, INTERVAL], SqlType::IntervalArray, Kind::PercentileCont),
+    row(16_240, "percentile_disc", &[FLOAT8S, INT4], SqlType::Int4Array, Kind::PercentileDisc),
+    row(16_241, "percentile_disc", &[FLOAT8S, INT8], SqlType::Int8Array, Kind::PercentileDisc),
+    row(16_242, "percentile_disc", &[FLOAT8S, INT2], SqlType::Int2Array, Kind::PercentileDisc),
+    row(16_243, "percentile_disc", &[FLOAT8S, BOOL], SqlType::BoolArray, Kind::PercentileDisc),
+    row(16_244, "percentile_disc", &[FLOAT8S, FLOAT4], SqlType::Float4Array, Kind::PercentileDisc),
+    row(16_245, "percentile_disc", &[FLOAT8S, FLOAT8], FLOAT8S, Kind::PercentileDisc),
+    row(16_246, "percentile_disc", &[FLOAT8S, NUMERIC], SqlType::NumericArray, Kind::PercentileDisc),
+    row(16_247, "percentile_disc", &[FLOAT8S, TEXT], SqlType::TextArray, Kind::PercentileDisc),
+    row(16_248, "percentile_disc", &[FLOAT8S, BPCHAR], SqlType::BpcharArray, Kind::PercentileDisc),
+    row(16_249, "percentile_disc", &[FLOAT8S, DATE], SqlType::DateArray, Kind::PercentileDisc),
+    row(16_250, "percentile_disc", &[FLOAT8S, TIMESTAMP], SqlType::TimestampArray, Kind::PercentileDisc),
+    row(16_251, "percentile_disc", &[FLOAT8S, TIMESTAMPTZ], SqlType::TimestampTzArray, Kind::PercentileDisc),
+    row(16_252, "percentile_disc", &[FLOAT8S, TIME], SqlType::TimeArray, Kind::PercentileDisc),
+    row(16_253, "percentile_disc", &[FLOAT8S, INTERVAL], SqlType::IntervalArray, Kind::PercentileDisc),
+    row(16_254, "percentile_disc", &[FLOAT8S, SqlType::Uuid], SqlType::UuidArray, Kind::PercentileDisc),
+    row(16_100, "percentile_disc", &[FLOAT8, INT4], INT4, Kind::PercentileDisc),
+    row(16_101, "percentile_disc", &[FLOAT8, INT8], INT8, Kind::PercentileDisc),
+    row(16_102, "percentile_disc", &[FLOAT8, INT2], INT2, Kind::PercentileDisc),
+    row(16_103, "percentile_disc", &[FLOAT8, BOOL], BOOL, Kind::PercentileDisc),
+    row(16_104, "percentile_disc", &[FLOAT8, FLOAT4], FLOAT4, Kind::PercentileDisc),
+    row(16_105, "percentile_disc", &[FLOAT8, FLOAT8], FLOAT8, Kind::PercentileDisc),
+    row(16_106, "percentile_disc", &[FLOAT8, NUMERIC], NUMERIC, Kind::PercentileDisc),
+    row(16_107, "percentile_disc", &[FLOAT8, TEXT], TEXT, Kind::PercentileDisc),
+    row(16_108, "percentile_disc", &[FLOAT8, BPCHAR], BPCHAR, Kind::PercentileDisc),
+    row(16_109, "percentile_disc", &[FLOAT8, DATE], DATE, Kind::PercentileDisc),
+    row(16_110, "percentile_disc", &[FLOAT8, TIMESTAMP], TIMESTAMP, Kind::PercentileDisc),
+    row(16_111, "percentile_disc", &[FLOAT8, TIMESTAMPTZ], TIMESTAMPTZ, Kind::PercentileDisc),
+    row(16_112, "percentile_disc", &[FLOAT8, TIME], TIME, Kind::PercentileDisc),
+    row(16_113, "percentile_disc", &[FLOAT8, INTERVAL], INTERVAL, Kind::PercentileDisc),
+    row(16_114, "percentile_disc", &[FLOAT8, SqlType::Uuid], SqlType::Uuid, Kind::PercentileDisc),
+    row(16_120, "mode", &[INT4], INT4, Kind::Mode),
+    row(16_121, "mode", &[INT8], INT8, Kind::Mode),
+    row(16_122, "mode", &[INT2], INT2, Kind::Mode),
+    row(16_123, "mode", &[BOOL], BOOL, Kind::Mode),
+    row(16_124, "mode", &[FLOAT4], FLOAT4, Kind::Mode),
+    row(16_125, "mode", &[FLOAT8], FLOAT8, Kind::Mode),
+    row(16_126, "mode", &[NUMERIC], NUMERIC, Kind::Mode),
+    row(16_127, "mode", &[TEXT], TEXT, Kind::Mode),
+    row(16_128, "mode", &[BPCHAR], BPCHAR, Kind::Mode),
+    row(16_129, "mode", &[DATE], DATE, Kind::Mode),
+    row(16_130, "mode", &[TIMESTAMP], TIMESTAMP, Kind::Mode),
+    row(16_131, "mode", &[TIMESTAMPTZ], TIMESTAMPTZ, Kind::Mode),
+    row(16_132, "mode", &[TIME], TIME, Kind::Mode),
+    row(16_133, "mode", &[INTERVAL], INTERVAL, Kind::Mode),
+    row(16_134, "mode", &[SqlType::Uuid], SqlType::Uuid, Kind::Mode),
+    row(3175, "json_agg", &[ANY], JSON, Kind::JsonArray),
+    row(3267, "jsonb_agg", &[ANY], JSONB, Kind::JsonArray),
+    row(3197, "json_object_agg", &[ANY, ANY], JSON, Kind::JsonObject),
+    row(3270, "jsonb_object_agg", &[ANY, ANY], JSONB, Kind::JsonObject),
+];
+
+/// Whether `name` is an aggregate, whatever its arguments.
+pub fn is_aggregate(name: &str) -> bool {
+    AGGREGATES.iter().any(|a| a.name == name)
+}
+
+/// The aggregate with this oid.
+pub fn by_oid(oid: u32) -> Option<&'static Aggregate> {
+    AGGREGATES.iter().find(|a| a.oid == oid)
+}
+
+/// The aggregate for arguments of these types; `count(*)` has none.
+///
+/// Errors: as [`resolve::resolve_function`].
+pub fn resolve_aggregate(name: &str, args: &[SqlType]) -> SqlResult<&'static Aggregate> {
+    if args.last() == Some(&SqlType::Unknown) {
+        match name {
+            "json_agg" | "jsonb_agg" | "mode" | "percentile_disc" => return Err(untyped()),
+            "array_agg" => return Err(overload::ambiguous_function(name, args)),
+            _ => {}
+        }
+    }
+    let candidates = AGGREGATES.iter().filter(|a| a.name == name && a.args.len() == args.len());
+    let with_types = candidates.map(|a| {
+        let wanted = a.args.iter().zip(args).map(|(w, given)| match (*w, *given) {
+            (ANY, SqlType::Unknown) => TEXT,
+            (ANY, given) => given,
+            (wanted, _) => wanted,
+        });
+        (a, wanted.collect())
+    });
+    match overload::choose(with_types.collect(), args, args) {
+        Choice::One(aggregate) => Ok(aggregate),
+        Choice::None => Err(overload::no_function(name, args)),
+        Choice::Many => Err(overload::ambiguous_function(name, args)),
+    }
+}
+
+impl Aggregate {
+    /// The type that argument `at`, given as `given`, is converted to.
+    pub fn argument_type(&self, at: usize, given: SqlType) -> SqlType {
+        match self.args.get(at) {
+            Some(&ANY) | None if given == SqlType::Unknown => TEXT,
+            Some(&ANY) | None => given,
+            Some(wanted) => {
+                assert!(can_coerce(given, *wanted, CastContext::Implicit), "{self:?} of {given:?}");
+                *wanted
+            }
+        }
+    }
+
+    /// Whether the result may be another for the same rows in another order.
+    pub fn depends_on_order(&self) -> bool {
+        use Kind::{ArrayAgg, AverageFloat, JsonArray, JsonObject, StringAgg, SumFloat};
+        matches!(self.kind, SumFloat | AverageFloat | StringAgg | ArrayAgg | JsonArray | JsonObject)
+    }
+
+    /// Whether [`Accumulator::add_sum`] takes its values.
+    pub fn takes_sums(&self) -> bool {
+        use Kind::{
+            AverageInteger, AverageNumeric, CountRows, CountValues, SumInteger, SumNumeric,
+        };
+        matches!(
+            self.kind,
+            CountRows | CountValues | SumInteger | AverageInteger | SumNumeric | AverageNumeric
+        )
+    }
+
+    /// Whether only the number of its values counts, and [`Accumulator::add_sum`] needs no sum.
+    pub fn only_counts(&self) -> bool {
+        matches!(self.kind, Kind::CountRows | Kind::CountValues)
+    }
+
+    /// Whether its values are arrays that it makes one of.
+    fn stacks_arrays(&self) -> bool {
+        let takes_arrays = |ty: &SqlType| *ty != ANY && ty.element().is_some();
+        self.kind == Kind::ArrayAgg && self.args.first().is_some_and(takes_arrays)
+    }
+
+    /// How what it gives compares to any other value, if it is the least or the greatest one.
+    pub fn extreme(&self) -> Option<Ordering> {
+        match self.kind {
+            Kind::Min => Some(Ordering::Less),
+            Kind::Max => Some(Ordering::Greater),
+            _ => None,
+        }
+    }
+
+    /// Whether it adds up floats in double precision: [`Accumulator::float_sum`].
+    pub fn adds_floats(&self) -> bool {
+        matches!(self.kind, Kind::SumFloat | Kind::AverageFloat) && self.result == FLOAT8
+    }
+
+    /// Whether it has an order of its own: `WITHIN GROUP`.
+    pub fn is_ordered_set(&self) -> bool {
+        matches!(self.kind, Kind::PercentileCont | Kind::PercentileDisc | Kind::Mode)
+    }
+
+    /// Whether its sums are numerics.
+    fn is_exact(&self) -> bool {
+        self.result == NUMERIC
+    }
+
+    /// Types of the values that [`Accumulator::state`] gives.
+    pub fn state_types(&self) -> Vec<SqlType> {
+        match self.kind {
+            Kind::CountRows | Kind::CountValues => vec![INT8],
+            Kind::SumInteger | Kind::SumNumeric => vec![NUMERIC],
+            Kind::SumFloat => vec![self.result],
+            Kind::AverageInteger | Kind::AverageNumeric => vec![NUMERIC, INT8],
+            Kind::AverageFloat => vec![FLOAT8, INT8],
+            Kind::AverageInterval => vec![INTERVAL, INT8],
+            Kind::SumInterval
+            | Kind::Min
+            | Kind::Max
+            | Kind::BoolAnd
+            | Kind::BoolOr
+            | Kind::BitAnd
+            | Kind::BitOr
+            | Kind::BitXor
+            | Kind::ArrayAgg => vec![self.result],
+            Kind::Spread(_) if self.is_exact() => vec![NUMERIC, NUMERIC, INT8],
+            Kind::Spread(_) => vec![FLOAT8; 6],
+            // These are never split: their rows are taken in order.
+            Kind::PercentileCont | Kind::PercentileDisc | Kind::Mode => Vec::new(),
+            Kind::StringAgg => vec![self.result, self.result],
+            Kind::JsonArray | Kind::JsonObject => vec![TEXT],
+        }
+    }
+}
+
+/// The state of one aggregate over one group of rows. DISTINCT, ORDER BY and FILTER are the
+/// executor's: it does not add what they leave out.
+#[derive(Clone, Debug)]
+pub struct Accumulator {
+    aggregate: &'static Aggregate,
+    /// Rows (`count(*)`) or values that are not NULL.
+    count: i64,
+    /// Sum of integers: 2^63 rows of 2^63 fit.
+    integers: i128,
+    /// The value so far of every other aggregate; NULL before the first.
+    value: Datum,
+    /// `string_agg`: the values joined so far.
+    joined: Vec<u8>,
+    /// `string_agg`: the delimiter that came with the first value, needed when merged after
+    /// others.
+    delimiter: Datum,
+    elements: Vec<Datum>,
+    /// Sums over floats for statistics.
+    moments: Option<Box<Moments>>,
+    /// The sum of the squares of numerics.
+    squares: Datum,
+    /// Bytes of the elements.
+    elements_bytes: usize,
+}
+
+impl Accumulator {
+    pub fn new(aggregate: &'static Aggregate) -> Accumulator {
+        Accumulator {
+            aggregate,
+            count: 0,
+            integers: 0,
+            value: Datum::Null,
+            joined: Vec::new(),
+            delimiter: Datum::Null,
+            elements: Vec::new(),
+            moments: None,
+            squares: Datum::Null,
+            elements_bytes: 0,
+        }
+    }
+
+    /// Bytes of what it keeps, beside its own size.
+    pub fn memory_bytes(&self) -> usize {
+        let beyond = |value: &Datum| value.memory_bytes() - size_of::<Datum>();
+        beyond(&self.value) + beyond(&self.delimiter) + self.joined.len() + self.elements_bytes
+    }
+
+    /// Takes one row's arguments, of the aggregate's types.
+    ///
+    /// Errors: 22003 for a float that overflows, 54000 for a string or array that grows too large.
+    pub fn add(&mut self, args: &[Datum]) -> SqlResult<()> {
+        let kind = self.aggregate.kind;
+        let Some(value) = args.first() else {
+            self.count += 1;
+            return Ok(());
+        };
+        match kind {
+            Kind::ArrayAgg if self.aggregate.stacks_arrays() => return self.add_array(value),
+            Kind::ArrayAgg => return self.add_elements(std::slice::from_ref(value)),
+            Kind::JsonArray | Kind::JsonObject => return self.add_json(args.last()),
+            Kind::PercentileCont | Kind::PercentileDisc | Kind::Mode => {
+                return match args.last() {
+                    Some(sorted) if !sorted.is_null() => {
+                        self.delimiter = value.clone();
+                        self.add_elements(std::slice::from_ref(sorted))
+                    }
+                    _ => Ok(()),
+                };
+            }
+            Kind::Spread(_) if args.iter().any(Datum::is_null) => return Ok(()),
+            _ => {}
+        }
+        if value.is_null() {
+            return Ok(());
+        }
+        match kind {
+            Kind::CountRows | Kind::CountValues => {}
+            Kind::SumInteger | Kind::AverageInteger => {
+                self.integers += i128::from(self.integer(value)?);
+            }
+            Kind::StringAgg => self.add_string(value, args.get(1).unwrap_or(&Datum::Null))?,
+            Kind::Spread(_) => self.add_to_spread(value, args.get(1))?,
+            _ => self.combine(value)?,
+        }
+        self.count += 1;
+        Ok(())
+    }
+
+    /// Takes the sum of so many values that are not NULL, integers or numerics: `digits × 10^-scale`.
+    ///
+    /// # Errors
+    /// As [`Accumulator::add`].
+    pub fn add_sum(&mut self, digits: i128, scale: u16, count: i64) -> SqlResult<()> {
+        match self.aggregate.kind {
+            Kind::CountRows | Kind::CountValues => {}
+            Kind::SumInteger | Kind::AverageInteger => self.integers += digits,
+            _ if count == 0 => {}
+            _ => self.combine(&Datum::Numeric(Numeric::from_digits(digits, scale)))?,
+        }
+        self.count += count;
+        Ok(())
+    }
+
+    /// The sum of floats so far. Before the first one that is what leaves each as it is: `-0 + 0` is 0, `-0 + -0` is -0.
+    pub fn float_sum(&self) -> f64 {
+        match self.value {
+            Datum::Float8(sum) => sum,
+            _ => -0.0,
+        }
+    }
+
+    /// Puts in its place the sum with so many values more.
+    pub fn set_float_sum(&mut self, sum: f64, added: i64) {
+        assert!(self.aggregate.adds_floats(), "a sum of floats for {:?}", self.aggregate);
+        self.value = Datum::Float8(sum);
+        self.count += added;
+    }
+
+    /// Takes back what a row's arguments added; false, with nothing changed, where that cannot be done. Sums of
+    /// numerics are exact when all have the same scale.
+    pub fn remove(&mut self, args: &[Datum]) -> SqlResult<bool> {
+        let is_null = args.first().is_some_and(Datum::is_null);
+        match (self.aggregate.kind, args.first()) {
+            (Kind::ArrayAgg | Kind::JsonArray | Kind::JsonObject | Kind::Spread(_), _) => {
+                return Ok(false);
+            }
+            (Kind::CountRows | Kind::CountValues, _) => {}
+            (Kind::SumInteger | Kind::AverageInteger, Some(value)) if !is_null => {
+                self.integers -= i128::from(self.integer(value)?);
+            }
+            (Kind::SumNumeric | Kind::AverageNumeric, Some(Datum::Numeric(value))) => {
+                match &self.value {
+                    Datum::Numeric(sum) if sum.is_finite() => {
+                        self.value = Datum::Numeric(sum.subtract(value)?);
+                    }
+                    _ => return Ok(false),
+                }
+            }
+            _ if is_null => {}
+            _ => return Ok(false),
+        }
+        self.count -= i64::from(!is_null);
+        Ok(true)
+    }
+
+    /// The state as values of [`Aggregate::state_types`].
+    pub fn state(self) -> SqlResult<Vec<Datum>> {
+        let integers = || match self.count {
+            0 => Datum::Null,
+            _ => Datum::Numeric(Numeric::from_i128(self.integers)),
+        };
+        Ok(match self.aggregate.kind {
+            Kind::CountRows | Kind::CountValues => vec![Datum::Int8(self.count)],
+            Kind::SumInteger => vec![integers()],
+            Kind::AverageInteger => vec![integers(), Datum::Int8(self.count)],
+            Kind::AverageNumeric | Kind::AverageFloat | Kind::AverageInterval => {
+                vec![self.value, Datum::Int8(self.count)]
+            }
+            Kind::StringAgg => {
+                let delimiter = self.delimiter.clone();
+                vec![self.joined()?, delimiter]
+            }
+            Kind::JsonArray | Kind::JsonObject => vec![self.joined()?],
+            Kind::Spread(_) if self.aggregate.is_exact() => {
+                vec![self.value, self.squares, Datum::Int8(self.count)]
+            }
+            Kind::Spread(_) => self.moments.unwrap_or_default().state(),
+            Kind::ArrayAgg if self.elements.is_empty() => vec![Datum::Null],
+            Kind::ArrayAgg => vec![self.collected()?],
+            _ => vec![self.value],
+        })
+    }
+
+    /// Merges the state of the same aggregate over rows that come after those seen so far.
+    pub fn merge(&mut self, state: &[Datum]) -> SqlResult<()> {
+        let (Some(first), second) = (state.first(), state.get(1)) else {
+            return Err(SqlError::internal("an aggregate's state is empty"));
+        };
+        let kind = self.aggregate.kind;
+        if let (Kind::CountRows | Kind::CountValues, Datum::Int8(count)) = (kind, first) {
+            self.count += count;
+            return Ok(());
+        }
+        if first.is_null() {
+            return Ok(());
+        }
+        match (kind, first) {
+            (Kind::Spread(_), Datum::Numeric(sum)) => {
+                let [_, Datum::Numeric(squares), Datum::Int8(count)] = state else {
+                    return Err(self.broken(first));
+                };
+                self.add_squares(sum.clone(), squares.clone())?;
+                self.count += count;
+                return Ok(());
+            }
+            (Kind::Spread(_), Datum::Float8(count)) => {
+                let moments = self.moments.get_or_insert_default();
+                moments
+                    .merge(state)
+                    .ok_or_else(|| SqlError::internal("not the state of a statistic"))?;
+                self.count += *count as i64;
+                return Ok(());
+            }
+            (Kind::SumInteger | Kind::AverageInteger, Datum::Numeric(sum)) => {
+                self.integers += sum.to_i128().ok_or_else(|| self.broken(first))?;
+            }
+            (Kind::StringAgg, value) => {
+                let delimiter = second.cloned().unwrap_or(Datum::Null);
+                self.add_string(value, &delimiter)?;
+            }
+            (Kind::ArrayAgg, Datum::Array(array)) if self.aggregate.stacks_arrays() => {
+                array.parts().try_for_each(|part| self.add_array(&Datum::Array(part)))?;
+            }
+            (Kind::ArrayAgg, Datum::Array(elements)) => self.add_elements(elements)?,
+            (Kind::JsonArray | Kind::JsonObject, value) => return self.add_json(Some(value)),
+            (_, value) => self.combine(value)?,
+        }
+        self.count += match second {
+            Some(Datum::Int8(count)) => *count,
+            _ => 1,
+        };
+        Ok(())
+    }
+
+    /// The value of the group.
+    ///
+    /// Errors: 22003 for a sum that does not fit its type.
+    pub fn finish(self) -> SqlResult<Datum> {
+        let kind = self.aggregate.kind;
+        if matches!(kind, Kind::CountRows | Kind::CountValues) {
+            return Ok(Datum::Int8(self.count));
+        }
+        if kind == Kind::Spread(Statistic::RegrCount) {
+            return Ok(Datum::Int8(self.count));
+        }
+        if self.count == 0 {
+            return Ok(Datum::Null);
+        }
+        match kind {
+            Kind::SumInteger if self.aggregate.result == INT8 => match i64::try_from(self.integers)
+            {
+                Ok(sum) => Ok(Datum::Int8(sum)),
+                Err(_) => Err(numeric::out_of_range("bigint")),
+            },
+            Kind::SumInteger => Ok(Datum::Numeric(Numeric::from_i128(self.integers))),
+            Kind::AverageInteger => {
+                let sum = Numeric::from_i128(self.integers);
+                sum.divide(&Numeric::from(self.count)).map(Datum::Numeric)
+            }
+            Kind::AverageNumeric => match &self.value {
+                Datum::Numeric(sum) => sum.divide(&Numeric::from(self.count)).map(Datum::Numeric),
+                other => Err(self.broken(other)),
+            },
+            // Its sum begins with 0, so that it is never -0.
+            Kind::AverageFloat => match &self.value {
+                Datum::Float8(sum) => Ok(Datum::Float8((sum + 0.0) / self.count as f64)),
+                other => Err(self.broken(other)),
+            },
+            Kind::AverageInterval => match &self.value {
+                Datum::Interval(sum) => sum.divide(self.count as f64).map(Datum::Interval),
+                other => Err(self.broken(other)),
+            },
+            Kind::ArrayAgg => self.collected(),
+            Kind::Spread(statistic) => match (&self.value, &self.squares, &self.moments) {
+                (Datum::Numeric(sum), Datum::Numeric(squares), _) => {
+                    statistics::numeric_spread(statistic, self.count, sum, squares)
+                }
+                (_, _, Some(moments)) => Ok(moments.finish(statistic)),
+                (other, ..) => Err(self.broken(other)),
+            },
+            Kind::PercentileCont | Kind::PercentileDisc => {
+                let percentile = match kind {
+                    Kind::PercentileCont => statistics::continuous_percentile,
+                    _ => statistics::discrete_percentile,
+                };
+                match &self.delimiter {
+                    Datum::Array(shares) => {
+                        let of = |share: &Datum| percentile(share, &self.elements);
+                        shares.map(of).map(Datum::Array)
+                    }
+                    share => percentile(share, &self.elements),
+                }
+            }
+            Kind::Mode => Ok(statistics::mode(self.aggregate.result, &self.elements)),
+            Kind::StringAgg => self.joined(),
+            Kind::JsonArray | Kind::JsonObject => self.finish_json(),
+            _ => Ok(self.value),
+        }
+    }
+
+    fn broken(&self, value: &Datum) -> SqlError {
+        SqlError::internal(format!("{:?} got {value:?}", self.aggregate))
+    }
+
+    fn integer(&self, value: &Datum) -> SqlResult<i64> {
+        match value {
+            Datum::Int2(v) => Ok(i64::from(*v)),
+            Datum::Int4(v) => Ok(i64::from(*v)),
+            Datum::Int8(v) => Ok(*v),
+            other => Err(self.broken(other)),
+        }
+    }
+
+    /// A row of a statistic: of one value, or of two where the second one is `x`.
+    fn add_to_spread(&mut self, value: &Datum, second: Option<&Datum>) -> SqlResult<()> {
+        let float = |value: &Datum| match value {
+            Datum::Float4(value) => Some(f64::from(*value)),
+            Datum::Float8(value) => Some(*value),
+            _ => None,
+        };
+        match (float(value), second.map(float)) {
+            // Only the rows count: sums could overflow.
+            _ if self.aggregate.kind == Kind::Spread(Statistic::RegrCount) => {
+                self.moments.get_or_insert_default().add(0.0, 0.0)
+            }
+            (Some(value), None) => self.moments.get_or_insert_default().add(value, 0.0),
+            (Some(y), Some(Some(x))) => self.moments.get_or_insert_default().add(x, y),
+            _ => {
+                let value = match value {
+                    Datum::Numeric(value) => value.clone(),
+                    integer => Numeric::from(self.integer(integer)?),
+                };
+                let square = value.multiply(&value)?;
+                self.add_squares(value, square)
+            }
+        }
+    }
+
+    fn add_squares(&mut self, sum: Numeric, squares: Numeric) -> SqlResult<()> {
+        let (sum, squares) = match (&self.value, &self.squares) {
+            (Datum::Numeric(a), Datum::Numeric(b)) => (a.add(&sum)?, b.add(&squares)?),
+            _ => (sum, squares),
+        };
+        (self.value, self.squares) = (Datum::Numeric(sum), Datum::Numeric(squares));
+        Ok(())
+    }
+
+    /// Joins a value to the value so far.
+    fn combine(&mut self, value: &Datum) -> SqlResult<()> {
+        // An average of floats is summed in double precision whatever its argument.
+        let value = match (self.aggregate.kind, value) {
+            (Kind::AverageFloat, Datum::Float4(v)) => Datum::Float8(f64::from(*v)),
+            (_, value) => value.clone(),
+        };
+        if self.value.is_null() {
+            self.value = value;
+            return Ok(());
+        }
+        let ty = self.aggregate.result;
+        let joined = match (self.aggregate.kind, &self.value, &value) {
+            (Kind::SumNumeric | Kind::AverageNumeric, Datum::Numeric(a), Datum::Numeric(b)) => {
+                Datum::Numeric(a.add(b)?)
+            }
+            (Kind::SumFloat, Datum::Float4(a), Datum::Float4(b)) => {
+                let sum = a + b;
+                check_sum(sum.is_infinite(), a.is_infinite() || b.is_infinite())?;
+                Datum::Float4(sum)
+            }
+            (Kind::SumFloat | Kind::AverageFloat, Datum::Float8(a), Datum::Float8(b)) => {
+                let sum = a + b;
+                check_sum(sum.is_infinite(), a.is_infinite() || b.is_infinite())?;
+                Datum::Float8(sum)
+            }
+            (Kind::SumInterval | Kind::AverageInterval, Datum::Interval(a), Datum::Interval(b)) => {
+                Datum::Interval(a.plus(*b)?)
+            }
+            (Kind::Min, a, b) if compare::compare(ty, b, a).is_lt() => value,
+            (Kind::Max, a, b) if compare::compare(ty, b, a).is_gt() => value,
+            // Of equal values the last one, as `1.50` behind `1.5`.
+            (Kind::Min | Kind::Max, a, b)
+                if ty != SqlType::Bpchar && compare::compare(ty, b, a).is_eq() =>
+            {
+                value
+            }
+            (Kind::Min | Kind::Max, ..) => return Ok(()),
+            (Kind::BoolAnd, Datum::Bool(a), Datum::Bool(b)) => Datum::Bool(*a && *b),
+            (Kind::BoolOr, Datum::Bool(a), Datum::Bool(b)) => Datum::Bool(*a || *b),
+            (Kind::BitAnd, Datum::Int2(a), Datum::Int2(b)) => Datum::Int2(a & b),
+            (Kind::BitAnd, Datum::Int4(a), Datum::Int4(b)) => Datum::Int4(a & b),
+            (Kind::BitAnd, Datum::Int8(a), Datum::Int8(b)) => Datum::Int8(a & b),
+            (Kind::BitOr, Datum::Int2(a), Datum::Int2(b)) => Datum::Int2(a | b),
+            (Kind::BitOr, Datum::Int4(a), Datum::Int4(b)) => Datum::Int4(a | b),
+            (Kind::BitOr, Datum::Int8(a), Datum::Int8(b)) => Datum::Int8(a | b),
+            (Kind::BitXor, Datum::Int2(a), Datum::Int2(b)) => Datum::Int2(a ^ b),
+            (Kind::BitXor, Datum::Int4(a), Datum::Int4(b)) => Datum::Int4(a ^ b),
+            (Kind::BitXor, Datum::Int8(a), Datum::Int8(b)) => Datum::Int8(a ^ b),
+            (_, _, other) => return Err(self.broken(other)),
+        };
+        self.value = joined;
+        Ok(())
+    }
+
+    /// Appends a string, behind the delimiter unless it is the first.
+    fn add_string(&mut self, value: &Datum, delimiter: &Datum) -> SqlResult<()> {
+        let bytes = |datum: &Datum| match datum {
+            Datum::Text(text) => Ok(text.as_bytes().to_vec()),
+            Datum::Bytea(bytes) => Ok(bytes.to_vec()),
+            Datum::Null => Ok(Vec::new()),
+            other => Err(self.broken(other)),
+        };
+        let (value, between) = (bytes(value)?, bytes(delimiter)?);
+        if self.count == 0 {
+            self.delimiter = delimiter.clone();
+        } else {
+            self.joined.extend(between);
+        }
+        self.joined.extend(value);
+        check_size(self.joined.len())
+    }
+
+    /// What was joined, as the result's type.
+    fn joined(self) -> SqlResult<Datum> {
+        if self.count == 0 {
+            return Ok(Datum::Null);
+        }
+        if self.aggregate.result == BYTEA {
+            return Ok(Datum::Bytea(self.joined.into()));
+        }
+        String::from_utf8(self.joined)
+            .map(Datum::text)
+            .map_err(|_| SqlError::internal("joined text is not UTF-8"))
+    }
+
+    /// Appends parts of a JSON array or object to those so far.
+    fn add_json(&mut self, parts: Option<&Datum>) -> SqlResult<()> {
+        let Some(Datum::Text(parts)) = parts else {
+            return Err(self.broken(parts.unwrap_or(&Datum::Null)));
+        };
+        if self.count > 0 {
+            self.joined.extend(b", ");
+        }
+        self.joined.extend(parts.as_bytes());
+        self.count += 1;
+        check_size(self.joined.len())
+    }
+
+    fn finish_json(self) -> SqlResult<Datum> {
+        let aggregate = self.aggregate;
+        let Datum::Text(parts) = self.joined()? else { return Ok(Datum::Null) };
+        let whole = match aggregate.kind {
+            // The first element needs no line of its own.
+            Kind::JsonArray => format!("[{}]", parts.trim_start()),
+            _ => format!("{{ {parts} }}"),
+        };
+        let whole = if aggregate.result == JSONB { json::canonical(&whole)? } else { whole };
+        Ok(Datum::text(whole))
+    }
+
+    /// One more part of an array of arrays.
+    fn add_array(&mut self, value: &Datum) -> SqlResult<()> {
+        let refused = |state, message: &str| Err(SqlError::new(state, message));
+        let Datum::Array(array) = value else {
+            return refused(SqlState::NullValueNotAllowed, "cannot accumulate null arrays");
+        };
+        let subscript_error = SqlState::ArraySubscriptError;
+        match self.elements.first() {
+            _ if array.is_empty() => refused(subscript_error, "cannot accumulate empty arrays"),
+            Some(Datum::Array(first)) if first.lengths() != array.lengths() => {
+                refused(subscript_error, "cannot accumulate arrays of different dimensionality")
+            }
+            _ => self.add_elements(std::slice::from_ref(value)),
+        }
+    }
+
+    /// What `array_agg` gives.
+    fn collected(self) -> SqlResult<Datum> {
+        if !self.aggregate.stacks_arrays() {
+            return Ok(Datum::Array(self.elements.into()));
+        }
+        let arrays = self.elements.iter().filter_map(|value| match value {
+            Datum::Array(array) => Some(array),
+            _ => None,
+        });
+        let stacked = Array::stack(arrays)?;
+        stacked.map(Datum::Array).ok_or_else(|| SqlError::internal("arrays of several lengths"))
+    }
+
+    fn add_elements(&mut self, elements: &[Datum]) -> SqlResult<()> {
+        self.count += 1;
+        if self.elements.len() + elements.len() > limits::ARRAY_ELEMENTS_MAX {
+            return Err(too_large());
+        }
+        self.elements_bytes += elements.iter().map(Datum::memory_bytes).sum::<usize>();
+        self.elements.extend_from_slice(elements);
+        Ok(())
+    }
+}
+
+fn check_sum(infinite: bool, given_infinite: bool) -> SqlResult<()> {
+    if infinite && !given_infinite { Err(float_overflow()) } else { Ok(()) }
+}
+
+fn check_size(bytes: usize) -> SqlResult<()> {
+    if bytes > limits::VALUE_BYTES_MAX { Err(too_large()) } else { Ok(()) }
+}
+
+fn too_large() -> SqlError {
+    SqlError::new(
+        basalt_base::SqlState::ProgramLimitExceeded,
+        "the result of an aggregate is too large",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use basalt_types::text_format;
+    use std::collections::BTreeSet;
+
+    fn ty(name: &str) -> SqlType {
+        SqlType::ALL.into_iter().find(|t| t.info().name == name).unwrap()
+    }
+
+    /// The value over rows of texts, and over the same rows split among shards.
+    fn over(name: &str, type_name: &str, rows: &[&str], split: Option<usize>) -> String {
+        let given = ty(type_name);
+        let mut types = vec![given];
+        if name == "string_agg" {
+            types.push(given);
+        }
+        let aggregate = match resolve_aggregate(name, &types) {
+            Ok(aggregate) => aggregate,
+            Err(error) => return error.message,
+        };
+        let wanted = aggregate.argument_type(0, given);
+        let add = |accumulator: &mut Accumulator, rows: &[&str]| -> SqlResult<()> {
+            for row in rows {
+                let value = match *row {
+                    "NULL" => Datum::Null,
+                    text => text_format::parse(wanted, -1, text)?,
+                };
+                accumulator
+                    .add(&[value, text_format::parse(wanted, -1, ",").unwrap_or(Datum::Null)])?;
+            }
+            Ok(())
+        };
+        let mut whole = Accumulator::new(aggregate);
+        let result = match split {
+            None => add(&mut whole, rows),
+            Some(at) => [&rows[..at], &rows[at..]].into_iter().try_for_each(|part| {
+                let mut shard = Accumulator::new(aggregate);
+                add(&mut shard, part)?;
+                let state = shard.state()?;
+                assert_eq!(state.len(), aggregate.state_types().len());
+                whole.merge(&state)
+            }),
+        };
+        match result.and_then(|()| whole.finish()) {
+            Ok(Datum::Null) => "NULL".to_owned(),
+            Ok(value) => {
+                let result = aggregate.result;
+                format!("{} {}", result.info().name, text_format::to_string(result, &value))
+            }
+            Err(error) => error.message,
+        }
+    }
+
+    /// As PostgreSQL 15 answers; however the rows are split, the answer is the same.
+    #[test]
+    fn values_of_groups() {
+        for (name, ty, rows, expected) in [
+            ("count", "int4", &["1", "NULL", "3"][..], "int8 2"),
+            ("count", "json", &["{}"], "int8 1"),
+            ("count", "int4", &[], "int8 0"),
+            ("sum", "int4", &["2147483647", "1", "NULL"], "int8 2147483648"),
+            ("sum", "int2", &["1", "2"], "int8 3"),
+            ("sum", "int8", &["9223372036854775807", "1"], "numeric 9223372036854775808"),
+            ("sum", "numeric", &["1.5", "2.25"], "numeric 3.75"),
+            ("sum", "float8", &["1.5", "2.5"], "float8 4"),
+            ("sum", "float4", &["0.1", "0.2"], "float4 0.3"),
+            ("sum", "float8", &["1e308", "1e308"], "value out of range: overflow"),
+            ("sum", "int4", &["NULL"], "NULL"),
+            ("sum", "text", &[], "function sum(text) does not exist"),
+            ("avg", "int4", &["1", "2"], "numeric 1.5000000000000000"),
+            ("avg", "int8", &["1", "2", "4"], "numeric 2.3333333333333333"),
+            ("avg", "numeric", &["1.5", "2"], "numeric 1.7500000000000000"),
+            ("avg", "float4", &["1", "2"], "float8 1.5"),
+            ("min", "int4", &["3", "NULL", "1", "2"], "int4 1"),
+            ("max", "float8", &["1", "NaN", "2"], "float8 NaN"),
+            ("max", "varchar", &["a", "b"], "text b"),
+            ("min", "bpchar", &["b ", "a "], "bpchar a "),
+            ("max", "date", &["2020-01-01", "infinity"], "date infinity"),
+            ("min", "uuid", &[], "function min(uuid) does not exist"),
+            ("min", "bool", &[], "function min(boolean) does not exist"),
+            ("bool_and", "bool", &["t", "NULL", "f"], "bool f"),
+            ("bool_or", "bool", &["f", "f"], "bool f"),
+            ("every", "bool", &["t"], "bool t"),
+            ("bit_or", "int4", &["1", "6"], "int4 7"),
+            ("bit_and", "int8", &["3", "6"], "int8 2"),
+            ("string_agg", "text", &["a", "NULL", "b", "c"], "text a,b,c"),
+            ("string_agg", "varchar", &["a", "b"], "text a,b"),
+            ("array_agg", "int4", &["1", "NULL", "2"], "_int4 {1,NULL,2}"),
+            ("array_agg", "text", &[], "NULL"),
+            (
+                "array_agg",
+                "uuid",
+                &["a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"],
+                "_uuid {a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11}",
+            ),
+        ] {
+            assert_eq!(over(name, ty, rows, None), expected, "{name} {ty} {rows:?}");
+            for at in 0..=rows.len() {
+                assert_eq!(over(name, ty, rows, Some(at)), expected, "{name} {ty} split at {at}");
+            }
+        }
+    }
+
+    #[test]
+    fn rows_are_counted_without_arguments() {
+        let mut count = Accumulator::new(resolve_aggregate("count", &[]).unwrap());
+        count.add(&[]).unwrap();
+        count.add(&[]).unwrap();
+        assert_eq!(count.finish().unwrap(), Datum::Int8(2));
+    }
+
+    #[test]
+    fn rows_of_the_table_are_distinct() {
+        let oids: BTreeSet<u32> = AGGREGATES.iter().map(|a| a.oid).collect();
+        assert_eq!(oids.len(), AGGREGATES.len());
+        assert!(AGGREGATES.iter().all(|a| super::super::function::by_oid(a.oid).is_none()));
+    }
+}

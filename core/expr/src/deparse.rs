@@ -1,0 +1,298 @@
+//! Expressions as SQL text, as PostgreSQL's `ruleutils.c` writes them: catalogs and plans show them.
+//!
+//! Every operator has parentheses, so that nobody needs to know what binds tighter. The *pretty* form, which psql
+//! asks for, leaves out those that change nothing:
+//!
+//! ```text
+//!   ((price > (0)::numeric) AND (state <> 'sold'::text))
+//!   price > 0::numeric AND state <> 'sold'::text
+//! ```
+
+use basalt_types::{Datum, SqlType, quote_identifier, text_format, typmod};
+
+use super::functions::record::FIELD_OF;
+use super::operator;
+use super::tree::{CompareOp, Expr, Truth};
+
+/// Writes expressions over a row.
+#[derive(Clone, Copy)]
+pub struct Deparser<'a> {
+    /// The text of a column, by its position in the row.
+    pub column: &'a dyn Fn(usize) -> String,
+    pub style: Style,
+}
+
+/// Where an expression is shown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Style {
+    Plan,
+    /// In a definition: each arm of a CASE has a line of its own.
+    Definition,
+    /// As a definition, with the parentheses that are needed.
+    Pretty,
+}
+
+impl Deparser<'_> {
+    /// The text of a whole expression.
+    pub fn text(&self, expr: &Expr) -> String {
+        self.operand(expr, None)
+    }
+
+    /// The text of `expr` as a part of `parent`.
+    fn operand(&self, expr: &Expr, parent: Option<&Expr>) -> String {
+        let text = self.bare(expr);
+        let has_operator = operator_of(expr).is_some();
+        let in_parentheses = match parent {
+            _ if !has_operator => false,
+            _ if self.style != Style::Pretty => true,
+            None => false,
+            Some(parent) => !binds_tighter(expr, parent),
+        };
+        if in_parentheses { format!("({text})") } else { text }
+    }
+
+    /// The text without parentheses around it.
+    fn bare(&self, expr: &Expr) -> String {
+        let sub = |part: &Expr| self.operand(part, Some(expr));
+        // Operators and functions take text where varchar is given.
+        let text = |part: &Expr| match part {
+            Expr::Constant { .. } | Expr::Param { .. } => sub(part),
+            part if part.ty() == SqlType::Varchar => self.cast(&sub(part), "text"),
+            part => sub(part),
+        };
+        let infix =
+            |left: &Expr, op: &str, right: &Expr| format!("{} {op} {}", text(left), text(right));
+        match expr {
+            Expr::Constant { value, ty } => self.constant(value, *ty),
+            Expr::Column { index, .. } => (self.column)(*index),
+            Expr::Param { index, .. } => format!("${}", index + 1),
+            Expr::Call { .. } | Expr::Cast { .. } if self.field(expr).is_some() => {
+                self.field(expr).unwrap_or_default()
+            }
+            Expr::Call { function, args } => match (operator::name_of(function), args.as_slice()) {
+                (Some(op), [left, right]) => infix(left, op, right),
+                (Some(op), [operand]) => format!("{op} {}", sub(operand)),
+                (_, args) => {
+                    let args: Vec<String> = args.iter().map(text).collect();
+                    format!("{}({})", function.name, args.join(", "))
+                }
+            },
+            Expr::Compare { op, left, right } => infix(left, op.name(), right),
+            Expr::Cast { input, ty, typmod, .. } => {
+                self.cast(&sub(input), &typmod::format_type(*ty, *typmod))
+            }
+            Expr::And(operands) => self.all(operands, expr).join(" AND "),
+            Expr::Or(operands) => self.all(operands, expr).join(" OR "),
+            Expr::Not(input) => format!("NOT {}", sub(input)),
+            Expr::IsNull { input, negated } => format!("{} IS {}NULL", sub(input), not(*negated)),
+            Expr::IsTruth { input, truth, negated } => {
+                let truth = match truth {
+                    Truth::True => "TRUE",
+                    Truth::False => "FALSE",
+                    Truth::Unknown => "UNKNOWN",
+                };
+                format!("{} IS {}{truth}", sub(input), not(*negated))
+            }
+            Expr::IsDistinct { left, right, negated } => {
+                infix(left, &format!("IS {}DISTINCT FROM", not(*negated)), right)
+            }
+            Expr::Case { .. } => self.case(expr),
+            Expr::CaseOperand { .. } => "CASE_TEST_EXPR".to_owned(),
+            Expr::Coalesce { args, .. } => format!("COALESCE({})", self.list(args, expr)),
+            Expr::Greatest { args, .. } => format!("GREATEST({})", self.list(args, expr)),
+            Expr::Least { args, .. } => format!("LEAST({})", self.list(args, expr)),
+            Expr::NullIf { left, right } => format!("NULLIF({}, {})", sub(left), sub(right)),
+            Expr::InList { input, list, negated } => {
+                self.in_list(&text(input), expr, list, *negated)
+            }
+            Expr::Like { input, pattern, escape, negated, case_insensitive } => {
+                let op = operator::like_name(*negated, *case_insensitive);
+                let pattern = match escape {
+                    Some(escape) => format!("like_escape({}, {})", sub(pattern), sub(escape)),
+                    None => sub(pattern),
+                };
+                format!("{} {op} {pattern}", text(input))
+            }
+            Expr::AnyArray { left, op, array, all } => {
+                let word = if *all { "ALL" } else { "ANY" };
+                format!("{} {} {word} ({})", text(left), op.name(), sub(array))
+            }
+            Expr::Array { elements, .. } => format!("ARRAY[{}]", self.list(elements, expr)),
+            Expr::Subscript { array, subscript, .. } => {
+                let subscript = match &**subscript {
+                    Expr::Array { elements, .. } => {
+                        elements.iter().map(text).collect::<Vec<_>>().join("][")
+                    }
+                    one => sub(one),
+                };
+                format!("{}[{subscript}]", sub(array))
+            }
+        }
+    }
+
+    /// `(row).name`, for what that came to.
+    fn field(&self, expr: &Expr) -> Option<String> {
+        let (call, ty) = match expr {
+            Expr::Cast { input, ty, .. } => (&**input, *ty),
+            expr => (expr, SqlType::Text),
+        };
+        let Expr::Call { function, args } = call else { return None };
+        let (FIELD_OF, [row, at]) = (function.name, args.as_slice()) else { return None };
+        let (SqlType::Composite(of), Some(Datum::Int4(at))) = (row.ty(), at.as_constant()) else {
+            return None;
+        };
+        let field = of.def().fields.get(usize::try_from(*at).ok()?)?;
+        let name = quote_identifier(&field.name);
+        (field.ty == ty).then(|| format!("({}).{name}", self.operand(row, None)))
+    }
+
+    fn all(&self, exprs: &[Expr], parent: &Expr) -> Vec<String> {
+        exprs.iter().map(|expr| self.operand(expr, Some(parent))).collect()
+    }
+
+    fn list(&self, exprs: &[Expr], parent: &Expr) -> String {
+        self.all(exprs, parent).join(", ")
+    }
+
+    fn cast(&self, input: &str, ty: &str) -> String {
+        if self.style == Style::Pretty {
+            format!("{input}::{ty}")
+        } else {
+            format!("({input})::{ty}")
+        }
+    }
+
+    fn case(&self, expr: &Expr) -> String {
+        let Expr::Case { operand, arms, otherwise, .. } = expr else { return String::new() };
+        let sub = |part: &Expr| self.operand(part, Some(expr));
+        let (start, indent, end) = match self.style {
+            Style::Plan => ("", " ", " "),
+            Style::Definition | Style::Pretty => ("\n", "\n    ", "\n"),
+        };
+        let mut text = format!("{start}CASE");
+        if let Some(operand) = operand {
+            text += &format!(" {}", sub(operand));
+        }
+        for arm in arms {
+            let when = match &arm.when {
+                Expr::Compare { left, right, .. } if is_case_operand(left) => right,
+                when => when,
+            };
+            text += &format!("{indent}WHEN {} THEN {}", sub(when), sub(&arm.then));
+        }
+        if let Some(otherwise) = otherwise {
+            text += &format!("{indent}ELSE {}", sub(otherwise));
+        }
+        text + end + "END"
+    }
+
+    /// `IN` is a comparison with an array, but for a list of one.
+    fn in_list(&self, input: &str, expr: &Expr, list: &[Expr], negated: bool) -> String {
+        let op = if negated { CompareOp::Ne } else { CompareOp::Eq }.name();
+        if let [one] = list {
+            return format!("{input} {op} {}", self.operand(one, Some(expr)));
+        }
+        let word = if negated { "ALL" } else { "ANY" };
+        // Values that are compared with varchar have its type, and their array is converted as a whole.
+        let is_varchar =
+            expr.children().first().is_some_and(|input| input.ty() == SqlType::Varchar);
+        let texts = list.iter().map(|value| match value {
+            Expr::Constant { value, ty: SqlType::Text } if is_varchar => Some(value),
+            _ => None,
+        });
+        let array = match texts.collect::<Option<Vec<&Datum>>>() {
+            Some(texts) => {
+                let texts: Vec<String> =
+                    texts.into_iter().map(|text| self.constant(text, SqlType::Varchar)).collect();
+                self.cast(&format!("ARRAY[{}]", texts.join(", ")), "text[]")
+            }
+            None => format!("ARRAY[{}]", self.list(list, expr)),
+        };
+        format!("{input} {op} {word} ({array})")
+    }
+
+    /// A literal that PostgreSQL reads as a value of this very type.
+    fn constant(&self, value: &Datum, ty: SqlType) -> String {
+        let name = typmod::format_type(ty, -1);
+        let text = match value {
+            Datum::Null => return format!("NULL::{name}"),
+            value => text_format::to_string(ty, value),
+        };
+        let is_plain = text.starts_with(|c: char| c.is_ascii_digit());
+        let has_point = text.contains(['.', 'e']);
+        match ty {
+            SqlType::Bool => if text == "t" { "true" } else { "false" }.to_owned(),
+            SqlType::Int4 if is_plain => text,
+            SqlType::Int8 if is_plain && text.parse::<i32>().is_ok() => text,
+            SqlType::Numeric if is_plain && has_point => text,
+            SqlType::Numeric | SqlType::Float4 | SqlType::Float8 if is_plain => {
+                self.cast(&text, &name)
+            }
+            _ => format!("'{}'::{name}", text.replace('\'', "''")),
+        }
+    }
+}
+
+/// What an expression is between its operands, if it is more than a function, a value or a cast.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    And,
+    Or,
+    Not,
+    /// `+` and `-`.
+    Sum,
+    /// `*`, `/` and `%`.
+    Product,
+    /// A comparison with the elements of an array.
+    Elements,
+    Other,
+}
+
+fn operator_of(expr: &Expr) -> Option<Kind> {
+    Some(match expr {
+        Expr::And(_) => Kind::And,
+        Expr::Or(_) => Kind::Or,
+        Expr::Not(_) => Kind::Not,
+        Expr::Call { function, args } => match operator::name_of(function)? {
+            "+" | "-" if args.len() == 2 => Kind::Sum,
+            "*" | "/" | "%" => Kind::Product,
+            _ => Kind::Other,
+        },
+        Expr::Compare { .. }
+        | Expr::IsNull { .. }
+        | Expr::IsTruth { .. }
+        | Expr::IsDistinct { .. }
+        | Expr::Like { .. } => Kind::Other,
+        Expr::InList { list, .. } if list.len() == 1 => Kind::Other,
+        Expr::InList { .. } | Expr::AnyArray { .. } => Kind::Elements,
+        _ => return None,
+    })
+}
+
+/// Whether `expr`, an operator, needs no parentheses in `parent`: `isSimpleNode` in PostgreSQL.
+fn binds_tighter(expr: &Expr, parent: &Expr) -> bool {
+    let Some(of_parent) = operator_of(parent) else {
+        return !matches!(parent, Expr::Cast { .. } | Expr::Subscript { .. });
+    };
+    let is_first = || parent.children().first().is_some_and(|first| std::ptr::eq(*first, expr));
+    match (operator_of(expr), of_parent) {
+        (Some(Kind::And | Kind::Not), Kind::And | Kind::Or) | (Some(Kind::Or), Kind::Or) => true,
+        (Some(Kind::And | Kind::Or | Kind::Not | Kind::Elements), _) => false,
+        (_, Kind::And | Kind::Or | Kind::Not) | (Some(Kind::Product), Kind::Sum) => true,
+        (Some(Kind::Sum), Kind::Sum) | (Some(Kind::Product), Kind::Product) => is_first(),
+        _ => false,
+    }
+}
+
+/// Whether the expression is what `CASE x WHEN` compares with, perhaps converted.
+fn is_case_operand(expr: &Expr) -> bool {
+    match expr {
+        Expr::CaseOperand { .. } => true,
+        Expr::Cast { input, .. } => is_case_operand(input),
+        _ => false,
+    }
+}
+
+fn not(negated: bool) -> &'static str {
+    if negated { "NOT " } else { "" }
+}

@@ -1,0 +1,221 @@
+//! Constant folding: work that is the same for every row is done once, while planning.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::{Datum, SqlType};
+
+use super::cast;
+use super::context::{NoRow, detached};
+use super::function::{Body, Volatility, by_oid};
+use super::functions::{REGEX_SUBSTRING, SIMILAR_SUBSTRING, SIMILAR_TO_ESCAPE};
+use super::tree::Expr;
+
+/// A value replaces an expression if it is at most so many bytes longer than the constants in it.
+const GROWTH_BYTES_MAX: usize = 256;
+/// Steps of an expression that is folded; what takes more is left to the statement's run, which others can
+/// interrupt.
+const STEPS_MAX: u64 = 100_000;
+
+impl Expr {
+    /// Replaces what depends on neither row, parameters, session nor time by its value. A part
+    /// whose evaluation fails stays as it is and fails when, and only if, it is reached.
+    #[must_use]
+    pub fn fold(mut self) -> Expr {
+        fold_tree(&mut self);
+        self
+    }
+
+    /// The value of an expression that [`Expr::fold`] made a constant.
+    pub fn as_constant(&self) -> Option<&Datum> {
+        match self {
+            Expr::Constant { value, .. } => Some(value),
+            _ => None,
+        }
+    }
+}
+
+/// Whether a NULL among the operands makes it NULL, whatever the others are.
+fn is_strict(expr: &Expr) -> bool {
+    match expr {
+        Expr::Call { function, .. } => function.strict,
+        Expr::Compare { .. } | Expr::Like { .. } => true,
+        _ => false,
+    }
+}
+
+/// Folds operands first. Returns whether an operation on constants that fails is left in the tree.
+fn fold_tree(expr: &mut Expr) -> bool {
+    let mut has_failing = false;
+    for child in expr.children_mut() {
+        has_failing |= fold_tree(child);
+    }
+    // PostgreSQL computes all constants first, so a NULL does not hide the error of one beside it.
+    if !has_failing && is_strict(expr) && has_null_operand(expr) {
+        *expr = Expr::null(expr.ty());
+        return false;
+    }
+    inline_similar_substring(expr);
+    let fails = fold_node(expr).is_err_and(|error| comes_in_planning(&error));
+    (has_failing || fails) && expr.as_constant().is_none()
+}
+
+/// Folds an operation whose operands are folded. Error: that of evaluating it, which leaves it as it is.
+fn fold_node(expr: &mut Expr) -> SqlResult<()> {
+    if !is_immutable_operation(expr) {
+        return Ok(());
+    }
+    match expr {
+        Expr::And(operands) => fold_junction(operands, false),
+        Expr::Or(operands) => fold_junction(operands, true),
+        _ => {}
+    }
+    if let Expr::And(operands) | Expr::Or(operands) = expr
+        && operands.len() == 1
+    {
+        *expr = operands.remove(0);
+        return Ok(());
+    }
+    if expr.children().iter().any(|c| c.as_constant().is_none()) {
+        return Ok(());
+    }
+    let value = detached(STEPS_MAX, |context| expr.eval(&NoRow, context))?;
+    if may_replace(&value, expr) {
+        *expr = Expr::Constant { value, ty: expr.ty() };
+    }
+    Ok(())
+}
+
+/// Whether PostgreSQL has this error while it plans. It checks domains later, and our limits are not its own.
+fn comes_in_planning(error: &SqlError) -> bool {
+    !matches!(
+        error.state,
+        SqlState::ProgramLimitExceeded | SqlState::CheckViolation | SqlState::NotNullViolation
+    )
+}
+
+fn has_null_operand(expr: &Expr) -> bool {
+    expr.children().iter().any(|operand| operand.as_constant() == Some(&Datum::Null))
+}
+
+/// Turns `substring(text, pattern, escape)` into `substring(text, similar_to_escape(pattern, escape))`, as PostgreSQL's
+/// planner does: a constant pattern is translated once, and a bad escape is an error even where the text is NULL.
+fn inline_similar_substring(expr: &mut Expr) {
+    let Expr::Call { function, args } = expr else { return };
+    if function.oid != SIMILAR_SUBSTRING || args.len() != 3 {
+        return;
+    }
+    let (Some(substring), Some(translate)) = (by_oid(REGEX_SUBSTRING), by_oid(SIMILAR_TO_ESCAPE))
+    else {
+        return;
+    };
+    let mut pattern = Expr::Call { function: translate, args: args.split_off(1) };
+    // An error comes again when the statement runs.
+    let _ = fold_node(&mut pattern);
+    args.push(pattern);
+    *function = substring;
+}
+
+/// Whether an expression computes its value from its operands alone.
+fn is_immutable_operation(expr: &Expr) -> bool {
+    match expr {
+        Expr::Constant { .. }
+        | Expr::Column { .. }
+        | Expr::Param { .. }
+        | Expr::CaseOperand { .. } => false,
+        Expr::Call { function, .. } => {
+            matches!(function.body, Body::Native(_)) && function.volatility == Volatility::Immutable
+        }
+        Expr::Cast { input, ty, .. } => !cast::depends_on_session(input.ty(), *ty),
+        _ => true,
+    }
+}
+
+/// Whether a value takes little more room than the constants it is made of: a plan is kept, and
+/// `repeat('x', 16000000)` is not to be kept in it.
+fn may_replace(value: &Datum, expr: &Expr) -> bool {
+    let constants = expr.children();
+    let constants = constants.iter().filter_map(|child| child.as_constant());
+    value.memory_bytes() <= GROWTH_BYTES_MAX + constants.map(Datum::memory_bytes).sum::<usize>()
+}
+
+/// Drops the operands that cannot matter; a decisive constant drops all the others.
+fn fold_junction(operands: &mut Vec<Expr>, decisive: bool) {
+    let is = |e: &Expr, wanted: bool| e.as_constant() == Some(&Datum::Bool(wanted));
+    if operands.iter().any(|e| is(e, decisive)) {
+        *operands = vec![Expr::bool(decisive)];
+        return;
+    }
+    operands.retain(|e| !is(e, !decisive));
+    if operands.is_empty() {
+        operands.push(Expr::constant(Datum::Bool(!decisive), SqlType::Bool));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ExprBuilder;
+
+    fn int(v: i32) -> Expr {
+        Expr::constant(Datum::Int4(v), SqlType::Int4)
+    }
+
+    #[test]
+    fn constants_fold_and_the_rest_stays() {
+        let mut b = ExprBuilder::default();
+        let sum = b.binary("+", int(1), int(2)).unwrap();
+        assert_eq!(sum.fold(), int(3));
+        let column = Expr::column(0, SqlType::Int4);
+        let two = b.binary("*", int(1), int(2)).unwrap();
+        let mixed = b.binary("+", column.clone(), two).unwrap().fold();
+        assert_eq!(mixed, b.binary("+", column, int(2)).unwrap());
+        let now = b.call("now", vec![]).unwrap();
+        assert_eq!(now.clone().fold(), now);
+    }
+
+    /// What would make a plan much longer than its text is made when the statement runs.
+    #[test]
+    fn long_values_are_not_folded() {
+        let mut b = ExprBuilder::default();
+        let text = |length| Expr::constant(Datum::text("x".repeat(length)), SqlType::Text);
+        let mut repeat = |text, times| b.call("repeat", vec![text, int(times)]).unwrap();
+        assert_eq!(repeat(text(1), 200).fold(), text(200));
+        assert!(repeat(text(1), 10_000).fold().as_constant().is_none());
+        assert_eq!(repeat(text(10_000), 1).fold(), text(10_000));
+        let nested = repeat(text(100), 100);
+        assert!(repeat(nested, 100).fold().as_constant().is_none());
+    }
+
+    #[test]
+    fn failing_parts_fail_only_when_reached() {
+        let mut b = ExprBuilder::default();
+        let bad = b.binary("/", int(1), int(0)).unwrap();
+        assert_eq!(bad.clone().fold(), bad);
+        let guarded = b.case(None, vec![(Expr::bool(true), int(1))], Some(bad)).unwrap().fold();
+        assert!(guarded.as_constant().is_none());
+        assert_eq!(detached(STEPS_MAX, |c| guarded.eval(&NoRow, c)).unwrap(), Datum::Int4(1));
+    }
+
+    #[test]
+    fn null_decides_about_strict_functions() {
+        let mut b = ExprBuilder::default();
+        let constant = b.binary("/", int(1), int(0)).unwrap();
+        let failing = b.binary("+", constant, Expr::null(SqlType::Int4)).unwrap();
+        assert_eq!(failing.clone().fold(), failing);
+        let bad = b.binary("/", Expr::column(0, SqlType::Int4), int(0)).unwrap();
+        let sum = b.binary("+", bad.clone(), Expr::null(SqlType::Int4)).unwrap();
+        assert_eq!(sum.fold(), Expr::null(SqlType::Int4));
+        let comparison = b.binary("<", bad, Expr::null(SqlType::Int4)).unwrap();
+        assert_eq!(comparison.fold(), Expr::null(SqlType::Bool));
+    }
+
+    #[test]
+    fn junctions_drop_what_cannot_matter() {
+        let column = Expr::column(0, SqlType::Bool);
+        let and = |others: Vec<Expr>| Expr::And(others).fold();
+        assert_eq!(and(vec![Expr::bool(true), column.clone()]), column);
+        assert_eq!(and(vec![Expr::bool(false), column.clone()]), Expr::bool(false));
+        assert_eq!(Expr::Or(vec![Expr::bool(true), column.clone()]).fold(), Expr::bool(true));
+        let null = Expr::null(SqlType::Bool);
+        assert_eq!(and(vec![null.clone(), column.clone()]), Expr::And(vec![null, column]));
+    }
+}

@@ -1,0 +1,466 @@
+//! Arrays: their bounds, and to and from text.
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
+use basalt_base::{SqlError, SqlResult, SqlState, limits};
+use basalt_types::array::{Lengths, check_count, too_many_elements};
+use basalt_types::{Array, Datum, SqlType, TextStyle, compare, text_format};
+
+use super::{array, check_length, count, elements, integer, text};
+use crate::context::EvalContext;
+use crate::function::{ANY, ANY_ARRAY, Function, SAME_ARRAY, row};
+use crate::typecheck::{BOUND_OMITTED, SET_ELEMENT, SET_SLICE};
+
+const TEXT: SqlType = SqlType::Text;
+const INT4: SqlType = SqlType::Int4;
+const INT8: SqlType = SqlType::Int8;
+const BOOL: SqlType = SqlType::Bool;
+
+/// The function that shows elements. The builder makes text of those whose representation does not say how.
+pub(crate) const ARRAY_TO_STRING: &str = "array_to_string";
+
+pub(super) static ROWS: &[Function] = &[
+    // Functions that return sets give them as arrays.
+    row(1067, "generate_series", &[INT4, INT4], SqlType::Int4Array, series),
+    row(1066, "generate_series", &[INT4, INT4, INT4], SqlType::Int4Array, series),
+    row(1069, "generate_series", &[INT8, INT8], SqlType::Int8Array, series),
+    row(1068, "generate_series", &[INT8, INT8, INT8], SqlType::Int8Array, series),
+    row(1192, "generate_subscripts", &[ANY_ARRAY, INT4], SqlType::Int4Array, subscripts),
+    row(
+        1191,
+        "generate_subscripts",
+        &[ANY_ARRAY, INT4, SqlType::Bool],
+        SqlType::Int4Array,
+        subscripts,
+    ),
+    row(6160, "string_to_table", &[TEXT, TEXT], SqlType::TextArray, |a, _| from_text(a))
+        .sees_nulls(),
+    row(6161, "string_to_table", &[TEXT, TEXT, TEXT], SqlType::TextArray, |a, _| from_text(a))
+        .sees_nulls(),
+    row(747, "array_dims", &[ANY_ARRAY], TEXT, |a, _| {
+        let lengths = array(a, 0)?.lengths();
+        let bounds: String = lengths.iter().map(|length| format!("[1:{length}]")).collect();
+        Ok(if lengths.is_empty() { Datum::Null } else { Datum::text(bounds) })
+    }),
+    row(2176, "array_length", &[ANY_ARRAY, INT4], INT4, |a, _| bound(a, |length| length)),
+    row(2092, "array_upper", &[ANY_ARRAY, INT4], INT4, |a, _| bound(a, |length| length)),
+    row(2091, "array_lower", &[ANY_ARRAY, INT4], INT4, |a, _| bound(a, |_| 1)),
+    row(748, "array_ndims", &[ANY_ARRAY], INT4, |a, _| match array(a, 0)?.lengths().len() {
+        0 => Ok(Datum::Null),
+        dimensions => count(dimensions),
+    }),
+    row(3179, "cardinality", &[ANY_ARRAY], INT4, |a, _| count(elements(a, 0)?.len())),
+    row(395, ARRAY_TO_STRING, &[ANY_ARRAY, TEXT], TEXT, |a, c| to_text(a, &c.session.style))
+        .stable(),
+    row(384, ARRAY_TO_STRING, &[ANY_ARRAY, TEXT, TEXT], TEXT, |a, c| to_text(a, &c.session.style))
+        .sees_nulls()
+        .stable(),
+    row(2289, "pg_options_to_table", &[SqlType::TextArray], SqlType::TextArray, |a, _| {
+        options(a, |_, value| value)
+    }),
+    row(16_390, "pg_options_to_table_name", &[SqlType::TextArray], SqlType::TextArray, |a, _| {
+        options(a, |name, _| Some(name))
+    }),
+    // Over arrays of any type, which the builder has given one type in common.
+    row(378, "array_append", &[ANY_ARRAY, ANY], SAME_ARRAY, |a, _| extended(&a[0], &a[1], false))
+        .sees_nulls(),
+    row(379, "array_prepend", &[ANY, ANY_ARRAY], SAME_ARRAY, |a, _| extended(&a[1], &a[0], true))
+        .sees_nulls(),
+    row(383, "array_cat", &[ANY_ARRAY, ANY_ARRAY], SAME_ARRAY, |a, _| joined(&a[0], &a[1]))
+        .sees_nulls(),
+    row(3167, "array_remove", &[ANY_ARRAY, ANY], SAME_ARRAY, |a, _| {
+        if a[0].is_null() {
+            return Ok(Datum::Null);
+        }
+        let kept = list(a, "removing elements from")?.iter().filter(|one| !is_same(one, &a[1]));
+        Ok(Datum::Array(kept.cloned().collect()))
+    })
+    .sees_nulls(),
+    row(3168, "array_replace", &[ANY_ARRAY, ANY, ANY], SAME_ARRAY, |a, _| {
+        if a[0].is_null() {
+            return Ok(Datum::Null);
+        }
+        let new = |one: &Datum| Ok(if is_same(one, &a[1]) { &a[2] } else { one }.clone());
+        array(a, 0)?.map(new).map(Datum::Array)
+    })
+    .sees_nulls(),
+    row(3277, "array_position", &[ANY_ARRAY, ANY], INT4, |a, _| position(a)).sees_nulls(),
+    row(3278, "array_position", &[ANY_ARRAY, ANY, INT4], INT4, |a, _| position(a)).sees_nulls(),
+    row(3279, "array_positions", &[ANY_ARRAY, ANY], SqlType::Int4Array, |a, _| {
+        if a[0].is_null() {
+            return Ok(Datum::Null);
+        }
+        Ok(Datum::Array(places(a)?.collect::<SqlResult<_>>()?))
+    })
+    .sees_nulls(),
+    row(6172, "trim_array", &[ANY_ARRAY, INT4], SAME_ARRAY, |a, _| trimmed(a)),
+    row(
+        16_391,
+        "array_slice",
+        &[ANY_ARRAY, SqlType::Int4Array, SqlType::Int4Array],
+        SAME_ARRAY,
+        |a, _| {
+            let (all, bounds) = (array(a, 0)?, elements(a, 1)?.iter().zip(elements(a, 2)?));
+            let bounds = bounds.map(|bounds| match bounds {
+                (Datum::Int4(first), Datum::Int4(last)) => Some((*first, *last)),
+                _ => None,
+            });
+            let bounds: Option<Vec<(i32, i32)>> = bounds.collect();
+            Ok(bounds.map_or(Datum::Null, |bounds| Datum::Array(all.slice(&bounds))))
+        },
+    ),
+    row(16_200, SET_ELEMENT, &[ANY_ARRAY, SqlType::Int4Array, ANY], SAME_ARRAY, |a, _| {
+        let subscripts = assigned_subscripts(a, 1)?;
+        changed(a)?.with_element(&subscripts, a[2].clone()).map(Datum::Array)
+    })
+    .sees_nulls(),
+    row(
+        16_201,
+        SET_SLICE,
+        &[ANY_ARRAY, SqlType::Int4Array, SqlType::Int4Array, ANY_ARRAY],
+        SAME_ARRAY,
+        |a, _| {
+            let (first, last) = (assigned_subscripts(a, 1)?, assigned_subscripts(a, 2)?);
+            let whole = changed(a)?;
+            let Datum::Array(values) = &a[3] else { return Ok(Datum::Array(whole)) };
+            let omitted = |(first, last): (i32, i32)| {
+                let (no_first, no_last) = BOUND_OMITTED;
+                (Some(first).filter(|at| *at != no_first), Some(last).filter(|at| *at != no_last))
+            };
+            let bounds: Vec<_> = first.into_iter().zip(last).map(omitted).collect();
+            whole.with_slice(&bounds, values).map(Datum::Array)
+        },
+    )
+    .sees_nulls(),
+    // What is filled with comes as an array of one element.
+    row(1193, "array_fill", &[ANY_ARRAY, SqlType::Int4Array], SAME_ARRAY, |a, _| filled(a))
+        .sees_nulls(),
+    row(
+        1286,
+        "array_fill",
+        &[ANY_ARRAY, SqlType::Int4Array, SqlType::Int4Array],
+        SAME_ARRAY,
+        |a, _| filled(a),
+    )
+    .sees_nulls(),
+    row(3652, "width_bucket", &[ANY, ANY_ARRAY], INT4, |a, _| bucket(a)),
+    row(2748, "arraycontains", &[ANY_ARRAY, ANY_ARRAY], BOOL, |a, _| has_all(a, 0, 1)),
+    row(2749, "arraycontained", &[ANY_ARRAY, ANY_ARRAY], BOOL, |a, _| has_all(a, 1, 0)),
+    row(2747, "arrayoverlap", &[ANY_ARRAY, ANY_ARRAY], BOOL, |a, _| {
+        let (left, right) = (values(a, 0)?, values(a, 1)?);
+        Ok(Datum::Bool(left.iter().any(|value| right.contains(value))))
+    }),
+    row(394, "string_to_array", &[TEXT, TEXT], SqlType::TextArray, |a, _| from_text(a))
+        .sees_nulls(),
+    row(376, "string_to_array", &[TEXT, TEXT, TEXT], SqlType::TextArray, |a, _| from_text(a))
+        .sees_nulls(),
+];
+
+/// The array that a part is assigned to: NULL is an empty one.
+fn changed(args: &[Datum]) -> SqlResult<Array> {
+    if args[0].is_null() { Ok(Array::from([])) } else { array(args, 0).cloned() }
+}
+
+fn assigned_subscripts(args: &[Datum], at: usize) -> SqlResult<Vec<i32>> {
+    let subscript = |value: &Datum| match value {
+        Datum::Int4(subscript) => Ok(*subscript),
+        _ => {
+            let message = "array subscript in assignment must not be null";
+            Err(SqlError::new(SqlState::NullValueNotAllowed, message))
+        }
+    };
+    elements(args, at)?.iter().map(subscript).collect()
+}
+
+/// An array of given lengths, with the same value everywhere.
+fn filled(args: &[Datum]) -> SqlResult<Datum> {
+    let null = |message: &str| SqlError::new(SqlState::NullValueNotAllowed, message);
+    if args[1..].iter().any(Datum::is_null) {
+        return Err(null("dimension array or low bound array cannot be null"));
+    }
+    let wrong = |detail: &str| {
+        let message = "wrong number of array subscripts";
+        SqlError::new(SqlState::ArraySubscriptError, message).with_detail(detail)
+    };
+    let numbers = |at: usize| -> SqlResult<Vec<i64>> {
+        if array(args, at)?.is_nested() {
+            return Err(wrong("Dimension array must be one dimensional."));
+        }
+        let number = |value: &Datum| match value {
+            Datum::Int4(value) => Ok(i64::from(*value)),
+            _ => Err(null("dimension values cannot be null")),
+        };
+        elements(args, at)?.iter().map(number).collect()
+    };
+    let lengths = numbers(1)?;
+    // Their number is refused before the bounds are looked at.
+    Lengths::new(&vec![1; lengths.len()])?;
+    let lower_bounds = if args.len() > 2 { numbers(2)? } else { vec![1; lengths.len()] };
+    if lower_bounds.len() != lengths.len() {
+        return Err(wrong("Low bound array has different size than dimensions array."));
+    }
+    let lengths = checked_lengths(&lengths, &lower_bounds)?;
+    let value = elements(args, 0)?.first().cloned().unwrap_or(Datum::Null);
+    check_length(value.memory_bytes().saturating_mul(lengths.elements()))?;
+    Ok(Datum::Array(Array::new(lengths, vec![value; lengths.elements()])))
+}
+
+/// The lengths of a new array. Errors: 54000 for a dimension that is negative or too long, even if another one is empty.
+fn checked_lengths(lengths: &[i64], lower_bounds: &[i64]) -> SqlResult<Lengths> {
+    let fits = |number: i64| i32::try_from(number).is_ok();
+    let mut product = 1;
+    for length in lengths {
+        product *= length;
+        if *length < 0 || !fits(product) {
+            return Err(too_many_elements());
+        }
+    }
+    let checked = Lengths::new(&lengths.iter().map(|length| *length as usize).collect::<Vec<_>>())?;
+    let mut dimensions = lower_bounds.iter().zip(lengths);
+    if let Some((bound, _)) = dimensions.find(|(bound, length)| !fits(*bound + *length)) {
+        let message = format!("array lower bound is too large: {bound}");
+        return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
+    }
+    if checked.elements() > 0 && lower_bounds.iter().any(|bound| *bound != 1) {
+        return Err(SqlError::unsupported("an array whose subscripts do not begin at 1"));
+    }
+    Ok(checked)
+}
+
+/// The number of the range that a value is in, where an array has the lower bounds of all but the first, in their
+/// order.
+fn bucket(args: &[Datum]) -> SqlResult<Datum> {
+    let bounds = array(args, 1)?;
+    if bounds.is_nested() {
+        let message = "thresholds must be one-dimensional array";
+        return Err(SqlError::new(SqlState::ArraySubscriptError, message));
+    }
+    if bounds.iter().any(Datum::is_null) {
+        let message = "thresholds array must not contain NULLs";
+        return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
+    }
+    let is_reached =
+        |bound: &Datum| compare::compare(SqlType::Unknown, bound, &args[0]) != Ordering::Greater;
+    count(bounds.partition_point(is_reached))
+}
+
+/// An array of one dimension with one more element, in front or behind; NULL has none.
+fn extended(list: &Datum, element: &Datum, in_front: bool) -> SqlResult<Datum> {
+    let list: &[Datum] = match list {
+        Datum::Array(list) if list.is_nested() => {
+            let message = "argument must be empty or one-dimensional array";
+            return Err(SqlError::new(SqlState::DataException, message));
+        }
+        Datum::Array(list) => list,
+        _ => &[],
+    };
+    check_count(list.len() + 1)?;
+    let one = std::slice::from_ref(element);
+    let (left, right) = if in_front { (one, list) } else { (list, one) };
+    Ok(Datum::Array(left.iter().chain(right).cloned().collect()))
+}
+
+/// Both arrays as one; NULL has no elements, but two of it are NULL.
+fn joined(left: &Datum, right: &Datum) -> SqlResult<Datum> {
+    match (left, right) {
+        (Datum::Null, other) | (other, Datum::Null) => Ok(other.clone()),
+        (Datum::Array(left), Datum::Array(right)) => Array::concat(left, right).map(Datum::Array),
+        _ => Err(SqlError::internal("an array is none")),
+    }
+}
+
+/// Whether two elements of one type are not distinct.
+fn is_same(a: &Datum, b: &Datum) -> bool {
+    match (a.is_null(), b.is_null()) {
+        (false, false) => compare::equal(SqlType::Unknown, a, b),
+        (a, b) => a && b,
+    }
+}
+
+/// The elements of an array of one dimension; 0A000 where there are more, with what was asked for.
+fn list<'a>(args: &'a [Datum], what: &str) -> SqlResult<&'a [Datum]> {
+    let array = array(args, 0)?;
+    if array.is_nested() {
+        return Err(SqlError::unsupported(format_args!("{what} multidimensional arrays")));
+    }
+    Ok(array)
+}
+
+/// The subscripts of the elements that are the second argument.
+fn places(args: &[Datum]) -> SqlResult<impl Iterator<Item = SqlResult<Datum>>> {
+    let all = list(args, "searching for elements in")?;
+    let found = all.iter().enumerate().filter(|(_, one)| is_same(one, &args[1]));
+    Ok(found.map(|(at, _)| count(at + 1)))
+}
+
+/// The first subscript of the second argument, from the third one on.
+fn position(args: &[Datum]) -> SqlResult<Datum> {
+    let first = match args.get(2) {
+        _ if args[0].is_null() || elements(args, 0)?.is_empty() => return Ok(Datum::Null),
+        // A NULL is not looked for where there is none.
+        Some(Datum::Null) if args[1].is_null() && places(args)?.next().is_none() => 1,
+        Some(Datum::Null) if !array(args, 0)?.is_nested() => {
+            let message = "initial position must not be null";
+            return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
+        }
+        Some(Datum::Null) | None => 1,
+        Some(_) => integer(args, 2)?,
+    };
+    let behind = |place: &SqlResult<Datum>| match place {
+        Ok(Datum::Int4(place)) => i64::from(*place) >= first,
+        _ => true,
+    };
+    places(args)?.find(behind).unwrap_or(Ok(Datum::Null))
+}
+
+/// An array without so many elements at its end.
+fn trimmed(args: &[Datum]) -> SqlResult<Datum> {
+    let (all, less) = (array(args, 0)?, integer(args, 1)?);
+    let length = all.lengths().first().copied().unwrap_or(0);
+    match usize::try_from(less).ok().and_then(|less| length.checked_sub(less)) {
+        Some(kept) => Ok(Datum::Array(all.slice(&[(1, kept as i32)]))),
+        None => {
+            let message = format!("number of elements to trim must be between 0 and {length}");
+            Err(SqlError::new(SqlState::ArraySubscriptError, message))
+        }
+    }
+}
+
+/// An element by the order of its type. NULL is not in a set of them.
+struct Value<'a>(&'a Datum);
+
+impl PartialEq for Value<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Value<'_> {}
+
+impl PartialOrd for Value<'_> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Value<'_> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        compare::compare(SqlType::Unknown, self.0, other.0)
+    }
+}
+
+fn values(args: &[Datum], at: usize) -> SqlResult<BTreeSet<Value<'_>>> {
+    Ok(elements(args, at)?.iter().filter(|value| !value.is_null()).map(Value).collect())
+}
+
+/// Whether array `all` has each element of array `some`; NULL is in none.
+fn has_all(args: &[Datum], all: usize, some: usize) -> SqlResult<Datum> {
+    let (known, wanted) = (values(args, all)?, elements(args, some)?);
+    let is_there = |value: &Datum| !value.is_null() && known.contains(&Value(value));
+    Ok(Datum::Bool(wanted.iter().all(is_there)))
+}
+
+/// A part of each option, which is written `name=value`, or as a name alone.
+fn options(
+    args: &[Datum],
+    part: for<'a> fn(&'a str, Option<&'a str>) -> Option<&'a str>,
+) -> SqlResult<Datum> {
+    let option = |option: &Datum| {
+        let Datum::Text(option) = option else { return Datum::Null };
+        let (name, value) = match option.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (&**option, None),
+        };
+        part(name, value).map_or(Datum::Null, Datum::text)
+    };
+    Ok(Datum::Array(elements(args, 0)?.iter().map(option).collect()))
+}
+
+fn series(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
+    let (start, stop) = (integer(args, 0)?, integer(args, 1)?);
+    let step = if args.len() > 2 { integer(args, 2)? } else { 1 };
+    if step == 0 {
+        return Err(super::invalid_parameter("step size cannot equal zero"));
+    }
+    let is_wide = matches!(args[0], Datum::Int8(_));
+    let mut values = Vec::new();
+    let mut next = Some(start);
+    while let Some(value) = next.filter(|v| if step > 0 { *v <= stop } else { *v >= stop }) {
+        check_count(values.len() + 1)?;
+        values.push(if is_wide { Datum::Int8(value) } else { Datum::Int4(value as i32) });
+        next = value.checked_add(step);
+    }
+    Ok(Datum::Array(values.into()))
+}
+
+fn subscripts(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
+    let length = length_of(args)?.unwrap_or(0);
+    let mut numbers = (1..=length).map(count).collect::<SqlResult<Vec<Datum>>>()?;
+    if args.get(2) == Some(&Datum::Bool(true)) {
+        numbers.reverse();
+    }
+    Ok(Datum::Array(numbers.into()))
+}
+
+/// How long the dimension is that the second argument names; `None` if there is none.
+fn length_of(args: &[Datum]) -> SqlResult<Option<usize>> {
+    let dimension = usize::try_from(integer(args, 1)? - 1).ok();
+    let lengths = array(args, 0)?.lengths();
+    Ok(dimension.and_then(|dimension| lengths.get(dimension).copied()))
+}
+
+/// A bound of a dimension; NULL if there is none.
+fn bound(args: &[Datum], of_length: fn(usize) -> usize) -> SqlResult<Datum> {
+    length_of(args)?.map_or(Ok(Datum::Null), |length| count(of_length(length)))
+}
+
+fn to_text(args: &[Datum], style: &TextStyle) -> SqlResult<Datum> {
+    if args[0].is_null() || args[1].is_null() {
+        return Ok(Datum::Null);
+    }
+    let for_null = match args.get(2) {
+        None | Some(Datum::Null) => None,
+        Some(_) => Some(text(args, 2)?),
+    };
+    let delimiter = text(args, 1)?;
+    let mut length = 0;
+    let parts = elements(args, 0)?
+        .iter()
+        .filter_map(|value| match value {
+            Datum::Null => for_null.map(str::to_owned),
+            value => Some(text_format::to_string_in(TEXT, value, style)),
+        })
+        .map(|part| {
+            length += part.len() + delimiter.len();
+            check_length(length.saturating_sub(delimiter.len()))?;
+            Ok(part)
+        });
+    let parts = parts.collect::<SqlResult<Vec<String>>>()?;
+    Ok(Datum::text(parts.join(delimiter)))
+}
+
+fn from_text(args: &[Datum]) -> SqlResult<Datum> {
+    if args[0].is_null() {
+        return Ok(Datum::Null);
+    }
+    let s = text(args, 0)?;
+    let null = match args.get(2) {
+        None | Some(Datum::Null) => None,
+        Some(_) => Some(text(args, 2)?),
+    };
+    let element = |part: &str| if Some(part) == null { Datum::Null } else { Datum::text(part) };
+    // One more than an array may have, to see that there are too many.
+    let enough = limits::ARRAY_ELEMENTS_MAX + 1;
+    let parts: Vec<Datum> = match &args[1] {
+        _ if s.is_empty() => Vec::new(),
+        Datum::Null => {
+            let chars = s.chars().take(enough);
+            chars.map(|c| element(c.encode_utf8(&mut [0; 4]))).collect()
+        }
+        _ if text(args, 1)?.is_empty() => vec![element(s)],
+        _ => s.split(text(args, 1)?).take(enough).map(element).collect(),
+    };
+    check_count(parts.len())?;
+    Ok(Datum::Array(parts.into()))
+}

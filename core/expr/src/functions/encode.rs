@@ -1,0 +1,247 @@
+//! Strings as codes: characters and numbers, quoting, hexadecimal, base 64, digests.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::{Datum, SqlType, binary_format, quote_identifier, quote_literal, text_format};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
+
+use super::{bytes, integer, invalid_parameter, text};
+use crate::function::{Function, row};
+
+const TEXT: SqlType = SqlType::Text;
+const BYTEA: SqlType = SqlType::Bytea;
+const INT4: SqlType = SqlType::Int4;
+const INT8: SqlType = SqlType::Int8;
+
+/// Oid of the function that shows a boolean as its output does, `t` or `f`: what `concat` sees.
+/// PostgreSQL has it as `boolout`.
+pub(crate) const BOOL_OUTPUT: u32 = 1243;
+
+/// Bytes of a line of base 64: 76 characters.
+const LINE_BYTES: usize = 57;
+
+pub(super) static ROWS: &[Function] = &[
+    row(1620, "ascii", &[TEXT], INT4, |a, _| {
+        Ok(Datum::Int4(text(a, 0)?.chars().next().map_or(0, |c| c as i32)))
+    }),
+    row(1621, "chr", &[INT4], TEXT, |a, _| chr(integer(a, 0)?)),
+    row(2089, "to_hex", &[INT4], TEXT, |a, _| {
+        Ok(Datum::text(format!("{:x}", integer(a, 0)? as i32)))
+    }),
+    row(2090, "to_hex", &[INT8], TEXT, |a, _| Ok(Datum::text(format!("{:x}", integer(a, 0)?)))),
+    row(3334, "pg_size_pretty", &[INT8], TEXT, |a, _| Ok(Datum::text(size_pretty(integer(a, 0)?)))),
+    row(3166, "pg_size_pretty", &[SqlType::Numeric], TEXT, |a, _| numeric_size_pretty(&a[0])),
+    row(1282, "quote_ident", &[TEXT], TEXT, |a, _| Ok(Datum::text(quote_identifier(text(a, 0)?)))),
+    row(1283, "quote_literal", &[TEXT], TEXT, |a, _| Ok(Datum::text(quote_literal(text(a, 0)?)))),
+    row(1289, "quote_nullable", &[TEXT], TEXT, |a, _| match &a[0] {
+        Datum::Null => Ok(Datum::text("NULL")),
+        _ => Ok(Datum::text(quote_literal(text(a, 0)?))),
+    })
+    .sees_nulls(),
+    row(1946, "encode", &[BYTEA, TEXT], TEXT, |a, _| encode(bytes(a, 0)?, text(a, 1)?)),
+    row(1947, "decode", &[TEXT, TEXT], BYTEA, |a, _| decode(text(a, 0)?, text(a, 1)?)),
+    row(1714, "convert_from", &[BYTEA, SqlType::Name], TEXT, |a, _| {
+        convert_from(bytes(a, 0)?, text(a, 1)?)
+    }),
+    row(1717, "convert_to", &[TEXT, SqlType::Name], BYTEA, |a, _| {
+        convert_to(text(a, 0)?, text(a, 1)?)
+    }),
+    row(1813, "convert", &[BYTEA, SqlType::Name, SqlType::Name], BYTEA, |a, _| {
+        let decoded = [convert_from(bytes(a, 0)?, text(a, 1)?)?];
+        convert_to(text(&decoded, 0)?, text(a, 2)?)
+    }),
+    row(2311, "md5", &[TEXT], TEXT, |a, _| Ok(md5(text(a, 0)?.as_bytes()))),
+    row(2321, "md5", &[BYTEA], TEXT, |a, _| Ok(md5(bytes(a, 0)?))),
+    row(3419, "sha224", &[BYTEA], BYTEA, |a, _| Ok(digest::<Sha224>(bytes(a, 0)?))),
+    row(3420, "sha256", &[BYTEA], BYTEA, |a, _| Ok(digest::<Sha256>(bytes(a, 0)?))),
+    row(3421, "sha384", &[BYTEA], BYTEA, |a, _| Ok(digest::<Sha384>(bytes(a, 0)?))),
+    row(3422, "sha512", &[BYTEA], BYTEA, |a, _| Ok(digest::<Sha512>(bytes(a, 0)?))),
+    row(721, "get_byte", &[BYTEA, INT4], INT4, |a, _| {
+        let (bytes, at) = (bytes(a, 0)?, integer(a, 1)?);
+        Ok(Datum::Int4(bytes[place(at, bytes.len())?].into()))
+    }),
+    row(722, "set_byte", &[BYTEA, INT4, INT4], BYTEA, |a, _| {
+        let mut changed = bytes(a, 0)?.to_vec();
+        let at = place(integer(a, 1)?, changed.len())?;
+        changed[at] = integer(a, 2)? as u8;
+        Ok(Datum::Bytea(changed.into()))
+    }),
+    row(723, "get_bit", &[BYTEA, SqlType::Int8], INT4, |a, _| {
+        let (bytes, at) = (bytes(a, 0)?, integer(a, 1)?);
+        let at = place(at, bytes.len() * 8)?;
+        Ok(Datum::Int4((bytes[at / 8] >> (at % 8) & 1).into()))
+    }),
+    row(724, "set_bit", &[BYTEA, SqlType::Int8, INT4], BYTEA, |a, _| {
+        let mut changed = bytes(a, 0)?.to_vec();
+        let at = place(integer(a, 1)?, changed.len() * 8)?;
+        let bit = match integer(a, 2)? {
+            bit @ (0 | 1) => bit as u8,
+            _ => return Err(invalid_parameter("new bit must be 0 or 1")),
+        };
+        changed[at / 8] = changed[at / 8] & !(1 << (at % 8)) | bit << (at % 8);
+        Ok(Datum::Bytea(changed.into()))
+    }),
+    row(6163, "bit_count", &[BYTEA], SqlType::Int8, |a, _| {
+        Ok(Datum::Int8(bytes(a, 0)?.iter().map(|byte| i64::from(byte.count_ones())).sum()))
+    }),
+    row(BOOL_OUTPUT, "boolout", &[SqlType::Bool], TEXT, |a, _| {
+        Ok(Datum::text(text_format::to_string(SqlType::Bool, &a[0])))
+    }),
+];
+
+fn digest<D: Digest>(bytes: &[u8]) -> Datum {
+    Datum::Bytea(D::digest(bytes).to_vec().into())
+}
+
+/// `2202E` for a place outside of a value of this length.
+fn place(at: i64, length: usize) -> SqlResult<usize> {
+    usize::try_from(at).ok().filter(|at| *at < length).ok_or_else(|| {
+        let message = format!("index {at} out of valid range, 0..{}", length as i64 - 1);
+        SqlError::new(SqlState::ArraySubscriptError, message)
+    })
+}
+
+/// 32 hexadecimal digits.
+fn md5(bytes: &[u8]) -> Datum {
+    let digest = <md5::Md5 as md5::Digest>::digest(bytes);
+    Datum::text(digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+}
+
+/// The encodings that text is converted from and to.
+enum Encoding {
+    Utf8,
+    Latin1,
+}
+
+impl Encoding {
+    fn of(name: &str) -> SqlResult<Encoding> {
+        let letters = name.chars().filter(char::is_ascii_alphanumeric);
+        match letters.collect::<String>().to_ascii_lowercase().as_str() {
+            "utf8" | "unicode" => Ok(Encoding::Utf8),
+            "latin1" | "iso88591" => Ok(Encoding::Latin1),
+            _ => Err(SqlError::unsupported(format_args!("encoding \"{name}\""))),
+        }
+    }
+}
+
+fn convert_from(bytes: &[u8], encoding: &str) -> SqlResult<Datum> {
+    let text = match Encoding::of(encoding)? {
+        Encoding::Utf8 => binary_format::decode_text(bytes)?.to_owned(),
+        Encoding::Latin1 => bytes.iter().map(|byte| char::from(*byte)).collect(),
+    };
+    Ok(Datum::text(text))
+}
+
+fn convert_to(text: &str, encoding: &str) -> SqlResult<Datum> {
+    let untranslatable = |c: char| {
+        let bytes =
+            c.encode_utf8(&mut [0; 4]).bytes().map(|b| format!("0x{b:02x}")).collect::<Vec<_>>();
+        let message = format!(
+            "character with byte sequence {} in encoding \"UTF8\" has no equivalent in encoding \"LATIN1\"",
+            bytes.join(" ")
+        );
+        SqlError::new(SqlState::UntranslatableCharacter, message)
+    };
+    let bytes: Vec<u8> = match Encoding::of(encoding)? {
+        Encoding::Utf8 => text.as_bytes().to_vec(),
+        Encoding::Latin1 => {
+            let byte = |c: char| u8::try_from(u32::from(c)).map_err(|_| untranslatable(c));
+            text.chars().map(byte).collect::<SqlResult<_>>()?
+        }
+    };
+    Ok(Datum::Bytea(bytes.into()))
+}
+
+fn chr(code: i64) -> SqlResult<Datum> {
+    let refused = |message: &str| Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
+    if code < 0 {
+        return Err(invalid_parameter("character number must be positive"));
+    }
+    if code == 0 {
+        return refused("null character not permitted");
+    }
+    match u32::try_from(code).ok().and_then(char::from_u32) {
+        Some(c) => Ok(Datum::text(c.to_string())),
+        None => refused(&format!("requested character not valid for encoding: {code}")),
+    }
+}
+
+/// `20 MB`: a count of bytes in the unit that leaves it below 10,240, to the nearest.
+fn size_pretty(bytes: i64) -> String {
+    if bytes.unsigned_abs() < 10 * 1_024 {
+        return format!("{bytes} bytes");
+    }
+    // Counted in halves of the unit, for the rounding.
+    let mut halves = bytes / 512;
+    let mut unit = "kB";
+    for larger in ["MB", "GB", "TB", "PB"] {
+        if halves.unsigned_abs() < 20 * 1_024 - 1 {
+            break;
+        }
+        halves /= 1_024;
+        unit = larger;
+    }
+    format!("{} {unit}", (halves + if halves < 0 { -1 } else { 1 }) / 2)
+}
+
+/// Below the first unit with what is behind the point.
+fn numeric_size_pretty(bytes: &Datum) -> SqlResult<Datum> {
+    let text = text_format::to_string(SqlType::Numeric, bytes);
+    let whole = text.split('.').next().unwrap_or("").parse::<i64>();
+    let whole = whole.map_err(|_| basalt_types::numeric::out_of_range("bigint"))?;
+    if whole.unsigned_abs() < 10 * 1_024 {
+        return Ok(Datum::text(format!("{text} bytes")));
+    }
+    Ok(Datum::text(size_pretty(whole)))
+}
+
+fn unknown_encoding(name: &str) -> SqlError {
+    invalid_parameter(format!("unrecognized encoding: \"{name}\""))
+}
+
+fn encode(value: &[u8], format: &str) -> SqlResult<Datum> {
+    let encoded = match format.to_ascii_lowercase().as_str() {
+        "hex" => {
+            let shown = text_format::to_string(SqlType::Bytea, &Datum::Bytea(value.into()));
+            shown.trim_start_matches("\\x").to_owned()
+        }
+        "base64" => {
+            // Lines of 76 characters, as MIME has them; each full one ends, the last one too.
+            let line = |bytes: &[u8]| match bytes.len() {
+                LINE_BYTES => STANDARD.encode(bytes) + "\n",
+                _ => STANDARD.encode(bytes),
+            };
+            value.chunks(LINE_BYTES).map(line).collect()
+        }
+        "escape" => value
+            .iter()
+            .map(|byte| match byte {
+                b'\\' => "\\\\".to_owned(),
+                0 | 0x80.. => format!("\\{byte:03o}"),
+                byte => char::from(*byte).to_string(),
+            })
+            .collect(),
+        _ => return Err(unknown_encoding(format)),
+    };
+    Ok(Datum::text(encoded))
+}
+
+fn decode(value: &str, format: &str) -> SqlResult<Datum> {
+    match format.to_ascii_lowercase().as_str() {
+        "hex" => text_format::parse(SqlType::Bytea, -1, &format!("\\x{value}")),
+        "escape" if !value.starts_with("\\x") => text_format::parse(SqlType::Bytea, -1, value),
+        "escape" => Err(SqlError::new(
+            SqlState::InvalidTextRepresentation,
+            "invalid input syntax for type bytea",
+        )),
+        "base64" => {
+            let compact: String = value.chars().filter(|c| !c.is_ascii_whitespace()).collect();
+            match STANDARD.decode(compact) {
+                Ok(bytes) => Ok(Datum::Bytea(bytes.into())),
+                Err(_) => Err(invalid_parameter("invalid base64 end sequence")),
+            }
+        }
+        _ => Err(unknown_encoding(format)),
+    }
+}

@@ -1,0 +1,143 @@
+//! `format(text, …)`, PostgreSQL's sprintf: `%[n$][-][width]` and one of `s`, `I`, `L`.
+//!
+//! `%s` shows a value, `%I` an identifier, `%L` a literal; both of these have quotes where they need them. A width may be
+//! `*`, the next argument, or `*n$`.
+
+use std::iter::Peekable;
+use std::str::Chars;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::{Datum, SqlType, quote_identifier, quote_literal};
+
+use super::{check_length, invalid_parameter, text};
+use crate::function::{ANY, Function, row};
+
+const TEXT: SqlType = SqlType::Text;
+
+pub(super) static ROWS: &[Function] = &[
+    row(3540, "format", &[TEXT], TEXT, |a, _| format(a)).stable(),
+    row(3539, "format", &[TEXT, ANY], TEXT, |a, _| format(a)).sees_nulls().variadic().stable(),
+];
+
+fn format(args: &[Datum]) -> SqlResult<Datum> {
+    if args[0].is_null() {
+        return Ok(Datum::Null);
+    }
+    let mut values = Values { args, last: 0 };
+    let mut result = String::new();
+    let mut rest = text(args, 0)?.chars().peekable();
+    while let Some(next) = rest.next() {
+        if next != '%' {
+            result.push(next);
+        } else if rest.next_if_eq(&'%').is_some() {
+            result.push('%');
+        } else {
+            specifier(&mut rest, &mut values, &mut result)?;
+        }
+        check_length(result.len())?;
+    }
+    Ok(Datum::text(result))
+}
+
+/// The arguments behind the first one.
+struct Values<'a> {
+    args: &'a [Datum],
+    /// The position of the one that was last taken.
+    last: usize,
+}
+
+impl<'a> Values<'a> {
+    /// The text of this one, or of the next; `None` for NULL.
+    fn take(&mut self, position: Option<usize>) -> SqlResult<Option<&'a str>> {
+        self.last = position.unwrap_or(self.last + 1);
+        match self.args.get(self.last) {
+            None => Err(invalid_parameter("too few arguments for format()")),
+            Some(Datum::Null) => Ok(None),
+            Some(_) => text(self.args, self.last).map(Some),
+        }
+    }
+}
+
+/// What stands behind a `%`.
+fn specifier(
+    rest: &mut Peekable<Chars<'_>>,
+    values: &mut Values<'_>,
+    result: &mut String,
+) -> SqlResult<()> {
+    let mut number = digits(rest)?;
+    let mut position = None;
+    if number.is_some() && rest.next_if_eq(&'$').is_some() {
+        position = Some(numbered_from_one(number.take())?);
+    }
+    let mut is_left = false;
+    while number.is_none() && rest.next_if_eq(&'-').is_some() {
+        is_left = true;
+    }
+    let width = match number {
+        Some(width) => width as i64,
+        None if rest.next_if_eq(&'*').is_some() => {
+            let from = digits(rest)?;
+            if from.is_some() && rest.next_if_eq(&'$').is_none() {
+                return Err(invalid_parameter("width argument position must be ended by \"$\""));
+            }
+            let from = from.map(|number| numbered_from_one(Some(number))).transpose()?;
+            width_of(values.take(from)?)?
+        }
+        None => digits(rest)?.map_or(0, |width| width as i64),
+    };
+    let kind = rest.next().ok_or_else(|| {
+        invalid_parameter("unterminated format() type specifier")
+            .with_hint("For a single \"%\" use \"%%\".")
+    })?;
+    if !matches!(kind, 's' | 'I' | 'L') {
+        let message = format!("unrecognized format() type specifier \"{kind}\"");
+        return Err(invalid_parameter(&message).with_hint("For a single \"%\" use \"%%\"."));
+    }
+    let shown = match (kind, values.take(position)?) {
+        ('s', value) => value.unwrap_or_default().to_owned(),
+        ('L', None) => "NULL".to_owned(),
+        ('L', Some(value)) => quote_literal(value),
+        (_, Some(value)) => quote_identifier(value),
+        (_, None) => {
+            let message = "null values cannot be formatted as an SQL identifier";
+            return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
+        }
+    };
+    let blanks = usize::try_from(width.unsigned_abs()).unwrap_or(usize::MAX);
+    let blanks = blanks.saturating_sub(shown.chars().count());
+    check_length(result.len().saturating_add(shown.len()).saturating_add(blanks))?;
+    let blanks = " ".repeat(blanks);
+    let (before, behind) = if is_left || width < 0 { ("", &*blanks) } else { (&*blanks, "") };
+    result.extend([before, &shown, behind]);
+    Ok(())
+}
+
+/// The number that comes next, if one does.
+fn digits(rest: &mut Peekable<Chars<'_>>) -> SqlResult<Option<usize>> {
+    let mut number = None;
+    while let Some(digit) = rest.peek().and_then(|c| c.to_digit(10)) {
+        let next =
+            number.unwrap_or(0_i32).checked_mul(10).and_then(|n| n.checked_add(digit as i32));
+        number = Some(next.ok_or_else(|| {
+            SqlError::new(SqlState::NumericValueOutOfRange, "number is out of range")
+        })?);
+        rest.next();
+    }
+    Ok(number.map(|number| number as usize))
+}
+
+fn numbered_from_one(position: Option<usize>) -> SqlResult<usize> {
+    position.filter(|position| *position > 0).ok_or_else(|| {
+        let message = "format specifies argument 0, but arguments are numbered from 1";
+        invalid_parameter(message)
+    })
+}
+
+/// A width that an argument gives; a negative one means the left side.
+fn width_of(value: Option<&str>) -> SqlResult<i64> {
+    let Some(value) = value else { return Ok(0) };
+    value.parse::<i32>().map(i64::from).map_err(|_| {
+        let message = format!("invalid input syntax for type integer: \"{value}\"");
+        SqlError::new(SqlState::InvalidTextRepresentation, message)
+    })
+}

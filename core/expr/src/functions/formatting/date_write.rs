@@ -1,0 +1,276 @@
+//! `to_char` of timestamps and intervals.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::datetime::fields::{
+    day_of_year, iso_week, iso_week_start, iso_weekday, shown_year,
+};
+use basalt_types::datetime::zone::Offset;
+use basalt_types::datetime::{
+    Civil, DAY_MICROS, HOUR_MICROS, Interval, JULIAN_DAY, MINUTE_MICROS, SECOND_MICROS,
+    civil_from_days, days_from_civil,
+};
+
+use super::date_pattern::{Case, Field, FieldPart, Part};
+use super::ordinal_suffix;
+
+pub const MONTHS: [&str; 12] = [
+    "January",
+    "February",
+    "March",
+    "April",
+    "May",
+    "June",
+    "July",
+    "August",
+    "September",
+    "October",
+    "November",
+    "December",
+];
+pub const DAYS: [&str; 7] =
+    ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
+/// Months in Roman numerals, from January.
+pub const ROMAN_MONTHS: [&str; 12] =
+    ["I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII"];
+
+/// What is written: the fields of a moment on the clocks, or of an interval.
+pub struct Shown<'z> {
+    year: i64,
+    month: i64,
+    day: i64,
+    day_of_year: i64,
+    /// Microseconds since midnight, or of an interval.
+    time: i64,
+    /// Days since 2000-01-01; `None` for an interval.
+    date: Option<i64>,
+    offset: Option<Offset<'z>>,
+}
+
+impl<'z> Shown<'z> {
+    /// A time on the clocks, in microseconds since 2000-01-01, and how they are set.
+    pub fn moment(local: i64, offset: Option<Offset<'z>>) -> Shown<'z> {
+        let days = local.div_euclid(DAY_MICROS);
+        let Civil { year, month, day } = civil_from_days(days);
+        let (time, date) = (local.rem_euclid(DAY_MICROS), Some(days));
+        Shown { year, month, day, day_of_year: day_of_year(days), time, date, offset }
+    }
+
+    pub fn interval(interval: Interval) -> Shown<'static> {
+        let (months, day) = (i64::from(interval.months), i64::from(interval.days));
+        Shown {
+            year: months / 12,
+            month: months % 12,
+            day,
+            day_of_year: months * 30 + day,
+            time: interval.micros,
+            date: None,
+            offset: None,
+        }
+    }
+
+    fn weekday(&self) -> i64 {
+        self.date.map_or(0, |days| (days + 6).rem_euclid(7))
+    }
+
+    /// Years of an interval may be negative, those of a date are of their era.
+    fn shown_year(&self, year: i64) -> i64 {
+        if self.date.is_some() { shown_year(year).abs() } else { year }
+    }
+
+    /// Days since 2000-01-01. An interval's fields are counted as a date's, as PostgreSQL does: month 0 is the December
+    /// before, and the two months before March have 31 and 30 days.
+    fn days(&self) -> i64 {
+        let Shown { year, month, day, .. } = *self;
+        let from = |year, month| days_from_civil(Civil { year, month, day });
+        self.date.unwrap_or_else(|| match month {
+            1.. => from(year, month),
+            -9..=0 => from(year - 1, month + 12),
+            -10 => from(year - 1, 3) - 31,
+            _ => from(year - 1, 3) - 61,
+        })
+    }
+
+    /// The ISO year, which is at most one off the year, however many days an interval has.
+    fn iso_year(&self) -> i64 {
+        iso_week(self.days()).1.clamp(self.year - 1, self.year + 1)
+    }
+
+    /// Days since the ISO year began.
+    fn days_in_iso_year(&self) -> i64 {
+        self.days() - iso_week_start(self.iso_year(), 1)
+    }
+}
+
+/// The text of a pattern.
+pub fn write(parts: &[Part], shown: &Shown<'_>) -> SqlResult<String> {
+    let mut out = String::new();
+    for part in parts {
+        match part {
+            Part::Field(part) => write_field(part, shown, &mut out)?,
+            Part::Separator(c) | Part::Space(c) | Part::Text(c) => out.push(*c),
+        }
+    }
+    Ok(out)
+}
+
+fn cased(text: &str, case: Case) -> String {
+    match case {
+        Case::Upper => text.to_uppercase(),
+        Case::Capitalized => text.to_owned(),
+        Case::Lower => text.to_lowercase(),
+    }
+}
+
+/// A number of so many characters, or as many as it needs with FM.
+fn padded(value: i64, width: usize, part: &FieldPart) -> String {
+    let width = if part.fill { 0 } else { width };
+    format!("{value:0width$}")
+}
+
+/// A number of so many digits, the sign not counted.
+fn signed(value: i64, width: usize, part: &FieldPart) -> String {
+    padded(value, width + usize::from(value < 0), part)
+}
+
+/// Whether a field means nothing for an interval.
+fn is_of_date(field: Field) -> bool {
+    matches!(
+        field,
+        Field::ZoneName
+            | Field::ZoneHour
+            | Field::ZoneMinute
+            | Field::Offset
+            | Field::Era
+            | Field::MonthName
+            | Field::MonthShort
+            | Field::DayName
+            | Field::DayShort
+            | Field::Weekday
+            | Field::IsoWeekday
+    )
+}
+
+fn write_field(part: &FieldPart, shown: &Shown<'_>, out: &mut String) -> SqlResult<()> {
+    let field = part.keyword.field;
+    if shown.date.is_none() && is_of_date(field) {
+        let message = "invalid format specification for an interval value";
+        return Err(SqlError::new(SqlState::InvalidDatetimeFormat, message)
+            .with_hint("Intervals are not tied to specific calendar dates."));
+    }
+    let text = match number(part, shown) {
+        Some(number) => {
+            let suffix = part.ordinal.map(|case| ordinal_suffix(&number, case));
+            format!("{number}{}", suffix.transpose()?.unwrap_or_default())
+        }
+        None => words(part, shown),
+    };
+    out.push_str(&text);
+    Ok(())
+}
+
+/// Fields that are numbers, which may have `TH` behind them.
+fn number(part: &FieldPart, shown: &Shown<'_>) -> Option<String> {
+    let (hour, minute) = (shown.time / HOUR_MICROS, shown.time / MINUTE_MICROS % 60);
+    let (second, micros) = (shown.time / SECOND_MICROS % 60, shown.time % SECOND_MICROS);
+    let last_digits = |year: i64, count: u8| shown.shown_year(year) % 10i64.pow(count.into());
+    let year = |year: i64, count: u8| {
+        let value = if count == 4 { shown.shown_year(year) } else { last_digits(year, count) };
+        // Of an interval, the sign of its years has room in the ISO year, too.
+        let has_sign = shown.shown_year(shown.year) < 0;
+        padded(value, usize::from(count) + usize::from(has_sign), part)
+    };
+    Some(match part.keyword.field {
+        Field::Hour24 => signed(hour, 2, part),
+        Field::Hour12 => {
+            // The width is that of the hour's sign, even where 12 is shown for it.
+            let value = if hour % 12 == 0 { 12 } else { hour % 12 };
+            let width = if part.fill { 0 } else { 2 + usize::from(hour < 0) };
+            format!("{value:0width$}")
+        }
+        Field::Minute => signed(minute, 2, part),
+        Field::Second => signed(second, 2, part),
+        Field::SecondOfDay => (shown.time / SECOND_MICROS).to_string(),
+        Field::Fraction(digits) => {
+            let value = micros / 10i64.pow(6 - u32::from(digits));
+            format!("{value:0width$}", width = digits.into())
+        }
+        Field::Month => signed(shown.month, 2, part),
+        Field::Day => padded(shown.day, 2, part),
+        Field::DayOfYear => padded(shown.day_of_year, 3, part),
+        Field::IsoDayOfYear => padded(shown.days_in_iso_year() + 1, 3, part),
+        Field::Weekday => (shown.weekday() + 1).to_string(),
+        Field::IsoWeekday => iso_weekday(shown.days()).to_string(),
+        Field::Week => padded((shown.day_of_year - 1) / 7 + 1, 2, part),
+        Field::IsoWeek => padded(shown.days_in_iso_year() / 7 + 1, 2, part),
+        Field::WeekOfMonth => ((shown.day - 1) / 7 + 1).to_string(),
+        Field::Quarter if shown.month == 0 => return None,
+        Field::Quarter => ((shown.month - 1) / 3 + 1).to_string(),
+        Field::Century => {
+            let century = match (shown.date, shown.year) {
+                (None, year) => year / 100,
+                (_, year) if year > 0 => (year - 1) / 100 + 1,
+                (_, year) => year / 100 - 1,
+            };
+            signed(century, 2, part)
+        }
+        Field::Year(digits) => year(shown.year, digits),
+        Field::IsoYear(digits) => year(shown.iso_year(), digits),
+        Field::YearWithComma => {
+            let year = shown.shown_year(shown.year);
+            format!("{},{:03}", year / 1000, year % 1000)
+        }
+        Field::Julian => (shown.days() + JULIAN_DAY).to_string(),
+        _ => return None,
+    })
+}
+
+fn words(part: &FieldPart, shown: &Shown<'_>) -> String {
+    let case = part.case;
+    let with_periods = part.keyword.name.contains('.');
+    let either = |is_second: bool, names: [&str; 2], with_periods_names: [&str; 2]| {
+        let names = if with_periods { with_periods_names } else { names };
+        cased(names[usize::from(is_second)], case)
+    };
+    let name = |name: &str, width: usize| {
+        let width = if part.fill { 0 } else { width };
+        format!("{:width$}", cased(name, case))
+    };
+    let month = (shown.month - 1).clamp(0, 11) as usize;
+    let offset = shown.offset.as_ref();
+    let east = offset.map_or(0, |offset| offset.seconds);
+    let sign = if east < 0 { '-' } else { '+' };
+    match part.keyword.field {
+        Field::Meridiem => {
+            let hour = shown.time / HOUR_MICROS;
+            either(hour % 24 >= 12, ["AM", "PM"], ["A.M.", "P.M."])
+        }
+        Field::Era => either(shown.year <= 0, ["AD", "BC"], ["A.D.", "B.C."]),
+        Field::MonthName => name(MONTHS[month], 9),
+        Field::MonthShort => name(&MONTHS[month][..3], 0),
+        Field::DayName => name(DAYS[shown.weekday() as usize], 9),
+        Field::DayShort => name(&DAYS[shown.weekday() as usize][..3], 0),
+        Field::Roman if shown.month == 0 && shown.year == 0 => String::new(),
+        Field::Roman => {
+            // An interval's months count from December backwards where they are negative.
+            let at = match shown.month {
+                0 if shown.year >= 0 => 11,
+                0 => 0,
+                month if month < 0 => 12 + month,
+                month => month - 1,
+            };
+            name(ROMAN_MONTHS[at as usize], 4)
+        }
+        Field::ZoneName => offset.map_or(String::new(), |o| cased(&o.abbreviation, case)),
+        Field::ZoneHour => format!("{sign}{:02}", east.abs() / 3600),
+        Field::ZoneMinute => format!("{:02}", east.abs() / 60 % 60),
+        Field::Offset => {
+            let width = if part.fill { 0 } else { 2 };
+            let hours = format!("{sign}{:0width$}", east.abs() / 3600);
+            match east.abs() % 3600 {
+                0 => hours,
+                rest => format!("{hours}:{:02}", rest / 60),
+            }
+        }
+        _ => String::new(),
+    }
+}

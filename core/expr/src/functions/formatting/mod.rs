@@ -1,0 +1,248 @@
+//! `to_char`, `to_date`, `to_timestamp` and `to_number`: text by patterns.
+
+mod date_pattern;
+mod date_read;
+mod date_write;
+mod number_pattern;
+mod number_read;
+mod number_write;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::datetime::{self, DAY_MICROS, arithmetic, is_infinite};
+use basalt_types::numeric::out_of_range;
+use basalt_types::{Datum, Numeric, SqlType, text_format};
+use bigdecimal::num_bigint::Sign;
+use bigdecimal::{BigDecimal, RoundingMode};
+
+use super::{float, integer, interval, numeric, text, timestamp};
+use crate::context::EvalContext;
+use crate::function::{Function, row};
+use date_pattern::Case;
+use date_write::Shown;
+use number_pattern::Picture;
+use number_write::Digits;
+
+const TEXT: SqlType = SqlType::Text;
+
+#[rustfmt::skip]
+pub(super) static ROWS: &[Function] = &[
+    row(1770, "to_char", &[SqlType::TimestampTz, TEXT], TEXT, |a, c| timestamptz_to_char(timestamp(a, 0)?, template(a)?, c)).stable(),
+    row(2049, "to_char", &[SqlType::Timestamp, TEXT], TEXT, |a, _| {
+        moment_to_char(timestamp(a, 0)?, template(a)?, |local| Ok(Shown::moment(local, None)))
+    }).stable(),
+    row(1768, "to_char", &[SqlType::Interval, TEXT], TEXT, |a, _| shown(template(a)?, &Shown::interval(interval(a, 0)?))).stable(),
+    row(1772, "to_char", &[SqlType::Numeric, TEXT], TEXT, |a, _| numeric_to_char(numeric(a, 0)?, template(a)?)).stable(),
+    row(1773, "to_char", &[SqlType::Int4, TEXT], TEXT, |a, _| integer_to_char(integer(a, 0)?, template(a)?)).stable(),
+    row(1774, "to_char", &[SqlType::Int8, TEXT], TEXT, |a, _| numeric_to_char(&Numeric::from(integer(a, 0)?), template(a)?)).stable(),
+    row(1775, "to_char", &[SqlType::Float4, TEXT], TEXT, |a, _| float_to_char(float(a, 0)?, 6, template(a)?)).stable(),
+    row(1776, "to_char", &[SqlType::Float8, TEXT], TEXT, |a, _| float_to_char(float(a, 0)?, 15, template(a)?)).stable(),
+    row(1777, "to_number", &[TEXT, TEXT], SqlType::Numeric, |a, _| to_number(text(a, 0)?, template(a)?)).stable(),
+    row(1778, "to_timestamp", &[TEXT, TEXT], SqlType::TimestampTz, |a, c| to_timestamp(text(a, 0)?, template(a)?, c)).stable(),
+    row(1780, "to_date", &[TEXT, TEXT], SqlType::Date, |a, _| to_date(text(a, 0)?, template(a)?)).stable(),
+];
+
+/// Most bytes of a template: reading one takes a while, and nothing else runs meanwhile.
+const TEMPLATE_BYTES_MAX: usize = 64 << 10;
+
+/// The template, which is the second argument.
+fn template(args: &[Datum]) -> SqlResult<&str> {
+    let template = text(args, 1)?;
+    if template.len() > TEMPLATE_BYTES_MAX {
+        let message = format!("a template is longer than {TEMPLATE_BYTES_MAX} bytes");
+        return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
+    }
+    Ok(template)
+}
+
+/// `st`, `nd`, `rd` or `th` for a number in digits. 22P02 if it ends in no digit.
+fn ordinal_suffix(number: &str, case: Case) -> SqlResult<&'static str> {
+    let bytes = number.as_bytes();
+    let is_teen = bytes.len() > 1 && bytes[bytes.len() - 2] == b'1';
+    let suffixes = match bytes.last() {
+        Some(b'1') if !is_teen => ["ST", "st"],
+        Some(b'2') if !is_teen => ["ND", "nd"],
+        Some(b'3') if !is_teen => ["RD", "rd"],
+        Some(b'0'..=b'9') => ["TH", "th"],
+        _ => {
+            let message = format!("\"{number}\" is not a number");
+            return Err(SqlError::new(SqlState::InvalidTextRepresentation, message));
+        }
+    };
+    Ok(suffixes[usize::from(case != Case::Upper)])
+}
+
+/// An empty pattern gives NULL.
+fn shown(pattern: &str, shown: &Shown<'_>) -> SqlResult<Datum> {
+    if pattern.is_empty() {
+        return Ok(Datum::Null);
+    }
+    date_write::write(&date_pattern::parse(pattern), shown).map(Datum::text)
+}
+
+fn moment_to_char<'z>(
+    micros: i64,
+    pattern: &str,
+    moment: impl FnOnce(i64) -> SqlResult<Shown<'z>>,
+) -> SqlResult<Datum> {
+    if is_infinite(micros) { Ok(Datum::Null) } else { shown(pattern, &moment(micros)?) }
+}
+
+fn timestamptz_to_char(micros: i64, pattern: &str, context: &EvalContext) -> SqlResult<Datum> {
+    moment_to_char(micros, pattern, |micros| {
+        let offset = context.zone().offset_at(micros);
+        Ok(Shown::moment(arithmetic::shift(micros, offset.seconds.into())?, Some(offset)))
+    })
+}
+
+/// The time of the statement in the form of C's `asctime`, with microseconds and the zone.
+pub(super) fn time_of_day(context: &EvalContext) -> SqlResult<Datum> {
+    timestamptz_to_char(context.statement_time, "Dy Mon DD HH24:MI:SS.US YYYY TZ", context)
+}
+
+fn to_timestamp(value: &str, pattern: &str, context: &EvalContext) -> SqlResult<Datum> {
+    let read = date_read::read(value, &date_pattern::parse(pattern))?;
+    let local = read.days.checked_mul(DAY_MICROS).and_then(|days| days.checked_add(read.time));
+    let local = local.filter(|local| datetime::timestamp_is_valid(*local));
+    let local = local.ok_or_else(|| datetime::out_of_range("timestamp"))?;
+    let moment = match read.offset {
+        Some(east) => arithmetic::shift(local, -east),
+        None => arithmetic::from_local(local, context.zone()),
+    };
+    moment.map(Datum::Timestamp)
+}
+
+fn to_date(value: &str, pattern: &str) -> SqlResult<Datum> {
+    let read = date_read::read(value, &date_pattern::parse(pattern))?;
+    match i32::try_from(read.days) {
+        Ok(days) if datetime::date_is_valid(days) && days != i32::MAX => Ok(Datum::Date(days)),
+        _ => {
+            let message = format!("date out of range: \"{value}\"");
+            Err(SqlError::new(SqlState::DatetimeFieldOverflow, message))
+        }
+    }
+}
+
+/// A number as text with so many digits behind the point, without its sign.
+fn digits(number: &Numeric, fraction: usize) -> SqlResult<Digits> {
+    let rounded = number.round(fraction as i32)?;
+    let text = text_format::to_string(SqlType::Numeric, &Datum::Numeric(rounded));
+    let unsigned = text.strip_prefix('-');
+    Ok(Digits { is_negative: unsigned.is_some(), text: unsigned.unwrap_or(&text).to_owned() })
+}
+
+fn numeric_to_char(number: &Numeric, pattern: &str) -> SqlResult<Datum> {
+    let mut picture = Picture::parse(pattern)?;
+    if picture.scientific {
+        return Ok(Datum::text(match number.to_big_decimal() {
+            Some(value) => scientific(&value, picture.fraction),
+            None => scientific_hashes(&picture),
+        }));
+    }
+    if picture.roman {
+        let whole = number.round(0)?.to_i64("integer")?;
+        let whole = i32::try_from(whole).map_err(|_| out_of_range("integer"))?;
+        return roman(&picture, Some(i64::from(whole)));
+    }
+    picture.whole += picture.shift;
+    let scaled =
+        if picture.shift > 0 { number.multiply(&power_of_ten(&picture))? } else { number.clone() };
+    let number = digits(&scaled, picture.fraction)?;
+    number_write::write(&picture, &number).map(Datum::text)
+}
+
+/// `integer` is taken for a float where it has an exponent.
+fn integer_to_char(number: i64, pattern: &str) -> SqlResult<Datum> {
+    if Picture::parse(pattern)?.scientific {
+        return float_to_char(number as f64, 15, pattern);
+    }
+    numeric_to_char(&Numeric::from(number), pattern)
+}
+
+fn roman(picture: &Picture, number: Option<i64>) -> SqlResult<Datum> {
+    let number = Digits { is_negative: false, text: number_write::roman(number) };
+    number_write::write(picture, &number).map(Datum::text)
+}
+
+/// What `V` shifts the point by.
+fn power_of_ten(picture: &Picture) -> Numeric {
+    Numeric::from_i128(10i128.pow(picture.shift.min(38) as u32))
+}
+
+/// `precision` are the digits that a float of this width can always hold.
+fn float_to_char(value: f64, precision: usize, pattern: &str) -> SqlResult<Datum> {
+    let mut picture = Picture::parse(pattern)?;
+    if picture.scientific {
+        return Ok(Datum::text(if value.is_finite() {
+            exponent_form(&format!("{value:.*e}", picture.fraction))
+        } else {
+            scientific_hashes(&picture)
+        }));
+    }
+    if picture.roman {
+        let is_integer = value.abs() < f64::from(i32::MAX);
+        return roman(&picture, is_integer.then_some(value.round_ties_even() as i64));
+    }
+    picture.whole += picture.shift;
+    let value = value * 10f64.powi(picture.shift as i32);
+    let shown = |fraction: usize| match value {
+        value if value.is_nan() => "NaN".to_owned(),
+        value if value.is_infinite() => "Infinity".to_owned(),
+        value => format!("{:.fraction$}", value.abs()),
+    };
+    picture.fraction = picture.fraction.min(precision.saturating_sub(shown(0).len()));
+    let is_negative = value < 0.0 || (value == 0.0 && value.is_sign_negative());
+    let number = Digits { is_negative, text: shown(picture.fraction) };
+    number_write::write(&picture, &number).map(Datum::text)
+}
+
+/// `-1.23e+04`, with a blank in place of a plus. The exponent is that of the number before it is rounded, as in
+/// PostgreSQL: 99.9 without fraction is `10e+01`.
+fn scientific(value: &BigDecimal, fraction: usize) -> String {
+    let (figures, scale) = value.as_bigint_and_scale();
+    let length = figures.magnitude().to_string().len() as i64;
+    let exponent = if figures.sign() == Sign::NoSign { 0 } else { length - 1 - scale };
+    let mantissa = BigDecimal::new(figures.into_owned(), scale + exponent);
+    let mantissa = mantissa.with_scale_round(fraction as i64, RoundingMode::HalfUp);
+    let shown = Numeric::from(mantissa);
+    let shown = text_format::to_string(SqlType::Numeric, &Datum::Numeric(shown));
+    exponent_form(&format!("{shown}e{exponent}"))
+}
+
+/// Rust's exponent form with a sign and two digits of exponent, and room for the sign of the number.
+fn exponent_form(text: &str) -> String {
+    let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
+    let exponent: i64 = exponent.parse().unwrap_or(0);
+    let sign = if exponent < 0 { '-' } else { '+' };
+    let room = if mantissa.starts_with('-') { "" } else { " " };
+    format!("{room}{mantissa}e{sign}{:02}", exponent.abs())
+}
+
+fn scientific_hashes(picture: &Picture) -> String {
+    let behind = "#".repeat(picture.fraction + 4);
+    format!(" {}.{behind}", "#".repeat(picture.whole))
+}
+
+fn to_number(value: &str, pattern: &str) -> SqlResult<Datum> {
+    let picture = Picture::parse(pattern)?;
+    let refused = |what: &str| {
+        let message = format!("\"{what}\" not supported for input");
+        Err(SqlError::new(SqlState::FeatureNotSupported, message))
+    };
+    if pattern.is_empty() {
+        return Ok(Datum::Null);
+    }
+    if picture.scientific {
+        return refused("EEEE");
+    }
+    if picture.roman {
+        return refused("RN");
+    }
+    let (text, scale) = number_read::read(&picture, value);
+    let number = Numeric::parse(if text.is_empty() { " " } else { &text })?;
+    let precision = (picture.whole + picture.shift + scale) as i32;
+    let number = number.apply_typmod((precision << 16 | scale as i32) + 4)?;
+    if picture.shift == 0 {
+        return Ok(Datum::Numeric(number));
+    }
+    number.divide(&power_of_ten(&picture)).map(Datum::Numeric)
+}

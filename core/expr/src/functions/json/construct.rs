@@ -1,0 +1,221 @@
+//! JSON from other values: `to_json`, `json_build_object`, ….
+//!
+//! A value does not know its type: text may be JSON already. So the builder calls these functions with the type's oid
+//! behind each value of any type, in an argument that SQL has not ([`crate::expr::build`]):
+//!
+//! ```text
+//!   json_build_object('a', x)      json_build_object('a', json_value(x, 23))
+//!   to_json(t), t a row            json_record('id', json_value(t.id, 23), 'name', json_value(t.name, 25))
+//! ```
+
+use std::borrow::Cow;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::format_settings::DateStyle;
+use basalt_types::json::{canonical, write_string};
+use basalt_types::{Datum, SqlType, TextStyle, text_format};
+
+use super::super::{array, integer, invalid_parameter, text};
+use super::{JSON, JSONB, TEXT, TEXTS};
+use crate::context::EvalContext;
+use crate::function::{ANY, ANY_ARRAY, Function, row};
+
+/// `to_json(value, type)`; NULL stays NULL.
+pub const TO_JSON: u32 = 3176;
+/// `to_jsonb(value, type)`; NULL stays NULL.
+pub const TO_JSONB: u32 = 3787;
+/// `json_value(value, type)`: a part of a JSON text; NULL is JSON's null.
+pub const TO_VALUE: u32 = 16_370;
+/// `json_element(value, type)`: as [`TO_VALUE`], on a line of its own where `json_agg` begins one.
+pub const TO_ELEMENT: u32 = 16_371;
+/// `json_record(name, json, …)`: a row as `row_to_json` writes it.
+pub const RECORD: u32 = 16_372;
+/// `json_pair(name, json)`: a field as `json_object_agg` joins them.
+pub const PAIR: u32 = 16_373;
+
+#[rustfmt::skip]
+pub(super) static ROWS: &[Function] = &[
+    row(TO_JSON, "to_json", &[ANY], JSON, |a, c| to_json(a, c).map(Datum::text)).stable(),
+    row(TO_JSONB, "to_jsonb", &[ANY], JSONB, |a, c| canonical(&to_json(a, c)?).map(Datum::text)).stable(),
+    row(TO_VALUE, "json_value", &[ANY], JSON, |a, c| to_json(a, c).map(Datum::text)).sees_nulls().stable(),
+    row(TO_ELEMENT, "json_element", &[ANY], JSON, |a, c| {
+        let is_nested = !a[0].is_null() && (a[1] == Datum::Oid(RECORD_TYPE) || type_of(a)?.element().is_some());
+        Ok(Datum::text(format!("{}{}", if is_nested { "\n " } else { "" }, to_json(a, c)?)))
+    }).sees_nulls().stable(),
+    row(RECORD, "json_record", &[TEXT, JSON], JSON, |a, _| {
+        joined(a, ["{", ",", ":", "}"], |_| no_name()).map(Datum::text)
+    }).sees_nulls().variadic(),
+    row(PAIR, "json_pair", &[TEXT, JSON], JSON, |a, _| {
+        joined(a, ["", "", " : ", ""], |_| no_name()).map(Datum::text)
+    }).sees_nulls(),
+    row(3153, "array_to_json", &[ANY_ARRAY], JSON, |a, c| to_json(a, c).map(Datum::text)).stable(),
+    row(3200, "json_build_object", &[ANY], JSON, |a, _| build_object(a, "json_build_object").map(Datum::text)).sees_nulls().variadic(),
+    row(3273, "jsonb_build_object", &[ANY], JSONB, |a, _| canonical(&build_object(a, "jsonb_build_object")?).map(Datum::text)).sees_nulls().variadic(),
+    row(3201, "json_build_object", &[], JSON, |_, _| Ok(Datum::text("{}"))),
+    row(3274, "jsonb_build_object", &[], JSONB, |_, _| Ok(Datum::text("{}"))),
+    row(3198, "json_build_array", &[ANY], JSON, |a, _| build_array(a).map(Datum::text)).sees_nulls().variadic(),
+    row(3271, "jsonb_build_array", &[ANY], JSONB, |a, _| canonical(&build_array(a)?).map(Datum::text)).sees_nulls().variadic(),
+    row(3199, "json_build_array", &[], JSON, |_, _| Ok(Datum::text("[]"))),
+    row(3272, "jsonb_build_array", &[], JSONB, |_, _| Ok(Datum::text("[]"))),
+    row(3202, "json_object", &[TEXTS], JSON, |a, _| object_of(alternating(a)?).map(Datum::text)),
+    row(3263, "jsonb_object", &[TEXTS], JSONB, |a, _| canonical(&object_of(alternating(a)?)?).map(Datum::text)),
+    row(3203, "json_object", &[TEXTS, TEXTS], JSON, |a, _| object_of(side_by_side(a)?).map(Datum::text)),
+    row(3264, "jsonb_object", &[TEXTS, TEXTS], JSONB, |a, _| canonical(&object_of(side_by_side(a)?)?).map(Datum::text)),
+];
+
+/// PostgreSQL's oid of `record`: the value is JSON already.
+pub const RECORD_TYPE: u32 = 2249;
+
+fn type_of(args: &[Datum]) -> SqlResult<SqlType> {
+    let oid = u32::try_from(integer(args, 1)?).ok();
+    oid.and_then(SqlType::from_oid)
+        .ok_or_else(|| SqlError::internal(format!("{:?} is the oid of no type", args[1])))
+}
+
+fn to_json(args: &[Datum], context: &EvalContext) -> SqlResult<String> {
+    if args[0].is_null() {
+        return Ok("null".to_owned());
+    }
+    if args[1] == Datum::Oid(RECORD_TYPE) {
+        return Ok(text(args, 0)?.to_owned());
+    }
+    // Whatever the session's DateStyle is, dates are in ISO's.
+    let mut style = Cow::Borrowed(&context.session.style);
+    if style.date_style != DateStyle::Iso {
+        style.to_mut().date_style = DateStyle::Iso;
+    }
+    let mut out = String::new();
+    write(type_of(args)?, &args[0], &style, &mut out);
+    Ok(out)
+}
+
+fn write(ty: SqlType, value: &Datum, style: &TextStyle, out: &mut String) {
+    if let (Datum::Array(array), Some(element)) = (value, ty.element()) {
+        for (at, (opens, value, closes)) in array.bracketed().enumerate() {
+            out.push_str(if at == 0 { "" } else { "," });
+            out.extend(std::iter::repeat_n('[', opens));
+            write(element, value, style, out);
+            out.extend(std::iter::repeat_n(']', closes));
+        }
+        return out.push_str(if array.is_empty() { "[]" } else { "" });
+    }
+    let text = match value {
+        Datum::Null => return out.push_str("null"),
+        Datum::Bool(value) => return out.push_str(if *value { "true" } else { "false" }),
+        value => text_format::to_string_in(ty, value, style),
+    };
+    match ty {
+        SqlType::Json | SqlType::Jsonb => out.push_str(&text),
+        SqlType::Timestamp => write_string(&text.replacen(' ', "T", 1), out),
+        SqlType::TimestampTz => write_string(&with_whole_offset(&text.replacen(' ', "T", 1)), out),
+        // Oids and names of the catalog are strings, though they are of the same category.
+        _ if is_number(ty) && text.ends_with(|c: char| c.is_ascii_digit()) => out.push_str(&text),
+        _ => write_string(&text, out),
+    }
+}
+
+fn is_number(ty: SqlType) -> bool {
+    use SqlType::{Float4, Float8, Int2, Int4, Int8, Numeric};
+    matches!(ty, Int2 | Int4 | Int8 | Float4 | Float8 | Numeric)
+}
+
+/// `+01:00` where PostgreSQL's own style has `+01`.
+fn with_whole_offset(text: &str) -> String {
+    let (moment, era) = text.strip_suffix(" BC").map_or((text, ""), |moment| (moment, " BC"));
+    let is_short = moment.len() > 3 && matches!(moment.as_bytes()[moment.len() - 3], b'+' | b'-');
+    format!("{moment}{}{era}", if is_short { ":00" } else { "" })
+}
+
+/// Names and values in turn, between opening, comma, colon and closing.
+fn joined(
+    args: &[Datum],
+    [open, comma, colon, close]: [&str; 4],
+    no_name: impl Fn(usize) -> SqlError,
+) -> SqlResult<String> {
+    let mut out = open.to_owned();
+    for at in (0..args.len()).step_by(2) {
+        if args[at].is_null() {
+            return Err(no_name(at));
+        }
+        out.push_str(if at == 0 { "" } else { comma });
+        write_string(text(args, at)?, &mut out);
+        out.push_str(colon);
+        out.push_str(text(args, at + 1)?);
+    }
+    out.push_str(close);
+    Ok(out)
+}
+
+fn no_name() -> SqlError {
+    invalid_parameter("field name must not be null")
+}
+
+fn build_object(args: &[Datum], function: &str) -> SqlResult<String> {
+    if args.len() % 2 == 1 {
+        let hint =
+            format!("The arguments of {function}() must consist of alternating keys and values.");
+        return Err(
+            invalid_parameter("argument list must have even number of elements").with_hint(hint)
+        );
+    }
+    joined(args, ["{", ", ", " : ", "}"], |at| match function {
+        "json_build_object" => invalid_parameter(format!("argument {} cannot be null", at + 1))
+            .with_hint("Object keys should be text."),
+        _ => invalid_parameter(format!("argument {}: key must not be null", at + 1)),
+    })
+}
+
+fn build_array(args: &[Datum]) -> SqlResult<String> {
+    let parts: SqlResult<Vec<&str>> = (0..args.len()).map(|at| text(args, at)).collect();
+    Ok(format!("[{}]", parts?.join(", ")))
+}
+
+type Pairs<'a> = Vec<(&'a Datum, &'a Datum)>;
+
+pub(super) const WRONG_DIMENSIONS: &str = "wrong number of array subscripts";
+
+pub(super) fn wrong_shape(message: &str) -> SqlError {
+    SqlError::new(SqlState::ArraySubscriptError, message)
+}
+
+/// Keys and values in turn, in one dimension or as rows of two.
+fn alternating(args: &[Datum]) -> SqlResult<Pairs<'_>> {
+    let parts = array(args, 0)?;
+    match *parts.lengths() {
+        [length] if length % 2 == 1 => Err(wrong_shape("array must have even number of elements")),
+        [] | [_] | [_, 2] => Ok(parts.chunks_exact(2).map(|pair| (&pair[0], &pair[1])).collect()),
+        [_, _] => Err(wrong_shape("array must have two columns")),
+        _ => Err(wrong_shape(WRONG_DIMENSIONS)),
+    }
+}
+
+fn side_by_side(args: &[Datum]) -> SqlResult<Pairs<'_>> {
+    let (keys, values) = (array(args, 0)?, array(args, 1)?);
+    if keys.is_nested() || keys.lengths().len() != values.lengths().len() {
+        return Err(wrong_shape(WRONG_DIMENSIONS));
+    }
+    if keys.len() != values.len() {
+        return Err(wrong_shape("mismatched array dimensions"));
+    }
+    Ok(keys.iter().zip(values.iter()).collect())
+}
+
+/// An object of strings.
+fn object_of(pairs: Pairs<'_>) -> SqlResult<String> {
+    let mut out = "{".to_owned();
+    for (at, (key, value)) in pairs.into_iter().enumerate() {
+        let Datum::Text(key) = key else {
+            let message = "null value not allowed for object key";
+            return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
+        };
+        out.push_str(if at == 0 { "" } else { ", " });
+        write_string(key, &mut out);
+        out.push_str(" : ");
+        match value {
+            Datum::Text(value) => write_string(value, &mut out),
+            _ => out.push_str("null"),
+        }
+    }
+    out.push('}');
+    Ok(out)
+}

@@ -1,0 +1,98 @@
+//! What is in a value of `jsonb`: `@>`, `<@`, `?`, `?|`, `?&`.
+
+use std::cmp::Ordering;
+
+use basalt_base::SqlResult;
+use basalt_types::json::{Json, parse_canonical, unescaped};
+use basalt_types::{Datum, Numeric};
+
+use super::super::{elements, text};
+use super::{BOOL, JSONB, TEXT, TEXTS, extract};
+use crate::context::EvalContext;
+use crate::function::{Function, row};
+
+#[rustfmt::skip]
+pub(super) static ROWS: &[Function] = &[
+    row(4046, "jsonb_contains", &[JSONB, JSONB], BOOL, |a, c| contains(text(a, 0)?, text(a, 1)?, c)),
+    row(4050, "jsonb_contained", &[JSONB, JSONB], BOOL, |a, c| contains(text(a, 1)?, text(a, 0)?, c)),
+    row(4047, "jsonb_exists", &[JSONB, TEXT], BOOL, |a, _| {
+        Ok(Datum::Bool(names(text(a, 0)?)?.iter().any(|name| Some(name.as_str()) == text(a, 1).ok())))
+    }),
+    row(4048, "jsonb_exists_any", &[JSONB, TEXTS], BOOL, |a, _| {
+        let names = names(text(a, 0)?)?;
+        Ok(Datum::Bool(elements(a, 1)?.iter().any(|wanted| is_among(wanted, &names))))
+    }),
+    row(4049, "jsonb_exists_all", &[JSONB, TEXTS], BOOL, |a, _| {
+        let names = names(text(a, 0)?)?;
+        Ok(Datum::Bool(elements(a, 1)?.iter().all(|wanted| wanted.is_null() || is_among(wanted, &names))))
+    }),
+];
+
+fn is_among(wanted: &Datum, names: &[String]) -> bool {
+    matches!(wanted, Datum::Text(wanted) if names.iter().any(|name| **name == **wanted))
+}
+
+/// The keys of an object, the strings of an array, or a string itself.
+fn names(json: &str) -> SqlResult<Vec<String>> {
+    let strings: Vec<&str> = match extract::fields(json)? {
+        Some(fields) => fields.into_iter().map(|(key, _)| key).collect(),
+        None => extract::elements(json)?.unwrap_or_else(|| vec![json]),
+    };
+    strings.into_iter().filter(|part| part.starts_with('"')).map(unescaped).collect()
+}
+
+fn contains(whole: &str, part: &str, context: &EvalContext) -> SqlResult<Datum> {
+    let (whole, part) = (parse_canonical(whole)?, parse_canonical(part)?);
+    let found = match (&whole, &part) {
+        // Only here: an array contains a scalar, as if that were an array.
+        (Json::Array(_), scalar) if scalar.is_scalar() => {
+            has_part(&whole, &Json::Array(vec![part.clone()]), context)?
+        }
+        _ => has_part(&whole, &part, context)?,
+    };
+    Ok(Datum::Bool(found))
+}
+
+/// Whether two scalars are equal, whatever zeros stand behind a point.
+pub fn is_equal(a: &Json, b: &Json) -> bool {
+    match (a, b) {
+        (Json::Number(a), Json::Number(b)) if a != b => {
+            let (a, b) = (Numeric::parse(a), Numeric::parse(b));
+            a.is_ok_and(|a| b.is_ok_and(|b| a.cmp(&b) == Ordering::Equal))
+        }
+        _ => a == b,
+    }
+}
+
+/// Each part is looked for among all elements, so that the steps are counted.
+fn has_part(whole: &Json, part: &Json, context: &EvalContext) -> SqlResult<bool> {
+    context.work.spend(1)?;
+    match (whole, part) {
+        (Json::Array(all), Json::Array(wanted)) => {
+            for wanted in wanted {
+                let mut is_there = false;
+                for element in all {
+                    if has_part(element, wanted, context)? {
+                        is_there = true;
+                        break;
+                    }
+                }
+                if !is_there {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        }
+        (Json::Object(all), Json::Object(wanted)) => {
+            for (key, wanted) in wanted {
+                let by = |(known, _): &(String, Json)| (known.len(), known).cmp(&(key.len(), key));
+                let Ok(at) = all.binary_search_by(by) else { return Ok(false) };
+                if !has_part(&all[at].1, wanted, context)? {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        }
+        (whole, part) => Ok(whole.is_scalar() && part.is_scalar() && is_equal(whole, part)),
+    }
+}

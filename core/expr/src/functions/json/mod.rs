@@ -1,0 +1,186 @@
+//! Functions of `json` and `jsonb`: here those that take values apart.
+//!
+//! | module | what |
+//! |---|---|
+//! | [`scan`] | parts of a text |
+//! | [`make`] | JSON from other values: `to_json`, `jsonb_build_object`, … |
+//! | [`change`] | other values of `jsonb`: `jsonb_set`, `-`, `\|\|`, … |
+//! | [`contain`] | what is in a value of `jsonb`: `@>`, `?`, … |
+//! | [`path`] | what `jsonpath` finds |
+//! | [`record`] | rows of JSON: parts of `json_to_record` |
+//!
+//! A part of a canonical text is canonical, so most functions here serve both types.
+
+mod construct;
+mod contain;
+mod extract;
+mod modify;
+mod path;
+mod record;
+
+pub use construct::{PAIR, RECORD, RECORD_TYPE, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE};
+
+use basalt_base::SqlResult;
+use basalt_types::json::unescaped;
+use basalt_types::{Datum, SqlType};
+
+use super::{elements, integer, text};
+use crate::function::{Function, row};
+
+const TEXT: SqlType = SqlType::Text;
+const TEXTS: SqlType = SqlType::TextArray;
+const JSON: SqlType = SqlType::Json;
+const JSONB: SqlType = SqlType::Jsonb;
+const JSONS: SqlType = SqlType::JsonArray;
+const JSONBS: SqlType = SqlType::JsonbArray;
+const INT4: SqlType = SqlType::Int4;
+const BOOL: SqlType = SqlType::Bool;
+
+/// Tables of the functions of JSON.
+pub(super) const TABLES: [&[Function]; 6] =
+    [ROWS, construct::ROWS, modify::ROWS, contain::ROWS, path::ROWS, record::ROWS];
+
+// What PostgreSQL has as one function with a variadic array is two here: one for the array, one for its elements.
+// Functions that return sets give arrays of their rows; those that return two columns are called for each of them.
+#[rustfmt::skip]
+static ROWS: &[Function] = &[
+    row(3947, "json_object_field", &[JSON, TEXT], JSON, |a, _| part(extract::field(text(a, 0)?, text(a, 1)?)?)),
+    row(3478, "jsonb_object_field", &[JSONB, TEXT], JSONB, |a, _| part(extract::field(text(a, 0)?, text(a, 1)?)?)),
+    row(3948, "json_object_field_text", &[JSON, TEXT], TEXT, |a, _| as_text(extract::field(text(a, 0)?, text(a, 1)?)?)),
+    row(3214, "jsonb_object_field_text", &[JSONB, TEXT], TEXT, |a, _| as_text(extract::field(text(a, 0)?, text(a, 1)?)?)),
+    row(3949, "json_array_element", &[JSON, INT4], JSON, |a, _| part(extract::element(text(a, 0)?, integer(a, 1)?)?)),
+    row(3215, "jsonb_array_element", &[JSONB, INT4], JSONB, |a, _| part(jsonb_element(text(a, 0)?, integer(a, 1)?)?)),
+    row(3950, "json_array_element_text", &[JSON, INT4], TEXT, |a, _| as_text(extract::element(text(a, 0)?, integer(a, 1)?)?)),
+    row(3216, "jsonb_array_element_text", &[JSONB, INT4], TEXT, |a, _| as_text(jsonb_element(text(a, 0)?, integer(a, 1)?)?)),
+    row(3951, "json_extract_path", &[JSON, TEXTS], JSON, |a, _| part(at_path(text(a, 0)?, elements(a, 1)?)?)),
+    row(3217, "jsonb_extract_path", &[JSONB, TEXTS], JSONB, |a, _| part(at_path(text(a, 0)?, elements(a, 1)?)?)),
+    row(3953, "json_extract_path_text", &[JSON, TEXTS], TEXT, |a, _| as_text(at_path(text(a, 0)?, elements(a, 1)?)?)),
+    row(3940, "jsonb_extract_path_text", &[JSONB, TEXTS], TEXT, |a, _| as_text(at_path(text(a, 0)?, elements(a, 1)?)?)),
+    row(16_360, "json_extract_path", &[JSON, TEXT], JSON, |a, _| part(at_path(text(a, 0)?, &a[1..])?)).variadic(),
+    row(16_361, "jsonb_extract_path", &[JSONB, TEXT], JSONB, |a, _| part(at_path(text(a, 0)?, &a[1..])?)).variadic(),
+    row(16_362, "json_extract_path_text", &[JSON, TEXT], TEXT, |a, _| as_text(at_path(text(a, 0)?, &a[1..])?)).variadic(),
+    row(16_363, "jsonb_extract_path_text", &[JSONB, TEXT], TEXT, |a, _| as_text(at_path(text(a, 0)?, &a[1..])?)).variadic(),
+    row(3968, "json_typeof", &[JSON], TEXT, |a, _| Ok(Datum::text(extract::kind(text(a, 0)?)))),
+    row(3210, "jsonb_typeof", &[JSONB], TEXT, |a, _| Ok(Datum::text(extract::kind(text(a, 0)?)))),
+    row(3956, "json_array_length", &[JSON], INT4, |a, _| array_length(text(a, 0)?)),
+    row(3207, "jsonb_array_length", &[JSONB], INT4, |a, _| array_length(text(a, 0)?)),
+    row(3955, "json_array_elements", &[JSON], JSONS, |a, _| array_rows(a, "json_array_elements", part)),
+    row(3219, "jsonb_array_elements", &[JSONB], JSONBS, |a, _| array_rows(a, "", part)),
+    row(3969, "json_array_elements_text", &[JSON], TEXTS, |a, _| array_rows(a, "json_array_elements_text", as_text)),
+    row(3465, "jsonb_array_elements_text", &[JSONB], TEXTS, |a, _| array_rows(a, "", as_text)),
+    row(3957, "json_object_keys", &[JSON], TEXTS, |a, _| object_keys(text(a, 0)?, "json_object_keys")),
+    row(3931, "jsonb_object_keys", &[JSONB], TEXTS, |a, _| object_keys(text(a, 0)?, "jsonb_object_keys")),
+    row(3958, "json_each", &[JSON], JSONS, |a, _| fields(a, "", |_, value| part(Some(value)))),
+    row(3208, "jsonb_each", &[JSONB], JSONBS, |a, _| fields(a, "jsonb_each", |_, value| part(Some(value)))),
+    row(3959, "json_each_text", &[JSON], TEXTS, |a, _| fields(a, "", |_, value| as_text(Some(value)))),
+    row(3932, "jsonb_each_text", &[JSONB], TEXTS, |a, _| fields(a, "jsonb_each_text", |_, value| as_text(Some(value)))),
+    row(16_377, "json_each_key", &[JSON], TEXTS, |a, _| fields(a, "", |key, _| as_text(Some(key)))),
+    row(16_378, "jsonb_each_key", &[JSONB], TEXTS, |a, _| fields(a, "jsonb_each", |key, _| as_text(Some(key)))),
+    row(16_379, "json_each_text_key", &[JSON], TEXTS, |a, _| fields(a, "", |key, _| as_text(Some(key)))),
+    row(16_380, "jsonb_each_text_key", &[JSONB], TEXTS, |a, _| fields(a, "jsonb_each_text", |key, _| as_text(Some(key)))),
+];
+
+fn part(part: Option<&str>) -> SqlResult<Datum> {
+    Ok(part.map_or(Datum::Null, Datum::text))
+}
+
+/// A string without its quotes and escapes; JSON's null is SQL's.
+fn as_text(part: Option<&str>) -> SqlResult<Datum> {
+    match part.map(str::trim) {
+        None | Some("null") => Ok(Datum::Null),
+        Some(part) if part.starts_with('"') => Ok(Datum::text(unescaped(part)?)),
+        Some(part) => Ok(Datum::text(part)),
+    }
+}
+
+/// As [`scan::element`]; a scalar of `jsonb` is an array of itself.
+fn jsonb_element(json: &str, at: i64) -> SqlResult<Option<&str>> {
+    match extract::kind(json) {
+        "array" => extract::element(json, at),
+        "object" => Ok(None),
+        _ => Ok(extract::place(at, 1).filter(|at| *at == 0).map(|_| json)),
+    }
+}
+
+/// What is at the end of a path of keys and indexes.
+fn at_path<'a>(json: &'a str, path: &[Datum]) -> SqlResult<Option<&'a str>> {
+    let mut found = json;
+    for at in 0..path.len() {
+        if path[at].is_null() {
+            return Ok(None);
+        }
+        let step = text(path, at)?;
+        let next = match extract::kind(found) {
+            "object" => extract::field(found, step)?,
+            "array" => match extract::index(step) {
+                Some(index) => extract::element(found, index)?,
+                None => None,
+            },
+            _ => None,
+        };
+        let Some(next) = next else { return Ok(None) };
+        found = next;
+    }
+    Ok(Some(found))
+}
+
+fn array_length(json: &str) -> SqlResult<Datum> {
+    match (extract::elements(json)?, extract::kind(json)) {
+        (Some(values), _) => super::count(values.len()),
+        (None, "object") => Err(super::invalid_parameter("cannot get array length of a non-array")),
+        (None, _) => Err(super::invalid_parameter("cannot get array length of a scalar")),
+    }
+}
+
+fn array_of<T>(
+    parts: impl IntoIterator<Item = T>,
+    show: impl Fn(T) -> SqlResult<Datum>,
+) -> SqlResult<Datum> {
+    Ok(Datum::Array(parts.into_iter().map(show).collect::<SqlResult<_>>()?))
+}
+
+/// The elements of an array, one a row. Errors name the function where PostgreSQL's do.
+fn array_rows(
+    args: &[Datum],
+    name: &str,
+    show: fn(Option<&str>) -> SqlResult<Datum>,
+) -> SqlResult<Datum> {
+    let json = text(args, 0)?;
+    if let Some(parts) = extract::elements(json)? {
+        return array_of(parts, |part| show(Some(part)));
+    }
+    let is_object = extract::kind(json) == "object";
+    Err(super::invalid_parameter(match (name, is_object) {
+        ("", true) => "cannot extract elements from an object".to_owned(),
+        ("", false) => "cannot extract elements from a scalar".to_owned(),
+        (name, true) => format!("cannot call {name} on a non-array"),
+        (name, false) => format!("cannot call {name} on a scalar"),
+    }))
+}
+
+fn object_keys(json: &str, name: &str) -> SqlResult<Datum> {
+    match extract::fields(json)? {
+        Some(fields) => array_of(fields, |(key, _)| Ok(Datum::text(unescaped(key)?))),
+        None => {
+            let what = if extract::kind(json) == "array" { "an array" } else { "a scalar" };
+            Err(super::invalid_parameter(format!("cannot call {name} on {what}")))
+        }
+    }
+}
+
+/// A row for each field of an object, of its key or value.
+fn fields(
+    args: &[Datum],
+    name: &str,
+    show: fn(&str, &str) -> SqlResult<Datum>,
+) -> SqlResult<Datum> {
+    let json = text(args, 0)?;
+    if let Some(fields) = extract::fields(json)? {
+        return array_of(fields, |(key, value)| show(key, value));
+    }
+    Err(super::invalid_parameter(match (name, extract::kind(json)) {
+        ("", "array") => "cannot deconstruct an array as an object".to_owned(),
+        ("", _) => "cannot deconstruct a scalar".to_owned(),
+        (name, _) => format!("cannot call {name} on a non-object"),
+    }))
+}

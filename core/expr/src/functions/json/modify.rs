@@ -1,0 +1,342 @@
+//! Values of `jsonb` made of others: `jsonb_set`, `jsonb_insert`, `||`, `-`, `#-`, ….
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::Datum;
+use basalt_types::array::check_count;
+use basalt_types::json::{JSON_DEPTH_MAX, Json, parse, parse_canonical};
+
+use super::super::{array, elements, invalid_parameter, text};
+use super::construct::{WRONG_DIMENSIONS, wrong_shape};
+use super::{BOOL, INT4, JSON, JSONB, TEXT, TEXTS, extract};
+use crate::context::EvalContext;
+use crate::function::{Function, row};
+
+#[rustfmt::skip]
+pub(super) static ROWS: &[Function] = &[
+    row(3301, "jsonb_concat", &[JSONB, JSONB], JSONB, |a, _| concat(jsonb(a, 0)?, jsonb(a, 1)?)),
+    row(3302, "jsonb_delete", &[JSONB, TEXT], JSONB, |a, _| delete_names(jsonb(a, 0)?, &a[1..])),
+    row(3343, "jsonb_delete", &[JSONB, TEXTS], JSONB, |a, _| delete_names(jsonb(a, 0)?, names(a, 1)?)),
+    row(3303, "jsonb_delete", &[JSONB, INT4], JSONB, |a, _| delete_element(jsonb(a, 0)?, super::integer(a, 1)?)),
+    row(3304, "jsonb_delete_path", &[JSONB, TEXTS], JSONB, |a, _| at_path(a, &Change::Delete, "cannot delete path in scalar")),
+    row(3305, "jsonb_set", &[JSONB, TEXTS, JSONB, BOOL], JSONB, |a, _| {
+        let change = Change::Set { value: jsonb(a, 2)?, creates: a[3] == Datum::Bool(true) };
+        at_path(a, &change, SCALAR)
+    }),
+    row(16_364, "jsonb_set", &[JSONB, TEXTS, JSONB], JSONB, |a, _| {
+        at_path(a, &Change::Set { value: jsonb(a, 2)?, creates: true }, SCALAR)
+    }),
+    row(16_203, "jsonb_set_lax", &[JSONB, TEXTS, JSONB], JSONB, set_lax).sees_nulls(),
+    row(16_204, "jsonb_set_lax", &[JSONB, TEXTS, JSONB, BOOL], JSONB, set_lax).sees_nulls(),
+    row(5054, "jsonb_set_lax", &[JSONB, TEXTS, JSONB, BOOL, TEXT], JSONB, set_lax).sees_nulls(),
+    row(3579, "jsonb_insert", &[JSONB, TEXTS, JSONB, BOOL], JSONB, |a, _| {
+        let change = Change::Insert { value: jsonb(a, 2)?, after: a[3] == Datum::Bool(true) };
+        at_path(a, &change, SCALAR)
+    }),
+    row(16_365, "jsonb_insert", &[JSONB, TEXTS, JSONB], JSONB, |a, _| {
+        at_path(a, &Change::Insert { value: jsonb(a, 2)?, after: false }, SCALAR)
+    }),
+    row(16_202, "jsonb_set_element", &[JSONB, TEXTS, JSONB, BOOL], JSONB, |a, _| with_element(a)).sees_nulls(),
+    row(3262, "jsonb_strip_nulls", &[JSONB], JSONB, |a, _| Ok(Datum::text(without_nulls(jsonb(a, 0)?).to_string()))),
+    row(3261, "json_strip_nulls", &[JSON], JSON, |a, _| Ok(Datum::text(without_nulls(parse(text(a, 0)?)?).to_compact()))),
+    row(3306, "jsonb_pretty", &[JSONB], TEXT, |a, _| Ok(Datum::text(jsonb(a, 0)?.to_pretty()))),
+];
+
+const SCALAR: &str = "cannot set path in scalar";
+
+fn jsonb(args: &[Datum], at: usize) -> SqlResult<Json> {
+    parse_canonical(text(args, at)?)
+}
+
+/// Keys, or the steps of a path: an array of one dimension at most.
+fn names(args: &[Datum], at: usize) -> SqlResult<&[Datum]> {
+    if array(args, at)?.is_nested() {
+        return Err(wrong_shape(WRONG_DIMENSIONS));
+    }
+    elements(args, at)
+}
+
+/// Fields of two objects, of which the right one's win; else elements, where what is no array counts as one.
+fn concat(left: Json, right: Json) -> SqlResult<Datum> {
+    let parts = |value| match value {
+        Json::Array(elements) => elements,
+        other => vec![other],
+    };
+    let joined = match (left, right) {
+        (Json::Object(mut fields), Json::Object(more)) => {
+            fields.extend(more);
+            Json::canonical_object(fields)
+        }
+        (left, right) => {
+            let mut elements = parts(left);
+            elements.extend(parts(right));
+            Json::Array(elements)
+        }
+    };
+    Ok(Datum::text(joined.to_string()))
+}
+
+fn delete_names(value: Json, names: &[Datum]) -> SqlResult<Datum> {
+    let is_named =
+        |text: &str| names.iter().any(|name| matches!(name, Datum::Text(name) if **name == *text));
+    let rest = match value {
+        Json::Object(mut fields) => {
+            fields.retain(|(key, _)| !is_named(key));
+            Json::Object(fields)
+        }
+        Json::Array(mut elements) => {
+            elements.retain(|element| !matches!(element, Json::String(text) if is_named(text)));
+            Json::Array(elements)
+        }
+        _ => return Err(invalid_parameter("cannot delete from scalar")),
+    };
+    Ok(Datum::text(rest.to_string()))
+}
+
+fn delete_element(value: Json, at: i64) -> SqlResult<Datum> {
+    match value {
+        Json::Array(mut elements) => {
+            if let Some(at) = extract::place(at, elements.len()).filter(|at| *at < elements.len()) {
+                elements.remove(at);
+            }
+            Ok(Datum::text(Json::Array(elements).to_string()))
+        }
+        Json::Object(_) => Err(invalid_parameter("cannot delete from object using integer index")),
+        _ => Err(invalid_parameter("cannot delete from scalar")),
+    }
+}
+
+fn without_nulls(value: Json) -> Json {
+    match value {
+        Json::Object(fields) => {
+            let kept = fields.into_iter().filter(|(_, value)| *value != Json::Null);
+            Json::Object(kept.map(|(key, value)| (key, without_nulls(value))).collect())
+        }
+        Json::Array(elements) => Json::Array(elements.into_iter().map(without_nulls).collect()),
+        scalar => scalar,
+    }
+}
+
+/// `jsonb_set`, where the last argument says what a NULL does in place of a value.
+fn set_lax(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
+    if args[..2].iter().chain(args.get(3)).any(Datum::is_null) {
+        return Ok(Datum::Null);
+    }
+    let creates = args.get(3) != Some(&Datum::Bool(false));
+    let treatment = match args.get(4) {
+        None => "use_json_null",
+        Some(Datum::Text(treatment)) => treatment,
+        Some(_) => return Err(unknown_treatment()),
+    };
+    if !args[2].is_null() {
+        return at_path(args, &Change::Set { value: jsonb(args, 2)?, creates }, SCALAR);
+    }
+    match treatment {
+        "use_json_null" => at_path(args, &Change::Set { value: Json::Null, creates }, SCALAR),
+        "delete_key" => at_path(args, &Change::Delete, "cannot delete path in scalar"),
+        "return_target" => Ok(args[0].clone()),
+        "raise_exception" => {
+            let message = "JSON value must not be null";
+            Err(SqlError::new(SqlState::NullValueNotAllowed, message)
+                .with_detail("Exception was raised because null_value_treatment is \"raise_exception\".")
+                .with_hint("To avoid, either change the null_value_treatment argument or ensure that an SQL NULL is not passed."))
+        }
+        _ => Err(unknown_treatment()),
+    }
+}
+
+fn unknown_treatment() -> SqlError {
+    invalid_parameter(
+        "null_value_treatment must be \"delete_key\", \"return_target\", \"use_json_null\", or \"raise_exception\"",
+    )
+}
+
+/// What `SET value[path] = new` makes of the first argument. What is missing on the way there is made: objects, and arrays
+/// with JSON's null in the gaps. NULL is an empty array if the last argument says so, else an empty object.
+fn with_element(args: &[Datum]) -> SqlResult<Datum> {
+    let path = elements(args, 1)?;
+    if path.iter().any(Datum::is_null) {
+        let message = "jsonb subscript in assignment must not be null";
+        return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
+    }
+    if path.len() > JSON_DEPTH_MAX {
+        return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
+    }
+    let path: Vec<&str> = (0..path.len()).map(|at| text(path, at)).collect::<SqlResult<_>>()?;
+    let mut value = match &args[0] {
+        Datum::Null if args[3] == Datum::Bool(true) => Json::Array(Vec::new()),
+        Datum::Null => Json::Object(Vec::new()),
+        _ => jsonb(args, 0)?,
+    };
+    let new = if args[2].is_null() { Json::Null } else { jsonb(args, 2)? };
+    assign(&mut value, &path, 0, new)?;
+    Ok(Datum::text(value.to_string()))
+}
+
+fn assign(value: &mut Json, path: &[&str], level: usize, new: Json) -> SqlResult<()> {
+    let Some(&step) = path.get(level) else {
+        *value = new;
+        return Ok(());
+    };
+    match value {
+        Json::Object(fields) => {
+            let by = |(key, _): &(String, Json)| (key.len(), &**key).cmp(&(step.len(), step));
+            match fields.binary_search_by(by) {
+                Ok(at) => assign(&mut fields[at].1, path, level + 1, new),
+                Err(at) => {
+                    fields.insert(at, (step.to_owned(), made(&path[level + 1..], new)?));
+                    Ok(())
+                }
+            }
+        }
+        Json::Array(elements) => {
+            let Some(index) = extract::index(step) else {
+                return Err(no_index(level, step));
+            };
+            match extract::place(index, elements.len()) {
+                Some(at) if at < elements.len() => assign(&mut elements[at], path, level + 1, new),
+                Some(at) => {
+                    check_count(at)?;
+                    elements.resize(at, Json::Null);
+                    elements.push(made(&path[level + 1..], new)?);
+                    Ok(())
+                }
+                None => Err(invalid_parameter(format!(
+                    "path element at position {} is out of range: {index}",
+                    level + 1
+                ))),
+            }
+        }
+        _ => Err(invalid_parameter("cannot replace existing key")
+            .with_detail("The path assumes key is a composite object, but it is a scalar value.")),
+    }
+}
+
+/// What has a value at the end of a path, and nothing else.
+fn made(path: &[&str], value: Json) -> SqlResult<Json> {
+    path.iter().rev().try_fold(value, |value, step| {
+        let Some(index) = extract::index(step) else {
+            return Ok(Json::Object(vec![((*step).to_owned(), value)]));
+        };
+        let gap = usize::try_from(index).unwrap_or(0);
+        check_count(gap)?;
+        let mut elements = vec![Json::Null; gap];
+        elements.push(value);
+        Ok(Json::Array(elements))
+    })
+}
+
+/// 22P02.
+fn no_index(level: usize, step: &str) -> SqlError {
+    let message = format!("path element at position {} is not an integer: \"{step}\"", level + 1);
+    SqlError::new(SqlState::InvalidTextRepresentation, message)
+}
+
+/// What is done at the end of a path.
+enum Change {
+    Delete,
+    /// `creates`: also where there is nothing.
+    Set {
+        value: Json,
+        creates: bool,
+    },
+    /// Beside an element; as a field that was not there.
+    Insert {
+        value: Json,
+        after: bool,
+    },
+}
+
+/// Changes the first argument at the path that is the second.
+///
+/// Errors: 22023 for a scalar, 22004 for a NULL in the path, 22P02 for a step into an array that is no number.
+fn at_path(args: &[Datum], change: &Change, of_scalar: &str) -> SqlResult<Datum> {
+    let (mut value, path) = (jsonb(args, 0)?, names(args, 1)?);
+    if value.is_scalar() {
+        return Err(invalid_parameter(of_scalar));
+    }
+    // PostgreSQL does not look at the path then.
+    let has_elements = !matches!(&value, Json::Array(elements) if elements.is_empty());
+    if !path.is_empty() && (has_elements || change.new_value().is_some()) {
+        change.apply(&mut value, path, 0)?;
+    }
+    Ok(Datum::text(value.to_string()))
+}
+
+impl Change {
+    fn apply(&self, value: &mut Json, path: &[Datum], level: usize) -> SqlResult<()> {
+        let Datum::Text(step) = &path[level] else {
+            let message = format!("path element at position {} is null", level + 1);
+            return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
+        };
+        if value.is_scalar() {
+            return Ok(());
+        }
+        let is_last = level + 1 == path.len();
+        match value {
+            Json::Object(fields) => {
+                let by =
+                    |(key, _): &(String, Json)| (key.len(), &**key).cmp(&(step.len(), &**step));
+                match fields.binary_search_by(by) {
+                    Ok(at) if is_last => self.field(fields, at)?,
+                    Ok(at) => self.apply(&mut fields[at].1, path, level + 1)?,
+                    Err(at) if is_last => {
+                        if let Some(value) = self.new_value() {
+                            fields.insert(at, (step.to_string(), value.clone()));
+                        }
+                    }
+                    Err(_) => {}
+                }
+            }
+            Json::Array(elements) => {
+                let Some(index) = extract::index(step) else {
+                    return Err(no_index(level, step));
+                };
+                match extract::place(index, elements.len()) {
+                    Some(at) if at < elements.len() && is_last => self.element(elements, at),
+                    Some(at) if at < elements.len() => {
+                        self.apply(&mut elements[at], path, level + 1)?;
+                    }
+                    place if is_last => {
+                        if let Some(value) = self.new_value() {
+                            let at = place.map_or(0, |_| elements.len());
+                            elements.insert(at, value.clone());
+                        }
+                    }
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The value for a place where there is nothing.
+    fn new_value(&self) -> Option<&Json> {
+        match self {
+            Change::Delete | Change::Set { creates: false, .. } => None,
+            Change::Set { value, .. } | Change::Insert { value, .. } => Some(value),
+        }
+    }
+
+    fn field(&self, fields: &mut Vec<(String, Json)>, at: usize) -> SqlResult<()> {
+        match self {
+            Change::Delete => drop(fields.remove(at)),
+            Change::Set { value, .. } => fields[at].1 = value.clone(),
+            Change::Insert { .. } => {
+                return Err(invalid_parameter("cannot replace existing key")
+                    .with_hint("Try using the function jsonb_set to replace key value."));
+            }
+        }
+        Ok(())
+    }
+
+    fn element(&self, elements: &mut Vec<Json>, at: usize) {
+        match self {
+            Change::Delete => drop(elements.remove(at)),
+            Change::Set { value, .. } => elements[at] = value.clone(),
+            Change::Insert { value, after } => {
+                elements.insert(at + usize::from(*after), value.clone());
+            }
+        }
+    }
+}

@@ -1,0 +1,660 @@
+//! What a `jsonpath` finds in a value of `jsonb`: `jsonb_path_query`, `@?`, `@@` and their family.
+//!
+//! After the semantics of PostgreSQL's `jsonpath_exec.c`. A lax path looks into arrays where a step wants something else,
+//! and finds nothing where a step does not fit; for a strict one that is an error. Errors within a condition make it
+//! unknown.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::array::check_count;
+use basalt_types::json::path::{
+    self, Arithmetic, Comparison, Item, LEAVES, Method, Node, Path, Pattern, Step,
+};
+use basalt_types::json::{Json, parse_canonical};
+use basalt_types::{Datum, Numeric, SqlType};
+
+use super::super::{invalid_parameter, text};
+use super::contain::is_equal;
+use super::{BOOL, JSONB, JSONBS};
+use crate::context::EvalContext;
+use crate::function::{Function, row};
+use crate::regex::Flags;
+
+const PATH: SqlType = SqlType::Jsonpath;
+
+/// A function with the arguments `vars` and `silent`, which may be left out.
+macro_rules! rows {
+    ($($name:literal: $result:expr, $body:expr, [$two:literal, $three:literal, $four:literal];)*) => {
+        &[
+            row(4010, "jsonb_path_exists_opr", &[JSONB, PATH], BOOL, |a, c| exists(a, true, c)),
+            row(4011, "jsonb_path_match_opr", &[JSONB, PATH], BOOL, |a, c| is_match(a, true, c)),
+            $(
+                row($two, $name, &[JSONB, PATH], $result, |a, c| $body(a, false, c)),
+                row($three, $name, &[JSONB, PATH, JSONB], $result, |a, c| $body(a, false, c)),
+                row($four, $name, &[JSONB, PATH, JSONB, BOOL], $result, |a, c| {
+                    $body(a, a[3] == Datum::Bool(true), c)
+                }),
+            )*
+        ]
+    };
+}
+
+// Without `.datetime()` the time zone matters to none.
+pub(super) static ROWS: &[Function] = rows! {
+    "jsonb_path_exists": BOOL, exists, [16_210, 16_211, 4005];
+    "jsonb_path_query": JSONBS, query, [16_212, 16_213, 4006];
+    "jsonb_path_query_array": JSONB, query_array, [16_214, 16_215, 4007];
+    "jsonb_path_query_first": JSONB, query_first, [16_216, 16_217, 4008];
+    "jsonb_path_match": BOOL, is_match, [16_218, 16_219, 4009];
+    "jsonb_path_exists_tz": BOOL, exists, [16_220, 16_221, 1177];
+    "jsonb_path_query_tz": JSONBS, query, [16_222, 16_223, 1179];
+    "jsonb_path_query_array_tz": JSONB, query_array, [16_224, 16_225, 1180];
+    "jsonb_path_query_first_tz": JSONB, query_first, [16_226, 16_227, 2023];
+    "jsonb_path_match_tz": BOOL, is_match, [16_228, 16_229, 2030];
+};
+
+type Items<'v> = Vec<Cow<'v, Json>>;
+/// Where what is found goes; absent where it only matters whether there is anything.
+type Found<'f, 'v> = Option<&'f mut Items<'v>>;
+
+/// Runs `body` over the arguments' value and path; `None` for an error that `is_silent` leaves out.
+fn with_path<T>(
+    args: &[Datum],
+    is_silent: bool,
+    context: &EvalContext,
+    body: impl FnOnce(View<'_>, &Path) -> SqlResult<T>,
+) -> SqlResult<Option<T>> {
+    let root = parse_canonical(text(args, 0)?)?;
+    let path = path::parse(text(args, 1)?)?;
+    let vars = if args.len() > 2 { parse_canonical(text(args, 2)?)? } else { Json::Object(vec![]) };
+    if !matches!(vars, Json::Object(_)) {
+        let detail = "Jsonpath parameters should be encoded as key-value pairs of \"vars\" object.";
+        return Err(invalid_parameter("\"vars\" argument is not an object").with_detail(detail));
+    }
+    let is_lax = !path.is_strict;
+    let view = View {
+        root: &root,
+        current: &root,
+        vars: &vars,
+        length: 0,
+        is_lax,
+        is_lenient: is_lax,
+        context,
+    };
+    let result = body(view, &path);
+    if is_silent { silent(result) } else { result.map(Some) }
+}
+
+/// `None` for an error of the path with this value, which a condition turns into unknown.
+fn silent<T>(result: SqlResult<T>) -> SqlResult<Option<T>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.state == SqlState::InvalidRegularExpression => Err(error),
+        Err(error) if error.state.code().starts_with("22") => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn found(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Vec<Json>> {
+    let found = with_path(args, is_silent, context, |view, path| {
+        let mut items = Vec::new();
+        view.node(&path.root, Some(&mut items))?;
+        Ok(items.into_iter().map(Cow::into_owned).collect())
+    });
+    Ok(found?.unwrap_or_default())
+}
+
+fn shown(value: &Json) -> Datum {
+    Datum::text(value.to_string())
+}
+
+fn query(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
+    Ok(Datum::Array(found(args, is_silent, context)?.iter().map(shown).collect()))
+}
+
+fn query_array(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
+    Ok(shown(&Json::Array(found(args, is_silent, context)?)))
+}
+
+fn query_first(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
+    Ok(found(args, is_silent, context)?.first().map_or(Datum::Null, shown))
+}
+
+fn exists(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
+    let exists = with_path(args, is_silent, context, |view, path| view.exists(&path.root))?;
+    Ok(exists.map_or(Datum::Null, Datum::Bool))
+}
+
+fn is_match(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult<Datum> {
+    match found(args, is_silent, context)?.as_slice() {
+        [Json::Bool(value)] => Ok(Datum::Bool(*value)),
+        [Json::Null] => Ok(Datum::Null),
+        _ if is_silent => Ok(Datum::Null),
+        _ => Err(not_single("single boolean result is expected")),
+    }
+}
+
+/// 22038.
+fn not_single(message: impl Into<String>) -> SqlError {
+    SqlError::new(SqlState::SingletonSqlJsonItemRequired, message)
+}
+
+fn number(value: &Json) -> SqlResult<Option<Numeric>> {
+    match value {
+        Json::Number(digits) => Numeric::parse(digits).map(Some),
+        _ => Ok(None),
+    }
+}
+
+fn of_number(number: &Numeric) -> Cow<'static, Json> {
+    Cow::Owned(Json::Number(number.to_string()))
+}
+
+/// What is computed on the way are scalars: arrays and objects are parts of the arguments.
+fn elements_of<'v>(value: &Cow<'v, Json>) -> Option<&'v [Json]> {
+    match value {
+        Cow::Borrowed(Json::Array(elements)) => Some(elements),
+        _ => None,
+    }
+}
+
+fn fields_of<'v>(value: &Cow<'v, Json>) -> Option<&'v [(String, Json)]> {
+    match value {
+        Cow::Borrowed(Json::Object(fields)) => Some(fields),
+        _ => None,
+    }
+}
+
+/// What a part of a path sees.
+#[derive(Clone, Copy)]
+struct View<'v> {
+    root: &'v Json,
+    /// `@`
+    current: &'v Json,
+    vars: &'v Json,
+    /// Elements of the array whose subscripts are looked at.
+    length: usize,
+    is_lax: bool,
+    /// Whether a step that does not fit finds nothing.
+    is_lenient: bool,
+    context: &'v EvalContext<'v>,
+}
+
+impl<'v> View<'v> {
+    /// Whether the node has a value. A strict path is followed to its end, as there may be an error.
+    fn exists(self, node: &'v Node) -> SqlResult<bool> {
+        if self.is_lax {
+            return self.node(node, None);
+        }
+        let mut found = Vec::new();
+        self.node(node, Some(&mut found))?;
+        Ok(!found.is_empty())
+    }
+
+    /// Finds the values of a node; whether there are any.
+    fn node(self, node: &'v Node, found: Found<'_, 'v>) -> SqlResult<bool> {
+        self.context.work.spend(1)?;
+        let value = match &node.item {
+            Item::Literal(value) => Cow::Borrowed(value),
+            Item::Variable(name) => Cow::Borrowed(self.variable(name)?),
+            Item::Root => Cow::Borrowed(self.root),
+            Item::Current => Cow::Borrowed(self.current),
+            Item::Last => of_number(&Numeric::from(self.length as i64 - 1)),
+            Item::Arithmetic(op, left, right) => {
+                let left = self.operand(left, "left", *op)?;
+                let right = self.operand(right, "right", *op)?;
+                of_number(&match op {
+                    Arithmetic::Add => left.add(&right)?,
+                    Arithmetic::Subtract => left.subtract(&right)?,
+                    Arithmetic::Multiply => left.multiply(&right)?,
+                    Arithmetic::Divide => left.divide(&right)?,
+                    Arithmetic::Remainder => left.remainder(&right)?,
+                })
+            }
+            Item::Signed { is_negative, of } => {
+                return self.signed(*is_negative, of, &node.steps, found);
+            }
+            _ => Cow::Owned(self.truth(node)?.map_or(Json::Null, Json::Bool)),
+        };
+        self.next(&node.steps, value, found)
+    }
+
+    fn variable(self, name: &str) -> SqlResult<&'v Json> {
+        let Json::Object(fields) = self.vars else { return Err(SqlError::internal("no object")) };
+        let field = fields.iter().find(|(key, _)| key == name);
+        field.map(|(_, value)| value).ok_or_else(|| {
+            let message = format!("could not find jsonpath variable \"{name}\"");
+            SqlError::new(SqlState::UndefinedObject, message)
+        })
+    }
+
+    /// The values of a node; in a lax path those in its arrays, if `unwraps`.
+    fn operands(self, node: &'v Node, unwraps: bool) -> SqlResult<Items<'v>> {
+        let mut found = Vec::new();
+        self.node(node, Some(&mut found))?;
+        if !unwraps || !self.is_lax || !found.iter().any(|item| elements_of(item).is_some()) {
+            return Ok(found);
+        }
+        let mut all = Vec::with_capacity(found.len());
+        for item in found {
+            match elements_of(&item) {
+                Some(elements) => all.extend(elements.iter().map(Cow::Borrowed)),
+                None => all.push(item),
+            }
+        }
+        self.context.work.spend(all.len() as u64)?;
+        Ok(all)
+    }
+
+    fn operand(self, node: &'v Node, side: &str, op: Arithmetic) -> SqlResult<Numeric> {
+        let operands = self.operands(node, true)?;
+        let value = match operands.as_slice() {
+            [one] => number(one)?,
+            _ => None,
+        };
+        value.ok_or_else(|| {
+            let sign = op.sign();
+            not_single(format!(
+                "{side} operand of jsonpath operator {sign} is not a single numeric value"
+            ))
+        })
+    }
+
+    fn signed(
+        self,
+        is_negative: bool,
+        of: &'v Node,
+        steps: &'v [Step],
+        mut found: Found<'_, 'v>,
+    ) -> SqlResult<bool> {
+        let mut is_any = false;
+        for operand in self.operands(of, true)? {
+            let is_wanted = found.is_some() || !steps.is_empty();
+            let Some(number) = number(&operand)? else {
+                if !is_wanted {
+                    continue;
+                }
+                let sign = if is_negative { "-" } else { "+" };
+                let message =
+                    format!("operand of unary jsonpath operator {sign} is not a numeric value");
+                return Err(SqlError::new(SqlState::SqlJsonNumberNotFound, message));
+            };
+            let number = if is_negative { number.negate() } else { number };
+            is_any |= self.next(steps, of_number(&number), found.as_deref_mut())?;
+            if is_any && found.is_none() {
+                break;
+            }
+        }
+        Ok(is_any)
+    }
+
+    /// Takes the steps that are left from a value.
+    fn next(
+        self,
+        steps: &'v [Step],
+        value: Cow<'v, Json>,
+        found: Found<'_, 'v>,
+    ) -> SqlResult<bool> {
+        if let Some((step, rest)) = steps.split_first() {
+            return self.step(step, rest, value, self.is_lax, found);
+        }
+        if let Some(found) = found {
+            check_count(found.len() + 1)?;
+            found.push(value);
+        }
+        Ok(true)
+    }
+
+    /// As [`View::next`], from each of several values.
+    fn each(
+        self,
+        steps: &'v [Step],
+        values: impl Iterator<Item = &'v Json>,
+        mut found: Found<'_, 'v>,
+    ) -> SqlResult<bool> {
+        let mut is_any = false;
+        for value in values {
+            self.context.work.spend(1)?;
+            is_any |= self.next(steps, Cow::Borrowed(value), found.as_deref_mut())?;
+            if is_any && found.is_none() {
+                break;
+            }
+        }
+        Ok(is_any)
+    }
+
+    /// Nothing, or the error that a step does not fit.
+    fn misfit(self, state: SqlState, message: impl Into<String>) -> SqlResult<bool> {
+        if self.is_lenient { Ok(false) } else { Err(SqlError::new(state, message)) }
+    }
+
+    fn step(
+        self,
+        step: &'v Step,
+        rest: &'v [Step],
+        value: Cow<'v, Json>,
+        unwraps: bool,
+        mut found: Found<'_, 'v>,
+    ) -> SqlResult<bool> {
+        self.context.work.spend(1)?;
+        let elements = elements_of(&value);
+        let wants_elements = match step {
+            Step::Key(_) | Step::AnyKey | Step::Filter(_) => true,
+            Step::Method(method) => !matches!(method, Method::Size | Method::Type),
+            _ => false,
+        };
+        if let (true, true, Some(elements)) = (unwraps, wants_elements, elements) {
+            let mut is_any = false;
+            for element in elements {
+                let element = Cow::Borrowed(element);
+                is_any |= self.step(step, rest, element, false, found.as_deref_mut())?;
+                if is_any && found.is_none() {
+                    break;
+                }
+            }
+            return Ok(is_any);
+        }
+        match step {
+            Step::Key(key) => match fields_of(&value) {
+                Some(fields) => match fields.iter().find(|(known, _)| known == key) {
+                    Some((_, value)) => self.next(rest, Cow::Borrowed(value), found),
+                    None => self.misfit(
+                        SqlState::SqlJsonMemberNotFound,
+                        format!("JSON object does not contain key \"{key}\""),
+                    ),
+                },
+                None => self.misfit(
+                    SqlState::SqlJsonMemberNotFound,
+                    "jsonpath member accessor can only be applied to an object",
+                ),
+            },
+            Step::AnyKey => match fields_of(&value) {
+                Some(fields) => self.each(rest, fields.iter().map(|(_, value)| value), found),
+                None => self.misfit(
+                    SqlState::SqlJsonObjectNotFound,
+                    "jsonpath wildcard member accessor can only be applied to an object",
+                ),
+            },
+            Step::AnyElement => match elements {
+                Some(elements) => self.each(rest, elements.iter(), found),
+                None if self.is_lax => self.next(rest, value, found),
+                None => self.misfit(
+                    SqlState::SqlJsonArrayNotFound,
+                    "jsonpath wildcard array accessor can only be applied to an array",
+                ),
+            },
+            Step::Elements(_) if elements.is_none() && !self.is_lax => self.misfit(
+                SqlState::SqlJsonArrayNotFound,
+                "jsonpath array accessor can only be applied to an array",
+            ),
+            Step::Elements(subscripts) => self.elements(subscripts, rest, value, found),
+            Step::Descend(first, last) => {
+                let lenient = View { is_lenient: true, ..self };
+                let is_here =
+                    *first == 0 && lenient.next(rest, value.clone(), found.as_deref_mut())?;
+                if is_here && found.is_none() {
+                    return Ok(true);
+                }
+                Ok(lenient.descend((*first, *last), 1, rest, value, found)? || is_here)
+            }
+            Step::Filter(condition) => {
+                let within = View { current: &value, ..self };
+                if within.truth(condition)? == Some(true) {
+                    self.next(rest, value, found)
+                } else {
+                    Ok(false)
+                }
+            }
+            Step::Method(method) => self.method(*method, rest, value, found),
+        }
+    }
+
+    fn elements(
+        self,
+        subscripts: &'v [(Node, Option<Node>)],
+        rest: &'v [Step],
+        value: Cow<'v, Json>,
+        mut found: Found<'_, 'v>,
+    ) -> SqlResult<bool> {
+        let elements = elements_of(&value);
+        // What is no array is one of itself.
+        let length = elements.map_or(1, <[Json]>::len);
+        let view = View { length, ..self };
+        let mut is_any = false;
+        for (first, last) in subscripts {
+            let first = view.subscript(first)?;
+            let last = last.as_ref().map_or(Ok(first), |last| view.subscript(last))?;
+            let is_within = 0 <= first && first <= last && last < length as i64;
+            if !is_within && !self.is_lenient {
+                let message = "jsonpath array subscript is out of bounds";
+                return Err(SqlError::new(SqlState::InvalidSqlJsonSubscript, message));
+            }
+            for at in first.max(0)..=last.min(length as i64 - 1) {
+                let element = match elements {
+                    Some(elements) => Cow::Borrowed(&elements[at as usize]),
+                    None => value.clone(),
+                };
+                is_any |= view.next(rest, element, found.as_deref_mut())?;
+                if is_any && found.is_none() {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(is_any)
+    }
+
+    fn subscript(self, node: &'v Node) -> SqlResult<i64> {
+        let invalid = |message: &str| SqlError::new(SqlState::InvalidSqlJsonSubscript, message);
+        let mut found = Vec::new();
+        self.node(node, Some(&mut found))?;
+        let number = match found.as_slice() {
+            [one] => number(one)?,
+            _ => None,
+        };
+        let Some(number) = number else {
+            return Err(invalid("jsonpath array subscript is not a single numeric value"));
+        };
+        let whole = number.truncate(0)?.to_i128().and_then(|whole| i32::try_from(whole).ok());
+        whole
+            .map(i64::from)
+            .ok_or_else(|| invalid("jsonpath array subscript is out of integer range"))
+    }
+
+    /// Takes the steps from all parts of a value at these levels, of which its own are `level`.
+    fn descend(
+        self,
+        levels: (u32, u32),
+        level: u32,
+        rest: &'v [Step],
+        value: Cow<'v, Json>,
+        mut found: Found<'_, 'v>,
+    ) -> SqlResult<bool> {
+        let (first, last) = levels;
+        let parts: Vec<&'v Json> = match (elements_of(&value), fields_of(&value)) {
+            _ if level > last => return Ok(false),
+            (Some(elements), _) => elements.iter().collect(),
+            (_, Some(fields)) => fields.iter().map(|(_, value)| value).collect(),
+            _ => return Ok(false),
+        };
+        let mut is_any = false;
+        for part in parts {
+            self.context.work.spend(1)?;
+            let is_wanted = level >= first || levels == (LEAVES, LEAVES) && part.is_scalar();
+            if is_wanted {
+                is_any |= self.next(rest, Cow::Borrowed(part), found.as_deref_mut())?;
+            }
+            if level < last && !(is_any && found.is_none()) {
+                let part = Cow::Borrowed(part);
+                is_any |= self.descend(levels, level + 1, rest, part, found.as_deref_mut())?;
+            }
+            if is_any && found.is_none() {
+                break;
+            }
+        }
+        Ok(is_any)
+    }
+
+    fn method(
+        self,
+        method: Method,
+        rest: &'v [Step],
+        value: Cow<'v, Json>,
+        found: Found<'_, 'v>,
+    ) -> SqlResult<bool> {
+        let name = method.name();
+        let refused = |what: &str| {
+            let message = format!("jsonpath item method .{name}() can only be applied to {what}");
+            SqlError::new(SqlState::NonNumericSqlJsonItem, message)
+        };
+        let result = match method {
+            Method::Type => Cow::Owned(Json::String(value.kind().to_owned())),
+            Method::Size => match elements_of(&value) {
+                Some(elements) => of_number(&Numeric::from(elements.len() as i64)),
+                None if self.is_lax => of_number(&Numeric::from(1)),
+                None => {
+                    let message = refused("an array").message;
+                    return self.misfit(SqlState::SqlJsonArrayNotFound, message);
+                }
+            },
+            Method::Double => double(value).map_err(|()| {
+                let message = format!(
+                    "string argument of jsonpath item method .{name}() is not a valid representation of a double precision number"
+                );
+                SqlError::new(SqlState::NonNumericSqlJsonItem, message)
+            })?
+            .ok_or_else(|| refused("a string or numeric value"))?,
+            Method::Abs | Method::Ceiling | Method::Floor => {
+                let number = number(&value)?.ok_or_else(|| refused("a numeric value"))?;
+                of_number(&match method {
+                    Method::Abs => number.abs(),
+                    Method::Ceiling => number.ceil()?,
+                    _ => number.floor()?,
+                })
+            }
+        };
+        self.next(rest, result, found)
+    }
+
+    /// Whether a condition holds; `None` for unknown.
+    fn truth(self, node: &'v Node) -> SqlResult<Option<bool>> {
+        self.context.work.spend(1)?;
+        match &node.item {
+            Item::And(left, right) => match self.truth(left)? {
+                Some(false) => Ok(Some(false)),
+                left => Ok(match self.truth(right)? {
+                    Some(true) => left,
+                    right => right,
+                }),
+            },
+            Item::Or(left, right) => match self.truth(left)? {
+                Some(true) => Ok(Some(true)),
+                left => Ok(match self.truth(right)? {
+                    Some(false) => left,
+                    right => right,
+                }),
+            },
+            Item::Not(condition) => Ok(self.truth(condition)?.map(|holds| !holds)),
+            Item::IsUnknown(condition) => Ok(Some(self.truth(condition)?.is_none())),
+            Item::Exists(node) => silent(self.exists(node)),
+            Item::Compare(op, left, right) => {
+                let right = silent(self.operands(right, true))?;
+                self.any_pair(left, right, |left, right| compare(*op, left, right))
+            }
+            Item::StartsWith(text, initial) => {
+                let initial = silent(self.operands(initial, false))?;
+                self.any_pair(text, initial, |text, initial| match (text, initial) {
+                    (Json::String(text), Json::String(initial)) => {
+                        Ok(Some(text.starts_with(initial.as_str())))
+                    }
+                    _ => Ok(None),
+                })
+            }
+            Item::Like(text, pattern) => {
+                let regex = self.context.patterns.get(&pattern.text, flags_of(pattern))?;
+                // It is the same for all values.
+                let right = Some(vec![Cow::Owned(Json::Null)]);
+                self.any_pair(text, right, |text, _| match text {
+                    Json::String(text) => regex.is_match(text, self.context.work).map(Some),
+                    _ => Ok(None),
+                })
+            }
+            _ => Err(SqlError::internal("a value in place of a condition")),
+        }
+    }
+
+    /// Whether a condition holds for a value of the left node and one of the right.
+    fn any_pair(
+        self,
+        left: &'v Node,
+        right: Option<Items<'v>>,
+        holds: impl Fn(&Json, &Json) -> SqlResult<Option<bool>>,
+    ) -> SqlResult<Option<bool>> {
+        let (Some(left), Some(right)) = (silent(self.operands(left, true))?, right) else {
+            return Ok(None);
+        };
+        let (mut is_any, mut is_unknown) = (false, false);
+        for left in &left {
+            for right in &right {
+                self.context.work.spend(1)?;
+                match holds(left, right)? {
+                    None if !self.is_lax => return Ok(None),
+                    Some(true) if self.is_lax => return Ok(Some(true)),
+                    None => is_unknown = true,
+                    Some(holds) => is_any |= holds,
+                }
+            }
+        }
+        Ok(if is_unknown && !is_any { None } else { Some(is_any) })
+    }
+}
+
+fn flags_of(pattern: &Pattern) -> Flags {
+    Flags {
+        case_insensitive: pattern.case_insensitive,
+        newline_stops: !pattern.dot_matches_newline && !pattern.is_literal,
+        newline_anchors: pattern.is_multiline && !pattern.is_literal,
+        literal: pattern.is_literal,
+        expanded: false,
+    }
+}
+
+/// A number as it is, or that of a text; `None` for anything else.
+fn double(value: Cow<'_, Json>) -> Result<Option<Cow<'_, Json>>, ()> {
+    let text = match &*value {
+        Json::Number(_) => return Ok(Some(value)),
+        Json::String(text) => text,
+        _ => return Ok(None),
+    };
+    let number = basalt_types::text_format::parse(SqlType::Float8, -1, text).map_err(|_| ())?;
+    match number {
+        Datum::Float8(number) if number.is_finite() => {
+            Ok(Some(of_number(&Numeric::from_f64(number))))
+        }
+        _ => Err(()),
+    }
+}
+
+/// Values of different types are not compared, but for null, which is unequal to all others.
+fn compare(op: Comparison, left: &Json, right: &Json) -> SqlResult<Option<bool>> {
+    let order = match (left, right) {
+        (Json::Null, Json::Null) => Ordering::Equal,
+        (Json::Null, _) | (_, Json::Null) => return Ok(Some(op == Comparison::Ne)),
+        (Json::Bool(left), Json::Bool(right)) => left.cmp(right),
+        (Json::String(left), Json::String(right)) => left.as_bytes().cmp(right.as_bytes()),
+        (Json::Number(_), Json::Number(_)) if is_equal(left, right) => Ordering::Equal,
+        (Json::Number(left), Json::Number(right)) => {
+            Numeric::parse(left)?.cmp(&Numeric::parse(right)?)
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(match op {
+        Comparison::Eq => order.is_eq(),
+        Comparison::Ne => order.is_ne(),
+        Comparison::Lt => order.is_lt(),
+        Comparison::Le => order.is_le(),
+        Comparison::Gt => order.is_gt(),
+        Comparison::Ge => order.is_ge(),
+    }))
+}

@@ -1,0 +1,82 @@
+//! What `json_to_record` and its like are made of: [`crate::sql`] takes the fields of a row one by one.
+
+use basalt_base::SqlResult;
+use basalt_types::Datum;
+use basalt_types::json::unescaped;
+
+use super::super::{invalid_parameter, text};
+use super::{BOOL, JSON, JSONS, TEXT, array_of, extract};
+use crate::function::{ANY_ARRAY, Function, row};
+
+// The first three have no name in PostgreSQL.
+#[rustfmt::skip]
+pub(super) static ROWS: &[Function] = &[
+    row(16_374, "json_record_row", &[JSON, TEXT], JSON, |a, _| record(text(a, 0)?)),
+    row(16_375, "json_record_rows", &[JSON, TEXT], JSONS, |a, _| records(text(a, 0)?, text(a, 1)?)),
+    row(16_376, "json_array_literal", &[JSON, TEXT], TEXT, |a, _| array_literal(text(a, 0)?, text(a, 1)?)),
+    row(3155, "row_to_json", &[JSON], JSON, |a, _| Ok(a[0].clone())),
+    row(3156, "row_to_json", &[JSON, BOOL], JSON, |a, _| in_lines(a)),
+    row(3154, "array_to_json", &[ANY_ARRAY, BOOL], JSON, |a, _| in_lines(a)),
+];
+
+fn record(json: &str) -> SqlResult<Datum> {
+    match extract::kind(json) {
+        "object" => Ok(Datum::text(json)),
+        "array" => Err(invalid_parameter("cannot call populate_composite on an array")),
+        _ => Err(invalid_parameter("cannot call populate_composite on a scalar")),
+    }
+}
+
+fn records(json: &str, function: &str) -> SqlResult<Datum> {
+    let Some(rows) = extract::elements(json)? else {
+        let what = if extract::kind(json) == "object" { "an object" } else { "a scalar" };
+        return Err(invalid_parameter(format!("cannot call {function} on {what}")));
+    };
+    array_of(rows, |row| match extract::kind(row) {
+        "object" => Ok(Datum::text(row)),
+        _ => {
+            let message = format!("argument of {function} must be an array of objects");
+            Err(invalid_parameter(message))
+        }
+    })
+}
+
+/// A field's value as the text of an array: `{1,2}` for `[1, 2]`; a string is one already.
+fn array_literal(json: &str, key: &str) -> SqlResult<Datum> {
+    let Some(value) = extract::field(json, key)? else { return Ok(Datum::Null) };
+    let Some(elements) = extract::elements(value)? else { return super::as_text(Some(value)) };
+    let mut out = String::from("{");
+    for (at, element) in elements.into_iter().enumerate() {
+        out.push_str(if at == 0 { "" } else { "," });
+        let text = match element {
+            "null" => {
+                out.push_str("NULL");
+                continue;
+            }
+            string if string.starts_with('"') => unescaped(string)?,
+            other => other.to_owned(),
+        };
+        out.push('"');
+        out.push_str(&text.replace('\\', "\\\\").replace('"', "\\\""));
+        out.push('"');
+    }
+    out.push('}');
+    Ok(Datum::text(out))
+}
+
+/// JSON with each part of its first level on a line, if the second argument says so.
+fn in_lines(args: &[Datum]) -> SqlResult<Datum> {
+    let json = text(args, 0)?;
+    if args[1] != Datum::Bool(true) {
+        return Ok(args[0].clone());
+    }
+    Ok(Datum::text(match (extract::fields(json)?, extract::elements(json)?) {
+        (Some(fields), _) => {
+            let fields: Vec<String> =
+                fields.into_iter().map(|(key, value)| format!("{key}:{value}")).collect();
+            format!("{{{}}}", fields.join(",\n "))
+        }
+        (_, Some(elements)) => format!("[{}]", elements.join(",\n ")),
+        _ => json.to_owned(),
+    }))
+}

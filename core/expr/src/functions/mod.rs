@@ -1,0 +1,183 @@
+//! The functions, by what they work on: each module holds its rows of the table and their bodies.
+
+mod array;
+mod catalog;
+pub mod domain;
+mod encode;
+mod format;
+mod formatting;
+mod hash;
+mod inet;
+pub mod json;
+mod math;
+pub mod range;
+pub mod record;
+mod regexp;
+mod series;
+mod session;
+mod size;
+mod text;
+mod time;
+mod trigonometry;
+pub mod unsupported;
+
+pub(super) use array::ARRAY_TO_STRING;
+pub(super) use encode::BOOL_OUTPUT;
+pub(super) use regexp::{REGEX_SUBSTRING, SIMILAR_SUBSTRING, SIMILAR_TO_ESCAPE};
+pub(super) use size::COLUMN_SIZE;
+pub(super) use text::{lower, upper};
+
+use basalt_base::{SqlError, SqlResult, SqlState, limits};
+use basalt_types::datetime::{Interval, TimeTz};
+use basalt_types::{Array, Datum, Numeric};
+
+use super::function::Function;
+
+/// Every row of the table of functions.
+pub(super) static TABLES: &[&[Function]] = &[
+    math::ROWS,
+    trigonometry::ROWS,
+    text::ROWS,
+    encode::ROWS,
+    time::ROWS,
+    time::arithmetic::ROWS,
+    time::zone::ROWS,
+    formatting::ROWS,
+    session::ROWS,
+    array::ROWS,
+    series::ROWS,
+    format::ROWS,
+    json::TABLES[0],
+    json::TABLES[1],
+    json::TABLES[2],
+    json::TABLES[3],
+    json::TABLES[4],
+    json::TABLES[5],
+    regexp::ROWS,
+    catalog::ROWS,
+    domain::ROWS,
+    record::ROWS,
+    inet::ROWS,
+    range::INT4,
+    range::INT8,
+    range::NUMERIC,
+    range::DATE,
+    range::TIMESTAMP,
+    range::TIMESTAMPTZ,
+    hash::ROWS,
+    size::ROWS,
+];
+
+/// An argument of a representation that its declared type does not have: a broken invariant of
+/// ours.
+fn unexpected(args: &[Datum], at: usize) -> SqlError {
+    SqlError::internal(format!("argument {at} of a function is {:?}", args.get(at)))
+}
+
+/// An integer of any width, or an oid.
+fn integer(args: &[Datum], at: usize) -> SqlResult<i64> {
+    match args.get(at) {
+        Some(Datum::Int2(v)) => Ok(i64::from(*v)),
+        Some(Datum::Int4(v)) => Ok(i64::from(*v)),
+        Some(Datum::Int8(v)) => Ok(*v),
+        Some(Datum::Oid(v)) => Ok(i64::from(*v)),
+        _ => Err(unexpected(args, at)),
+    }
+}
+
+/// A float of either width.
+fn float(args: &[Datum], at: usize) -> SqlResult<f64> {
+    match args.get(at) {
+        Some(Datum::Float4(v)) => Ok(f64::from(*v)),
+        Some(Datum::Float8(v)) => Ok(*v),
+        _ => Err(unexpected(args, at)),
+    }
+}
+
+fn numeric(args: &[Datum], at: usize) -> SqlResult<&Numeric> {
+    match args.get(at) {
+        Some(Datum::Numeric(v)) => Ok(v),
+        _ => Err(unexpected(args, at)),
+    }
+}
+
+fn text(args: &[Datum], at: usize) -> SqlResult<&str> {
+    match args.get(at) {
+        Some(Datum::Text(v)) => Ok(v),
+        _ => Err(unexpected(args, at)),
+    }
+}
+
+fn bytes(args: &[Datum], at: usize) -> SqlResult<&[u8]> {
+    match args.get(at) {
+        Some(Datum::Bytea(v)) => Ok(v),
+        _ => Err(unexpected(args, at)),
+    }
+}
+
+fn date(args: &[Datum], at: usize) -> SqlResult<i32> {
+    match args.get(at) {
+        Some(Datum::Date(v)) => Ok(*v),
+        _ => Err(unexpected(args, at)),
+    }
+}
+
+fn timestamp(args: &[Datum], at: usize) -> SqlResult<i64> {
+    match args.get(at) {
+        Some(Datum::Timestamp(v)) => Ok(*v),
+        _ => Err(unexpected(args, at)),
+    }
+}
+
+fn time(args: &[Datum], at: usize) -> SqlResult<i64> {
+    match args.get(at) {
+        Some(Datum::Time(v)) => Ok(*v),
+        _ => Err(unexpected(args, at)),
+    }
+}
+
+fn timetz(args: &[Datum], at: usize) -> SqlResult<TimeTz> {
+    match args.get(at) {
+        Some(Datum::TimeTz(v)) => Ok(*v),
+        _ => Err(unexpected(args, at)),
+    }
+}
+
+fn interval(args: &[Datum], at: usize) -> SqlResult<Interval> {
+    match args.get(at) {
+        Some(Datum::Interval(v)) => Ok(*v),
+        _ => Err(unexpected(args, at)),
+    }
+}
+
+fn array(args: &[Datum], at: usize) -> SqlResult<&Array> {
+    match args.get(at) {
+        Some(Datum::Array(v)) => Ok(v),
+        _ => Err(unexpected(args, at)),
+    }
+}
+
+/// All elements, of whatever dimension.
+fn elements(args: &[Datum], at: usize) -> SqlResult<&[Datum]> {
+    array(args, at).map(|array| &**array)
+}
+
+/// A length as `integer`.
+fn count(length: usize) -> SqlResult<Datum> {
+    match i32::try_from(length) {
+        Ok(length) => Ok(Datum::Int4(length)),
+        Err(_) => Err(basalt_types::numeric::out_of_range("integer")),
+    }
+}
+
+/// Refuses a value that would be too large, before it is made.
+fn check_length(bytes: usize) -> SqlResult<()> {
+    if bytes > limits::VALUE_BYTES_MAX {
+        return Err(SqlError::new(SqlState::ProgramLimitExceeded, "requested length too large"));
+    }
+    Ok(())
+}
+
+fn invalid_parameter(message: impl Into<String>) -> SqlError {
+    SqlError::new(SqlState::InvalidParameterValue, message)
+}

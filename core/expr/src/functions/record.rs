@@ -1,0 +1,35 @@
+//! Rows as values: `ROW(1, 'a')`. A value of `record` is the text that its output function gives.
+
+use basalt_base::SqlResult;
+use basalt_types::{Datum, SqlType, composite};
+
+use super::{elements, integer, text};
+use crate::function::{Function, row};
+
+/// Makes a record of the texts of its fields.
+pub const RECORD_OF: &str = "record_of";
+
+/// A field of a value of a composite type, as text.
+pub const FIELD_OF: &str = "record_field";
+
+pub(super) static ROWS: &[Function] = &[
+    row(16_367, RECORD_OF, &[SqlType::TextArray], SqlType::Record, |a, _| record(a)),
+    row(16_423, FIELD_OF, &[SqlType::Record, SqlType::Int4], SqlType::Text, |a, _| {
+        let at = usize::try_from(integer(a, 1)?).unwrap_or(usize::MAX);
+        Ok(composite::field(text(a, 0)?, at).map_or(Datum::Null, Datum::text))
+    }),
+];
+
+fn record(args: &[Datum]) -> SqlResult<Datum> {
+    let mut text = String::from("(");
+    for (place, field) in elements(args, 0)?.iter().enumerate() {
+        if place > 0 {
+            text.push(',');
+        }
+        if let Datum::Text(field) = field {
+            composite::write_field(field, &mut text);
+        }
+    }
+    text.push(')');
+    Ok(Datum::text(text))
+}

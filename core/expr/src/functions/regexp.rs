@@ -1,0 +1,396 @@
+//! The functions of regular expressions, those behind `~` and `SIMILAR TO` among them.
+//!
+//! Patterns are compiled once for a statement ([`Patterns`](crate::expr::regex::Patterns)). Positions count characters
+//! from 1.
+
+use std::ops::ControlFlow;
+use std::rc::Rc;
+
+use basalt_base::SqlResult;
+use basalt_types::array::check_count;
+use basalt_types::{Datum, SqlType};
+
+use super::{check_length, count, integer, invalid_parameter, text};
+use crate::context::EvalContext;
+use crate::function::{Function, row};
+use crate::regex::{Flags, Matches, Regex, Span, similar_to_regex};
+
+const TEXT: SqlType = SqlType::Text;
+const NAME: SqlType = SqlType::Name;
+const BPCHAR: SqlType = SqlType::Bpchar;
+const BOOL: SqlType = SqlType::Bool;
+const INT4: SqlType = SqlType::Int4;
+const ARRAY: SqlType = SqlType::TextArray;
+
+/// The oid of `substring(text, regular expression)`.
+pub(crate) const REGEX_SUBSTRING: u32 = 2073;
+/// The oid of `substring(text, pattern, escape)`.
+pub(crate) const SIMILAR_SUBSTRING: u32 = 2074;
+/// The oid of `similar_to_escape(pattern, escape)`.
+pub(crate) const SIMILAR_TO_ESCAPE: u32 = 1986;
+
+#[rustfmt::skip]
+pub(super) static ROWS: &[Function] = &[
+    row(1254, "textregexeq", &[TEXT, TEXT], BOOL, |a, c| is_match(a, false, c)),
+    row(79, "nameregexeq", &[NAME, TEXT], BOOL, |a, c| is_match(a, false, c)),
+    row(1658, "bpcharregexeq", &[BPCHAR, TEXT], BOOL, |a, c| is_match(a, false, c)),
+    row(1256, "textregexne", &[TEXT, TEXT], BOOL, |a, c| is_match(a, false, c).map(negated)),
+    row(1252, "nameregexne", &[NAME, TEXT], BOOL, |a, c| is_match(a, false, c).map(negated)),
+    row(1659, "bpcharregexne", &[BPCHAR, TEXT], BOOL, |a, c| is_match(a, false, c).map(negated)),
+    row(1238, "texticregexeq", &[TEXT, TEXT], BOOL, |a, c| is_match(a, true, c)),
+    row(1240, "nameicregexeq", &[NAME, TEXT], BOOL, |a, c| is_match(a, true, c)),
+    row(1656, "bpcharicregexeq", &[BPCHAR, TEXT], BOOL, |a, c| is_match(a, true, c)),
+    row(1239, "texticregexne", &[TEXT, TEXT], BOOL, |a, c| is_match(a, true, c).map(negated)),
+    row(1241, "nameicregexne", &[NAME, TEXT], BOOL, |a, c| is_match(a, true, c).map(negated)),
+    row(1657, "bpcharicregexne", &[BPCHAR, TEXT], BOOL, |a, c| is_match(a, true, c).map(negated)),
+    row(6263, "regexp_like", &[TEXT, TEXT], BOOL, |a, c| is_match(a, false, c)),
+    row(6264, "regexp_like", &[TEXT, TEXT, TEXT], BOOL, regexp_like),
+    row(3396, "regexp_match", &[TEXT, TEXT], ARRAY, regexp_match),
+    row(3397, "regexp_match", &[TEXT, TEXT, TEXT], ARRAY, regexp_match),
+    row(2767, "regexp_split_to_array", &[TEXT, TEXT], ARRAY, regexp_split),
+    row(2768, "regexp_split_to_array", &[TEXT, TEXT, TEXT], ARRAY, regexp_split),
+    // Of these the array holds the rows of the set.
+    row(2763, "regexp_matches", &[TEXT, TEXT], ARRAY, regexp_matches),
+    row(2764, "regexp_matches", &[TEXT, TEXT, TEXT], ARRAY, regexp_matches),
+    row(2765, "regexp_split_to_table", &[TEXT, TEXT], ARRAY, regexp_split),
+    row(2766, "regexp_split_to_table", &[TEXT, TEXT, TEXT], ARRAY, regexp_split),
+    row(2284, "regexp_replace", &[TEXT, TEXT, TEXT], TEXT, |a, c| replace(a, 1, 1, Flags::default(), c)),
+    row(2285, "regexp_replace", &[TEXT, TEXT, TEXT, TEXT], TEXT, regexp_replace_flags),
+    row(6253, "regexp_replace", &[TEXT, TEXT, TEXT, INT4], TEXT, regexp_replace_from),
+    row(6252, "regexp_replace", &[TEXT, TEXT, TEXT, INT4, INT4], TEXT, regexp_replace_from),
+    row(6251, "regexp_replace", &[TEXT, TEXT, TEXT, INT4, INT4, TEXT], TEXT, regexp_replace_from),
+    row(6254, "regexp_count", &[TEXT, TEXT], INT4, regexp_count),
+    row(6255, "regexp_count", &[TEXT, TEXT, INT4], INT4, regexp_count),
+    row(6256, "regexp_count", &[TEXT, TEXT, INT4, TEXT], INT4, regexp_count),
+    row(6257, "regexp_instr", &[TEXT, TEXT], INT4, regexp_instr),
+    row(6258, "regexp_instr", &[TEXT, TEXT, INT4], INT4, regexp_instr),
+    row(6259, "regexp_instr", &[TEXT, TEXT, INT4, INT4], INT4, regexp_instr),
+    row(6260, "regexp_instr", &[TEXT, TEXT, INT4, INT4, INT4], INT4, regexp_instr),
+    row(6261, "regexp_instr", &[TEXT, TEXT, INT4, INT4, INT4, TEXT], INT4, regexp_instr),
+    row(6262, "regexp_instr", &[TEXT, TEXT, INT4, INT4, INT4, TEXT, INT4], INT4, regexp_instr),
+    row(6265, "regexp_substr", &[TEXT, TEXT], TEXT, regexp_substr),
+    row(6266, "regexp_substr", &[TEXT, TEXT, INT4], TEXT, regexp_substr),
+    row(6267, "regexp_substr", &[TEXT, TEXT, INT4, INT4], TEXT, regexp_substr),
+    row(6268, "regexp_substr", &[TEXT, TEXT, INT4, INT4, TEXT], TEXT, regexp_substr),
+    row(6269, "regexp_substr", &[TEXT, TEXT, INT4, INT4, TEXT, INT4], TEXT, regexp_substr),
+    row(REGEX_SUBSTRING, "substring", &[TEXT, TEXT], TEXT, |a, c| substring(text(a, 0)?, text(a, 1)?, c)),
+    row(SIMILAR_SUBSTRING, "substring", &[TEXT, TEXT, TEXT], TEXT, |a, c| {
+        substring(text(a, 0)?, &similar_to_regex(text(a, 1)?, text(a, 2)?)?, c)
+    }),
+    row(1987, "similar_to_escape", &[TEXT], TEXT, |a, _| similar_to_regex(text(a, 0)?, "\\").map(Datum::text)),
+    row(SIMILAR_TO_ESCAPE, "similar_to_escape", &[TEXT, TEXT], TEXT, |a, _| similar_to_regex(text(a, 0)?, text(a, 1)?).map(Datum::text)),
+];
+
+fn negated(value: Datum) -> Datum {
+    match value {
+        Datum::Bool(value) => Datum::Bool(!value),
+        other => other,
+    }
+}
+
+fn is_match(args: &[Datum], case_insensitive: bool, context: &EvalContext) -> SqlResult<Datum> {
+    let flags = Flags { case_insensitive, ..Flags::default() };
+    let regex = context.patterns.get(text(args, 1)?, flags)?;
+    regex.is_match(text(args, 0)?, context.work).map(Datum::Bool)
+}
+
+/// The flags of a list of letters, and whether `g` was among them. 22023 for another letter.
+fn parse_flags(letters: &str) -> SqlResult<(Flags, bool)> {
+    let (mut flags, mut is_global) = (Flags::default(), false);
+    for (at, letter) in letters.char_indices() {
+        if letter == 'g' {
+            is_global = true;
+        } else if !flags.set(letter)? {
+            let rest = &letters[at..at + letter.len_utf8()];
+            return Err(invalid_parameter(format!(
+                "invalid regular expression option: \"{rest}\""
+            )));
+        }
+    }
+    Ok((flags, is_global))
+}
+
+/// The flags in an argument that may be left out, for a function that has no use for `g`.
+fn flags_at(args: &[Datum], at: usize, function: &str) -> SqlResult<Flags> {
+    if args.len() <= at {
+        return Ok(Flags::default());
+    }
+    match parse_flags(text(args, at)?)? {
+        (flags, false) => Ok(flags),
+        (_, true) => {
+            let message = format!("{function}() does not support the \"global\" option");
+            let error = invalid_parameter(message);
+            Err(match function {
+                "regexp_match" => error.with_hint("Use the regexp_matches function instead."),
+                _ => error,
+            })
+        }
+    }
+}
+
+/// An integer argument with a least value, and what it is where it is left out.
+fn number_at(args: &[Datum], at: usize, name: &str, least: i64, default: i64) -> SqlResult<usize> {
+    let value = if args.len() > at { integer(args, at)? } else { default };
+    match usize::try_from(value) {
+        Ok(number) if value >= least => Ok(number),
+        _ => Err(invalid_parameter(format!("invalid value for parameter \"{name}\": {value}"))),
+    }
+}
+
+/// The byte at which a character begins, counted from 1; `None` behind the end.
+fn byte_of(s: &str, position: usize) -> Option<usize> {
+    let ends = std::iter::once(s.len());
+    s.char_indices().map(|(at, _)| at).chain(ends).nth(position - 1)
+}
+
+/// Calls `visit` with each match from a byte on, until it breaks.
+fn each_match<'r>(
+    regex: &'r Regex,
+    s: &'r str,
+    from: usize,
+    context: &EvalContext,
+    mut visit: impl FnMut(&Matches<'r>, Span) -> SqlResult<ControlFlow<()>>,
+) -> SqlResult<()> {
+    let matches = regex.matches(s)?;
+    let mut from = from;
+    while let Some(found) = matches.next(from, context.work)? {
+        from = found.end;
+        let is_empty = found.is_empty();
+        if visit(&matches, found)?.is_break() {
+            break;
+        }
+        if is_empty {
+            // The same would be found again.
+            match s[from..].chars().next() {
+                Some(c) => from += c.len_utf8(),
+                None => break,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The `n`-th match from a byte on, counted from 1.
+fn nth_match<T>(
+    regex: &Regex,
+    s: &str,
+    from: usize,
+    n: usize,
+    context: &EvalContext,
+    of: impl Fn(&Matches<'_>, Span) -> SqlResult<T>,
+) -> SqlResult<Option<T>> {
+    let (mut left, mut result) = (n, None);
+    each_match(regex, s, from, context, |matches, found| {
+        left -= 1;
+        if left > 0 {
+            return Ok(ControlFlow::Continue(()));
+        }
+        result = Some(of(matches, found)?);
+        Ok(ControlFlow::Break(()))
+    })?;
+    Ok(result)
+}
+
+fn part(s: &str, span: Option<Span>) -> Datum {
+    span.map_or(Datum::Null, |span| Datum::text(&s[span]))
+}
+
+/// What the groups took, or the whole match where there are none.
+fn parts(
+    regex: &Regex,
+    matches: &Matches<'_>,
+    found: Span,
+    s: &str,
+    context: &EvalContext,
+) -> SqlResult<Datum> {
+    let groups = match regex.groups() {
+        0 => vec![Some(found)],
+        _ => matches.groups(&found, context.work)?,
+    };
+    Ok(Datum::Array(groups.into_iter().map(|span| part(s, span)).collect()))
+}
+
+fn regexp_like(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    let regex = context.patterns.get(text(args, 1)?, flags_at(args, 2, "regexp_like")?)?;
+    regex.is_match(text(args, 0)?, context.work).map(Datum::Bool)
+}
+
+fn regexp_match(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    let s = text(args, 0)?;
+    let regex = context.patterns.get(text(args, 1)?, flags_at(args, 2, "regexp_match")?)?;
+    let first =
+        nth_match(&regex, s, 0, 1, context, |m, found| parts(&regex, m, found, s, context))?;
+    Ok(first.unwrap_or(Datum::Null))
+}
+
+fn regexp_matches(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    let s = text(args, 0)?;
+    let letters = if args.len() > 2 { text(args, 2)? } else { "" };
+    let (flags, is_global) = parse_flags(letters)?;
+    let regex = context.patterns.get(text(args, 1)?, flags)?;
+    let mut rows = Vec::new();
+    each_match(&regex, s, 0, context, |matches, found| {
+        check_count(rows.len() + 1)?;
+        rows.push(parts(&regex, matches, found, s, context)?);
+        Ok(if is_global { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(Datum::Array(rows.into()))
+}
+
+fn regexp_split(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    let s = text(args, 0)?;
+    let flags = flags_at(args, 2, "regexp_split_to_array")?;
+    let regex = context.patterns.get(text(args, 1)?, flags)?;
+    let (mut pieces, mut start, mut last_end) = (Vec::new(), 0, 0);
+    each_match(&regex, s, 0, context, |_, found| {
+        // An empty match at either end or behind another match parts nothing.
+        if found.start < s.len() && found.end > last_end {
+            pieces.push(Datum::text(&s[start..found.start]));
+            start = found.end;
+        }
+        last_end = found.end;
+        Ok(ControlFlow::Continue(()))
+    })?;
+    pieces.push(Datum::text(&s[start..]));
+    check_count(pieces.len())?;
+    Ok(Datum::Array(pieces.into()))
+}
+
+fn regexp_replace_flags(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    let letters = text(args, 3)?;
+    let (flags, is_global) = parse_flags(letters).map_err(|error| {
+        let is_number = letters.starts_with(|c: char| c.is_ascii_digit());
+        let hint = "If you meant to use regexp_replace() with a start parameter, cast the fourth argument to integer explicitly.";
+        if is_number { error.with_hint(hint) } else { error }
+    })?;
+    replace(args, 1, usize::from(!is_global), flags, context)
+}
+
+fn regexp_replace_from(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    let start = number_at(args, 3, "start", 1, 1)?;
+    let n = number_at(args, 4, "n", 0, 1)?;
+    let flags = if args.len() > 5 { parse_flags(text(args, 5)?)?.0 } else { Flags::default() };
+    replace(args, start, n, flags, context)
+}
+
+/// Replaces the `n`-th match, or all for 0, from a character on.
+fn replace(
+    args: &[Datum],
+    start: usize,
+    n: usize,
+    flags: Flags,
+    context: &EvalContext,
+) -> SqlResult<Datum> {
+    let (s, template) = (text(args, 0)?, text(args, 2)?);
+    let regex = context.patterns.get(text(args, 1)?, flags)?;
+    let Some(from) = byte_of(s, start) else { return Ok(args[0].clone()) };
+    let wants_groups = template.contains('\\') && regex.groups() > 0;
+    let (mut result, mut copied, mut seen) = (String::new(), 0, 0);
+    each_match(&regex, s, from, context, |matches, found| {
+        seen += 1;
+        if n > 0 && seen != n {
+            return Ok(ControlFlow::Continue(()));
+        }
+        result.push_str(&s[copied..found.start]);
+        copied = found.end;
+        let groups = if wants_groups { matches.groups(&found, context.work)? } else { Vec::new() };
+        fill(template, s, found, &groups, &mut result);
+        check_length(result.len())?;
+        Ok(if n > 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    })?;
+    result.push_str(&s[copied..]);
+    Ok(Datum::text(result))
+}
+
+/// Appends a replacement: `\1` is a group, `\&` the match, `\\` a backslash.
+fn fill(template: &str, s: &str, found: Span, groups: &[Option<Span>], result: &mut String) {
+    let mut rest = template;
+    while let Some((before, after)) = rest.split_once('\\') {
+        result.push_str(before);
+        rest = after;
+        let Some(sign) = after.chars().next() else {
+            result.push('\\');
+            break;
+        };
+        match sign {
+            '1'..='9' => {
+                let number = sign as usize - '1' as usize;
+                if let Some(Some(span)) = groups.get(number) {
+                    result.push_str(&s[span.clone()]);
+                }
+            }
+            '&' => result.push_str(&s[found.clone()]),
+            '\\' => result.push('\\'),
+            _ => {
+                result.push('\\');
+                continue;
+            }
+        }
+        rest = &after[1..];
+    }
+    result.push_str(rest);
+}
+
+fn regexp_count(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    let s = text(args, 0)?;
+    let start = number_at(args, 2, "start", 1, 1)?;
+    let regex = context.patterns.get(text(args, 1)?, flags_at(args, 3, "regexp_count")?)?;
+    let Some(from) = byte_of(s, start) else { return Ok(Datum::Int4(0)) };
+    let mut found = 0;
+    each_match(&regex, s, from, context, |_, _| {
+        found += 1;
+        Ok(ControlFlow::Continue(()))
+    })?;
+    count(found)
+}
+
+/// The `n`-th match, or what a group took of it.
+fn nth_part(
+    args: &[Datum],
+    function: &str,
+    flags_index: usize,
+    context: &EvalContext,
+) -> SqlResult<Option<Span>> {
+    let s = text(args, 0)?;
+    let start = number_at(args, 2, "start", 1, 1)?;
+    let n = number_at(args, 3, "n", 1, 1)?;
+    let flags = flags_at(args, flags_index, function)?;
+    let group = number_at(args, flags_index + 1, "subexpr", 0, 0)?;
+    let regex: Rc<Regex> = context.patterns.get(text(args, 1)?, flags)?;
+    let Some(from) = byte_of(s, start).filter(|_| group <= regex.groups()) else { return Ok(None) };
+    let found = nth_match(&regex, s, from, n, context, |matches, found| match group {
+        0 => Ok(Some(found)),
+        group => Ok(matches.groups(&found, context.work)?.swap_remove(group - 1)),
+    })?;
+    Ok(found.flatten())
+}
+
+fn regexp_instr(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    let wants_end = match number_at(args, 4, "endoption", 0, 0)? {
+        0 => false,
+        1 => true,
+        other => {
+            let message = format!("invalid value for parameter \"endoption\": {other}");
+            return Err(invalid_parameter(message));
+        }
+    };
+    let Some(found) = nth_part(args, "regexp_instr", 5, context)? else {
+        return Ok(Datum::Int4(0));
+    };
+    let at = if wants_end { found.end } else { found.start };
+    count(text(args, 0)?[..at].chars().count() + 1)
+}
+
+fn regexp_substr(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    Ok(part(text(args, 0)?, nth_part(args, "regexp_substr", 4, context)?))
+}
+
+/// What the first group took of the first match, or the whole where there is none.
+fn substring(s: &str, pattern: &str, context: &EvalContext) -> SqlResult<Datum> {
+    let regex = context.patterns.get(pattern, Flags::default())?;
+    let found = nth_match(&regex, s, 0, 1, context, |matches, found| match regex.groups() {
+        0 => Ok(Some(found)),
+        _ => Ok(matches.groups(&found, context.work)?.swap_remove(0)),
+    })?;
+    Ok(part(s, found.flatten()))
+}

@@ -1,0 +1,107 @@
+//! Who asks, where, and what: the session's information functions, and random values.
+
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult};
+use basalt_types::{Datum, SqlType, typmod};
+
+use super::{integer, text};
+use crate::context::EvalContext;
+use crate::function::{ANY, Function, named, row};
+
+const TEXT: SqlType = SqlType::Text;
+const NAME: SqlType = SqlType::Name;
+const INT4: SqlType = SqlType::Int4;
+
+#[rustfmt::skip]
+pub(super) static ROWS: &[Function] = &[
+    row(89, "version", &[], TEXT, |_, c| Ok(Datum::Text(c.session.version.clone()))).stable(),
+    row(745, "current_user", &[], NAME, |_, c| Ok(Datum::Text(c.session.current_user.clone()))).stable(),
+    row(746, "session_user", &[], NAME, |_, c| Ok(Datum::Text(c.session.session_user.clone()))).stable(),
+    row(16_303, "user", &[], NAME, |_, c| Ok(Datum::Text(c.session.current_user.clone()))).stable(),
+    row(16_304, "current_role", &[], NAME, |_, c| Ok(Datum::Text(c.session.current_user.clone()))).stable(),
+    row(861, "current_database", &[], NAME, |_, c| Ok(Datum::Text(c.session.database.clone()))).stable(),
+    row(16_305, "current_catalog", &[], NAME, |_, c| Ok(Datum::Text(c.session.database.clone()))).stable(),
+    row(2026, "pg_backend_pid", &[], INT4, |_, c| Ok(Datum::Int4(c.session.backend_pid))).stable(),
+    row(1039, "getdatabaseencoding", &[], NAME, |_, _| Ok(Datum::text("UTF8"))).stable(),
+    row(1597, "pg_encoding_to_char", &[INT4], NAME, |a, _| Ok(Datum::text(encoding_name(integer(a, 0)?)))).stable(),
+    row(1264, "pg_char_to_encoding", &[NAME], INT4, |a, _| Ok(Datum::Int4(encoding_number(text(a, 0)?)))).stable(),
+    row(3432, "gen_random_uuid", &[], SqlType::Uuid, |_, c| random_uuid(c)).volatile(),
+    // Of PostgreSQL's extension uuid-ossp.
+    row(16_393, "uuid_generate_v4", &[], SqlType::Uuid, |_, c| random_uuid(c)).volatile(),
+    row(16_394, "uuid_nil", &[], SqlType::Uuid, |_, _| Ok(Datum::Uuid([0; 16]))),
+    row(1081, "format_type", &[SqlType::Oid, INT4], TEXT, format_type).sees_nulls().stable(),
+    row(1349, "oidvectortypes", &[SqlType::OidVector], TEXT, type_names).stable(),
+    // Transactions have no numbers that could run out.
+    row(1181, "age", &[SqlType::Xid], INT4, |_, _| Ok(Datum::Int4(0))).stable(),
+    // No table is a partition.
+    row(3425, "pg_partition_ancestors", &[SqlType::Oid], SqlType::OidArray, |_, _| Ok(Datum::Array([].into()))),
+    row(440, "num_nonnulls", &[ANY], INT4, |a, _| super::count(a.iter().filter(|v| !v.is_null()).count())).sees_nulls().variadic(),
+    row(438, "num_nulls", &[ANY], INT4, |a, _| super::count(a.iter().filter(|v| v.is_null()).count())).sees_nulls().variadic(),
+];
+
+/// Number 6 is UTF8 in PostgreSQL's list; no database here has another.
+fn encoding_name(encoding: i64) -> &'static str {
+    if encoding == 6 { "UTF8" } else { "" }
+}
+
+/// -1 for what is no encoding.
+fn encoding_number(name: &str) -> i32 {
+    let is_utf8 = ["UTF8", "UTF-8"].iter().any(|utf8| name.eq_ignore_ascii_case(utf8));
+    if is_utf8 { 6 } else { -1 }
+}
+
+/// Version 4: random but for the version and variant bits.
+fn random_uuid(context: &EvalContext) -> SqlResult<Datum> {
+    let Ok(mut rng) = context.rng.try_borrow_mut() else {
+        return Err(SqlError::internal("the random stream is in use"));
+    };
+    let mut uuid = [0; 16];
+    rng.fill(&mut uuid);
+    uuid[6] = uuid[6] & 0x0f | 0x40;
+    uuid[8] = uuid[8] & 0x3f | 0x80;
+    Ok(Datum::Uuid(uuid))
+}
+
+/// What the catalog calls a type that a user made.
+fn user_type(oid: u32, context: &EvalContext) -> SqlResult<Option<Arc<str>>> {
+    let (Some(catalog), Some(function)) = (context.catalog, named("regtypeout").next()) else {
+        return Ok(None);
+    };
+    match catalog.call(function, &[Datum::Oid(oid)])? {
+        Datum::Object { name, .. } if name.parse::<u32>().is_err() && oid != 0 => Ok(Some(name)),
+        _ => Ok(None),
+    }
+}
+
+/// `oidvectortypes(types)`: `integer, text`.
+fn type_names(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    let Datum::Array(types) = &args[0] else { return Ok(Datum::Null) };
+    let mut names = Vec::new();
+    for oid in types.iter() {
+        if let Datum::Text(name) = format_type(&[oid.clone(), Datum::Null], context)? {
+            names.push(name.to_string());
+        }
+    }
+    Ok(Datum::text(names.join(", ")))
+}
+
+fn format_type(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
+    if args[0].is_null() {
+        return Ok(Datum::Null);
+    }
+    let oid = u32::try_from(integer(args, 0)?).unwrap_or(0);
+    let given = if args[1].is_null() { None } else { Some(integer(args, 1)?) };
+    let Some(ty) = SqlType::from_oid(oid) else {
+        return Ok(Datum::text(match user_type(oid, context)? {
+            Some(name) => name,
+            None if oid == 0 => "-".into(),
+            None => "???".into(),
+        }));
+    };
+    let modifier = given.and_then(|m| i32::try_from(m).ok()).unwrap_or(-1);
+    // Without a modifier at all, `char` is shown by the name that means any length.
+    let plain = given.is_none() && ty == SqlType::Bpchar;
+    let shown = if plain { "character".to_owned() } else { typmod::format_type(ty, modifier) };
+    Ok(Datum::text(shown))
+}

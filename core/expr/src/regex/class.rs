@@ -1,0 +1,77 @@
+//! Sets of characters, as PostgreSQL has them with a UTF-8 locale.
+
+use std::sync::OnceLock;
+
+use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, HirKind};
+
+/// Classes that brackets have between colons, in the syntax of `regex-syntax`. A digit of another script is a letter;
+/// blanks that forbid a line break are none.
+const NAMED: &[(&str, &str)] = &[
+    ("alpha", r"[[\p{Alphabetic}\p{Nd}]--[0-9]]"),
+    ("digit", "[0-9]"),
+    ("alnum", r"[\p{Alphabetic}\p{Nd}]"),
+    ("upper", r"[\p{Uppercase}\p{Lt}]"),
+    ("lower", r"\p{Lowercase}"),
+    ("space", SPACE),
+    ("blank", r"[\t ]"),
+    ("punct", r"[[^\p{Cc}\p{Cn}\p{Z}\p{Alphabetic}\p{Nd}]\u{A0}\u{2007}\u{202F}]"),
+    ("cntrl", r"\p{Cc}"),
+    ("xdigit", "[0-9A-Fa-f]"),
+    ("print", r"[^\p{Cc}\p{Cn}\p{Zl}\p{Zp}]"),
+    ("graph", r"[[^\p{Cc}\p{Cn}\p{Z}]\u{A0}\u{2007}\u{202F}]"),
+    ("word", r"[\p{Alphabetic}\p{Nd}_]"),
+    ("ascii", r"[\x00-\x7F]"),
+];
+const SPACE: &str =
+    r"[\t-\r \u{1680}\u{2000}-\u{2006}\u{2008}-\u{200A}\u{2028}\u{2029}\u{205F}\u{3000}]";
+
+/// The class of this name, made when it is first used.
+pub fn named(name: &str) -> Option<ClassUnicode> {
+    static MADE: [OnceLock<ClassUnicode>; NAMED.len()] = [const { OnceLock::new() }; NAMED.len()];
+    let at = NAMED.iter().position(|(known, _)| *known == name)?;
+    Some(MADE[at].get_or_init(|| written(NAMED[at].1)).clone())
+}
+
+fn written(pattern: &str) -> ClassUnicode {
+    let hir = regex_syntax::parse(pattern).expect("the table has valid classes");
+    match hir.into_kind() {
+        HirKind::Class(Class::Unicode(class)) => class,
+        other => panic!("{pattern} is {other:?}"),
+    }
+}
+
+pub fn of(low: char, high: char) -> ClassUnicode {
+    ClassUnicode::new([ClassUnicodeRange::new(low, high)])
+}
+
+/// Adds the other case of every character: of single ones as `lower` and `upper` have it, of ranges by Unicode's
+/// folding.
+pub fn any_case(mut class: ClassUnicode) -> ClassUnicode {
+    let singles: Vec<char> =
+        class.ranges().iter().filter(|range| range.len() == 1).map(|range| range.start()).collect();
+    if singles.len() == class.ranges().len() {
+        for c in singles {
+            let text = c.encode_utf8(&mut [0; 4]).to_owned();
+            let (lower, upper) = (crate::functions::lower(&text), crate::functions::upper(&text));
+            for other in lower.chars().chain(upper.chars()) {
+                class.push(ClassUnicodeRange::new(other, other));
+            }
+        }
+        return class;
+    }
+    class.case_fold_simple();
+    class
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_named_class_is_one() {
+        for (name, _) in NAMED {
+            assert!(!named(name).unwrap().ranges().is_empty(), "{name}");
+        }
+        assert!(named("foo").is_none());
+    }
+}

@@ -1,0 +1,300 @@
+//! Where parts of a pattern may begin and end: sets of NFA states stepped over a text.
+//!
+//! ```text
+//!   part b+ of a text "abbc", from position 1:   forward ends {2, 3}
+//!   the same, to positions {3}:                  backward starts {1, 2}
+//! ```
+
+use std::cell::OnceCell;
+use std::rc::Rc;
+
+use basalt_base::{SqlError, SqlResult};
+use regex_automata::nfa::thompson::{Compiler, Config, NFA, State, WhichCaptures};
+use regex_automata::util::primitives::StateID;
+
+use super::parse::{Around, MARKS, Node};
+use super::{Span, too_complex};
+use crate::budget::Work;
+
+/// Bytes of an automaton. One that reads `\w` backward takes 38 KB.
+pub const AUTOMATON_BYTES_MAX: usize = 8 << 20;
+
+/// A text, and the places in it where each lookaround of the pattern holds.
+#[derive(Clone, Copy)]
+pub struct Text<'t> {
+    pub string: &'t str,
+    pub arounds: &'t [Positions],
+}
+
+impl Text<'_> {
+    /// The places where a lookaround holds, which may have those in it that are known already.
+    ///
+    /// Errors: 54000 where that takes too many steps.
+    pub fn places_of(self, around: &LookAround, work: &Work) -> SqlResult<Positions> {
+        let whole = 0..self.string.len();
+        let mut all = Positions::none_of(&whole, work)?;
+        (0..=whole.end).for_each(|at| all.insert(at));
+        let automaton = around.automata.of(around.direction)?;
+        let found = automaton.reach(self, &whole, &all, work)?;
+        if !around.is_negated {
+            return Ok(found);
+        }
+        let mut others = Positions::none_of(&whole, work)?;
+        (0..=whole.end).filter(|at| !found.contains(*at)).for_each(|at| others.insert(at));
+        Ok(others)
+    }
+}
+
+/// A lookaround: what it looks for ends where it holds if it looks behind, and begins there if ahead.
+#[derive(Debug)]
+pub struct LookAround {
+    automata: Automata,
+    direction: Direction,
+    is_negated: bool,
+}
+
+impl LookAround {
+    pub fn new(node: &Rc<Node>, around: &Around) -> LookAround {
+        let direction = if around.is_behind { Direction::Forward } else { Direction::Backward };
+        LookAround { automata: Automata::new(node), direction, is_negated: around.is_negated }
+    }
+}
+
+/// Places between the bytes of a part of a text.
+#[derive(Clone, Debug)]
+pub struct Positions {
+    first: usize,
+    bits: Vec<u64>,
+}
+
+impl Positions {
+    /// None of the places from the start of a span to its end.
+    pub fn none_of(span: &Span, work: &Work) -> SqlResult<Positions> {
+        work.spend(span.len() as u64 / 8)?;
+        Ok(Positions { first: span.start, bits: vec![0; span.len() / 64 + 1] })
+    }
+
+    pub fn only(at: usize) -> Positions {
+        Positions { first: at, bits: vec![1] }
+    }
+
+    pub fn insert(&mut self, at: usize) {
+        let at = at - self.first;
+        self.bits[at / 64] |= 1 << (at % 64);
+    }
+
+    pub fn contains(&self, at: usize) -> bool {
+        let Some(at) = at.checked_sub(self.first) else { return false };
+        self.bits.get(at / 64).is_some_and(|bits| bits >> (at % 64) & 1 == 1)
+    }
+
+    /// Adds those of another set, which are among the places of this one.
+    pub fn add(&mut self, other: &Positions) {
+        other.iter().for_each(|at| self.insert(at));
+    }
+
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = usize> {
+        let first = self.first;
+        let words = self.bits.iter().enumerate();
+        words.filter(|(_, bits)| **bits != 0).flat_map(move |(word, bits)| {
+            let set = (0..64).filter(move |bit| bits >> bit & 1 == 1);
+            set.map(move |bit| first + word * 64 + bit)
+        })
+    }
+}
+
+/// The direction in which an automaton reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Direction {
+    Forward,
+    Backward,
+}
+
+/// The automata of a part of a pattern, each made when it is first needed.
+#[derive(Debug)]
+pub struct Automata {
+    node: Rc<Node>,
+    forward: OnceCell<SqlResult<Automaton>>,
+    backward: OnceCell<SqlResult<Automaton>>,
+}
+
+impl Automata {
+    pub fn new(node: &Rc<Node>) -> Automata {
+        Automata { node: node.clone(), forward: OnceCell::new(), backward: OnceCell::new() }
+    }
+
+    pub fn of(&self, direction: Direction) -> SqlResult<&Automaton> {
+        let cell = match direction {
+            Direction::Forward => &self.forward,
+            Direction::Backward => &self.backward,
+        };
+        let made = cell.get_or_init(|| Automaton::new(&self.node, direction));
+        made.as_ref().map_err(SqlError::clone)
+    }
+}
+
+/// A part of a pattern, to be stepped over a text.
+#[derive(Debug)]
+pub struct Automaton {
+    nfa: NFA,
+    direction: Direction,
+}
+
+/// The automaton of a part. 2201B for one that would be too large.
+pub fn nfa(node: &Node, direction: Direction) -> SqlResult<NFA> {
+    let config = Config::new()
+        .which_captures(WhichCaptures::None)
+        .reverse(direction == Direction::Backward)
+        .nfa_size_limit(Some(AUTOMATON_BYTES_MAX));
+    Compiler::new().configure(config).build_from_hir(&node.hir()).map_err(|_| too_complex())
+}
+
+impl Automaton {
+    pub fn new(node: &Node, direction: Direction) -> SqlResult<Automaton> {
+        Ok(Automaton { nfa: nfa(node, direction)?, direction })
+    }
+
+    /// The places within a span where the part ends that began at one of `from`; backward, those where it begins
+    /// that ends there.
+    ///
+    /// Errors: 54000 where that takes too many steps.
+    pub fn reach(
+        &self,
+        text: Text<'_>,
+        span: &Span,
+        from: &Positions,
+        work: &Work,
+    ) -> SqlResult<Positions> {
+        let mut found = Positions::none_of(span, work)?;
+        let last = match self.direction {
+            Direction::Forward => from.iter().next_back(),
+            Direction::Backward => from.iter().next(),
+        };
+        self.run(text, span, (&|at| from.contains(at), last), work, &mut |at| {
+            found.insert(at);
+            true
+        })?;
+        Ok(found)
+    }
+
+    /// Whether the part matches anywhere in a text.
+    pub fn is_anywhere(&self, text: Text<'_>, work: &Work) -> SqlResult<bool> {
+        let mut found = false;
+        self.run(text, &(0..text.string.len()), (&|_| true, None), work, &mut |_| {
+            found = true;
+            false
+        })?;
+        Ok(found)
+    }
+
+    /// Calls `found` with each place in turn, until it says false. No match begins behind `last`, if that is known.
+    fn run(
+        &self,
+        text: Text<'_>,
+        span: &Span,
+        (begins, last): (&dyn Fn(usize) -> bool, Option<usize>),
+        work: &Work,
+        found: &mut dyn FnMut(usize) -> bool,
+    ) -> SqlResult<()> {
+        work.spend(self.nfa.states().len() as u64)?;
+        let bytes = text.string.as_bytes();
+        let (mut now, mut next) = (States::new(&self.nfa), States::new(&self.nfa));
+        let mut may_begin = true;
+        for passed in 0..=span.len() {
+            let (at, byte) = match self.direction {
+                Direction::Forward => (span.start + passed, span.start + passed),
+                Direction::Backward => (span.end - passed, (span.end - passed).wrapping_sub(1)),
+            };
+            if begins(at) {
+                self.enter(self.nfa.start_anchored(), text, at, &mut now);
+            }
+            work.spend(now.list.len() as u64 + 1)?;
+            may_begin &= last != Some(at);
+            let is_over = passed == span.len() || !may_begin && now.list.is_empty();
+            if now.is_match && !found(at) || is_over {
+                break;
+            }
+            next.clear();
+            let after = if self.direction == Direction::Forward { at + 1 } else { at - 1 };
+            for k in 0..now.list.len() {
+                let target = match self.nfa.state(now.list[k]) {
+                    State::ByteRange { trans } if trans.matches_byte(bytes[byte]) => trans.next,
+                    State::Sparse(sparse) => match sparse.matches_byte(bytes[byte]) {
+                        Some(target) => target,
+                        None => continue,
+                    },
+                    State::Dense(dense) => match dense.matches_byte(bytes[byte]) {
+                        Some(target) => target,
+                        None => continue,
+                    },
+                    _ => continue,
+                };
+                self.enter(target, text, after, &mut next);
+            }
+            std::mem::swap(&mut now, &mut next);
+        }
+        Ok(())
+    }
+
+    /// Adds a state, and all it leads to without a byte.
+    fn enter(&self, state: StateID, text: Text<'_>, at: usize, states: &mut States) {
+        states.open.push(state);
+        while let Some(id) = states.open.pop() {
+            if !states.add(id) {
+                continue;
+            }
+            match self.nfa.state(id) {
+                State::Union { alternates } => states.open.extend(alternates.iter()),
+                State::BinaryUnion { alt1, alt2 } => states.open.extend([*alt1, *alt2]),
+                State::Capture { next, .. } => states.open.push(*next),
+                State::Match { .. } => states.is_match = true,
+                State::Look { look, next } => {
+                    // An automaton that reads backward has its ends the other way round.
+                    let backward = self.direction == Direction::Backward;
+                    let look = if backward { look.reversed() } else { *look };
+                    let around = MARKS.iter().position(|(_, mark)| *mark == look);
+                    let holds = match around.and_then(|nth| text.arounds.get(nth)) {
+                        Some(places) => places.contains(at),
+                        None => self.nfa.look_matcher().matches(look, text.string.as_bytes(), at),
+                    };
+                    if holds {
+                        states.open.push(*next);
+                    }
+                }
+                State::ByteRange { .. } | State::Sparse(_) | State::Dense(_) | State::Fail => {}
+            }
+        }
+    }
+}
+
+/// A set of states, in the order they were added.
+struct States {
+    list: Vec<StateID>,
+    present: Vec<bool>,
+    /// States still to be entered.
+    open: Vec<StateID>,
+    is_match: bool,
+}
+
+impl States {
+    fn new(nfa: &NFA) -> States {
+        let present = vec![false; nfa.states().len()];
+        States { list: Vec::new(), present, open: Vec::new(), is_match: false }
+    }
+
+    fn clear(&mut self) {
+        for id in self.list.drain(..) {
+            self.present[id.as_usize()] = false;
+        }
+        self.is_match = false;
+    }
+
+    /// False if it was there.
+    fn add(&mut self, id: StateID) -> bool {
+        if std::mem::replace(&mut self.present[id.as_usize()], true) {
+            return false;
+        }
+        self.list.push(id);
+        true
+    }
+}

@@ -1,0 +1,639 @@
+//! The syntax of PostgreSQL's advanced regular expressions (manual 9.7.3).
+
+use std::rc::Rc;
+
+use basalt_base::{SqlError, SqlResult};
+use regex_automata::util::look::Look as Place;
+use regex_syntax::hir::{Class, ClassUnicode, Hir, Look, Repetition};
+
+use super::class::{any_case, named, of};
+use super::{Flags, invalid, too_complex};
+
+/// Bytes of a pattern.
+const PATTERN_BYTES_MAX: usize = 1 << 20;
+/// Atoms, and ranges of their classes by the dozen.
+const SIZE_MAX: usize = 20_000;
+const RANGES_PER_SIZE: usize = 16;
+/// Nesting of groups.
+const DEPTH_MAX: usize = 100;
+/// PostgreSQL's bound on the code of a character.
+const CODE_MAX: u32 = 0x7fff_fffe;
+/// PostgreSQL's bound on `{m,n}`.
+const REPEAT_MAX: u32 = 255;
+
+/// How much a quantifier takes, if it has the choice.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Preference {
+    Longer,
+    Shorter,
+}
+
+/// A part of a pattern.
+#[derive(Clone, Debug)]
+pub enum Node {
+    /// One character of these.
+    Chars(ClassUnicode),
+    /// A place between two characters.
+    Look(Look),
+    /// A place where one of the [`Parsed::arounds`] holds.
+    Around(usize),
+    Sequence(Vec<Rc<Node>>),
+    Alternatives(Vec<Rc<Node>>),
+    /// Parentheses that keep what they took, counted from 0.
+    Group(usize, Rc<Node>),
+    /// The text that a group took, once more. Automata match `like` in its place, which accepts that text and others.
+    BackReference {
+        group: usize,
+        ignores_case: bool,
+        like: Rc<Node>,
+    },
+    /// `max` absent is any number; no preference is that of the node.
+    Repeat {
+        node: Rc<Node>,
+        min: u32,
+        max: Option<u32>,
+        prefers: Option<Preference>,
+    },
+}
+
+/// `(?=…)`, `(?!…)`, `(?<=…)` or `(?<!…)`: what begins at a place, or ends there, or does not.
+#[derive(Clone, Debug)]
+pub struct Around {
+    pub node: Rc<Node>,
+    pub is_behind: bool,
+    pub is_negated: bool,
+}
+
+/// Places that no pattern of PostgreSQL asks for, in the place of those that a lookaround finds: `regex-automata` has no
+/// others. Each as its parser and as its automata call it.
+pub const MARKS: [(Look, Place); 6] = [
+    (Look::StartCRLF, Place::StartCRLF),
+    (Look::EndCRLF, Place::EndCRLF),
+    (Look::WordStartHalfAscii, Place::WordStartHalfAscii),
+    (Look::WordEndHalfAscii, Place::WordEndHalfAscii),
+    (Look::WordStartHalfUnicode, Place::WordStartHalfUnicode),
+    (Look::WordEndHalfUnicode, Place::WordEndHalfUnicode),
+];
+
+/// What a pattern is read as.
+#[derive(Debug)]
+pub struct Parsed {
+    pub node: Rc<Node>,
+    /// How many parentheses capture.
+    pub groups: usize,
+    /// The lookarounds; inner ones come before those around them.
+    pub arounds: Vec<Around>,
+}
+
+impl Node {
+    /// The node as `regex-automata` takes it.
+    pub fn hir(&self) -> Hir {
+        let all = |nodes: &[Rc<Node>]| nodes.iter().map(|node| node.hir()).collect();
+        match self {
+            Node::Chars(class) => Hir::class(Class::Unicode(class.clone())),
+            Node::Look(look) => Hir::look(*look),
+            Node::Around(nth) => Hir::look(MARKS[*nth].0),
+            Node::Sequence(nodes) => Hir::concat(all(nodes)),
+            Node::Alternatives(nodes) => Hir::alternation(all(nodes)),
+            Node::Group(_, node) | Node::BackReference { like: node, .. } => node.hir(),
+            Node::Repeat { node, min, max, .. } => {
+                let (min, max, greedy, sub) = (*min, *max, true, Box::new(node.hir()));
+                Hir::repetition(Repetition { min, max, greedy, sub })
+            }
+        }
+    }
+
+    /// The pattern for texts that have no other characters than those of ASCII.
+    pub fn in_ascii(&self) -> Rc<Node> {
+        let all = |nodes: &[Rc<Node>]| nodes.iter().map(|node| node.in_ascii()).collect();
+        Rc::new(match self {
+            Node::Chars(class) => {
+                let mut class = class.clone();
+                class.intersect(&of('\0', '\x7f'));
+                Node::Chars(class)
+            }
+            Node::Look(look) => Node::Look(match look {
+                Look::WordUnicode => Look::WordAscii,
+                Look::WordUnicodeNegate => Look::WordAsciiNegate,
+                Look::WordStartUnicode => Look::WordStartAscii,
+                Look::WordEndUnicode => Look::WordEndAscii,
+                other => *other,
+            }),
+            Node::Around(nth) => Node::Around(*nth),
+            Node::Sequence(nodes) => Node::Sequence(all(nodes)),
+            Node::Alternatives(nodes) => Node::Alternatives(all(nodes)),
+            Node::Group(at, node) => Node::Group(*at, node.in_ascii()),
+            Node::BackReference { group, ignores_case, like } => {
+                let (group, ignores_case) = (*group, *ignores_case);
+                Node::BackReference { group, ignores_case, like: like.in_ascii() }
+            }
+            Node::Repeat { node, min, max, prefers } => {
+                Node::Repeat { node: node.in_ascii(), min: *min, max: *max, prefers: *prefers }
+            }
+        })
+    }
+
+    /// A pattern that matches, at any place, every text that this one matches at some place.
+    fn anywhere(&self) -> Rc<Node> {
+        let all = |nodes: &[Rc<Node>]| nodes.iter().map(|node| node.anywhere()).collect();
+        Rc::new(match self {
+            Node::Chars(class) => Node::Chars(class.clone()),
+            Node::Look(_) | Node::Around(_) => Node::Sequence(Vec::new()),
+            Node::Sequence(nodes) => Node::Sequence(all(nodes)),
+            Node::Alternatives(nodes) => Node::Alternatives(all(nodes)),
+            Node::Group(_, node) => return node.anywhere(),
+            // Any text: copies of copies would nest without a bound.
+            Node::BackReference { .. } => {
+                let node = Rc::new(Node::Chars(of('\0', char::MAX)));
+                Node::Repeat { node, min: 0, max: None, prefers: None }
+            }
+            Node::Repeat { node, min, max, prefers } => {
+                Node::Repeat { node: node.anywhere(), min: *min, max: *max, prefers: *prefers }
+            }
+        })
+    }
+}
+
+/// The parts of a pattern.
+pub fn parse(pattern: &str, flags: Flags) -> SqlResult<Parsed> {
+    if pattern.len() > PATTERN_BYTES_MAX {
+        return Err(too_complex());
+    }
+    let (pattern, flags) = directives(pattern, flags)?;
+    let chars = pattern.chars().collect();
+    let (groups, arounds) = (Vec::new(), Vec::new());
+    let mut parser = Parser { chars, at: 0, flags, size: 0, groups, arounds, in_around: false };
+    if flags.literal {
+        let mut nodes = Vec::new();
+        while let Some(c) = parser.next() {
+            nodes.push(parser.character(c)?);
+        }
+        return Ok(Parsed { node: Rc::new(Node::Sequence(nodes)), groups: 0, arounds: Vec::new() });
+    }
+    let node = parser.alternatives(0)?;
+    match parser.peek() {
+        None => Ok(Parsed { node, groups: parser.groups.len(), arounds: parser.arounds }),
+        Some(_) => Err(invalid("parentheses () not balanced")),
+    }
+}
+
+/// `***=`, `***:` and `(?flags)` in front of a pattern.
+fn directives(pattern: &str, mut flags: Flags) -> SqlResult<(&str, Flags)> {
+    if flags.literal {
+        return Ok((pattern, flags));
+    }
+    if let Some(literal) = pattern.strip_prefix("***=") {
+        flags.literal = true;
+        return Ok((literal, flags));
+    }
+    let pattern = pattern.strip_prefix("***:").unwrap_or(pattern);
+    let embedded = pattern
+        .strip_prefix("(?")
+        .filter(|rest| rest.starts_with(|c: char| c.is_ascii_alphabetic()));
+    let Some(rest) = embedded else { return Ok((pattern, flags)) };
+    let Some((letters, rest)) = rest.split_once(')') else {
+        return Err(invalid("invalid embedded option"));
+    };
+    for letter in letters.chars() {
+        if !flags.set(letter)? {
+            return Err(invalid("invalid embedded option"));
+        }
+    }
+    Ok((rest, flags))
+}
+
+impl Flags {
+    /// Applies a letter; false if there is no such flag. 0A000 for the other syntaxes.
+    pub fn set(&mut self, letter: char) -> SqlResult<bool> {
+        match letter {
+            'b' => return Err(SqlError::unsupported("a basic regular expression")),
+            'e' => return Err(SqlError::unsupported("an extended regular expression")),
+            'i' => self.case_insensitive = true,
+            'c' => self.case_insensitive = false,
+            'm' | 'n' => (self.newline_stops, self.newline_anchors) = (true, true),
+            'p' => (self.newline_stops, self.newline_anchors) = (true, false),
+            'w' => (self.newline_stops, self.newline_anchors) = (false, true),
+            's' => (self.newline_stops, self.newline_anchors) = (false, false),
+            'x' => self.expanded = true,
+            't' => self.expanded = false,
+            'q' => self.literal = true,
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+}
+
+struct Parser {
+    chars: Vec<char>,
+    at: usize,
+    flags: Flags,
+    /// See [`SIZE_MAX`].
+    size: usize,
+    /// The pattern and the size of each group; `None` until its parenthesis closes.
+    groups: Vec<Option<(Rc<Node>, usize)>>,
+    arounds: Vec<Around>,
+    /// Within a lookaround, where no parentheses capture.
+    in_around: bool,
+}
+
+/// What an escape stands for.
+enum Escape {
+    Char(char),
+    Class(ClassUnicode),
+    Look(Look),
+    /// The number of a group, counted from 0.
+    BackReference(usize),
+}
+
+impl Parser {
+    fn grow(&mut self, size: usize) -> SqlResult<()> {
+        self.size += size;
+        if self.size > SIZE_MAX { Err(too_complex()) } else { Ok(()) }
+    }
+
+    fn peek(&self) -> Option<char> {
+        self.chars.get(self.at).copied()
+    }
+
+    fn next(&mut self) -> Option<char> {
+        let c = self.peek();
+        self.at += usize::from(c.is_some());
+        c
+    }
+
+    fn accept(&mut self, text: &str) -> bool {
+        let found = text.chars().enumerate().all(|(k, c)| self.chars.get(self.at + k) == Some(&c));
+        self.at += if found { text.chars().count() } else { 0 };
+        found
+    }
+
+    /// Passes over comments, and white space that does not count.
+    fn skip(&mut self) -> SqlResult<()> {
+        loop {
+            if self.accept("(?#") {
+                while self.next().ok_or_else(|| invalid("parentheses () not balanced"))? != ')' {}
+                continue;
+            }
+            match self.peek() {
+                Some(c) if self.flags.expanded && c.is_ascii_whitespace() => self.at += 1,
+                Some('#') if self.flags.expanded => while self.next().is_some_and(|c| c != '\n') {},
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    fn alternatives(&mut self, depth: usize) -> SqlResult<Rc<Node>> {
+        if depth > DEPTH_MAX {
+            return Err(too_complex());
+        }
+        let mut branches = vec![self.sequence(depth)?];
+        while self.accept("|") {
+            self.grow(1)?;
+            branches.push(self.sequence(depth)?);
+        }
+        Ok(if branches.len() == 1 {
+            branches.remove(0)
+        } else {
+            Rc::new(Node::Alternatives(branches))
+        })
+    }
+
+    fn sequence(&mut self, depth: usize) -> SqlResult<Rc<Node>> {
+        let mut nodes = Vec::new();
+        loop {
+            self.skip()?;
+            match self.peek() {
+                None | Some('|' | ')') => return Ok(Rc::new(Node::Sequence(nodes))),
+                Some(_) => {}
+            }
+            let atom = self.atom(depth)?;
+            self.skip()?;
+            // A place is not repeated.
+            let is_place = matches!(*atom, Node::Look(_) | Node::Around(_));
+            nodes.push(if is_place { atom } else { self.quantified(atom)? });
+        }
+    }
+
+    fn atom(&mut self, depth: usize) -> SqlResult<Rc<Node>> {
+        self.grow(1)?;
+        let lines = self.flags.newline_anchors;
+        match self.next() {
+            Some('.') => {
+                let mut class = of('\0', char::MAX);
+                if self.flags.newline_stops {
+                    class.difference(&of('\n', '\n'));
+                }
+                Ok(Rc::new(Node::Chars(class)))
+            }
+            Some('^') => Ok(Rc::new(Node::Look(if lines { Look::StartLF } else { Look::Start }))),
+            Some('$') => Ok(Rc::new(Node::Look(if lines { Look::EndLF } else { Look::End }))),
+            Some('[') if self.accept("[:<:]]") => Ok(Rc::new(Node::Look(Look::WordStartUnicode))),
+            Some('[') if self.accept("[:>:]]") => Ok(Rc::new(Node::Look(Look::WordEndUnicode))),
+            Some('[') => {
+                let class = self.bracket()?;
+                self.class(class)
+            }
+            Some('(') => self.group(depth),
+            Some('*' | '+' | '?') => Err(invalid("quantifier operand invalid")),
+            Some('{') if self.peek().is_some_and(|c| c.is_ascii_digit()) => {
+                Err(invalid("quantifier operand invalid"))
+            }
+            Some('\\') => match self.escape()? {
+                Escape::Char(c) => self.character(c),
+                Escape::Class(class) => self.class(class),
+                Escape::Look(look) => Ok(Rc::new(Node::Look(look))),
+                Escape::BackReference(group) => self.back_reference(group),
+            },
+            Some(c) => self.character(c),
+            None => Err(invalid("invalid escape \\ sequence")),
+        }
+    }
+
+    fn group(&mut self, depth: usize) -> SqlResult<Rc<Node>> {
+        let mut number = None;
+        if self.accept("?") {
+            let signs = [("=", false), ("!", false), ("<=", true), ("<!", true)];
+            if let Some((sign, is_behind)) = signs.into_iter().find(|(sign, _)| self.accept(sign)) {
+                return self.around(is_behind, sign.ends_with('!'), depth);
+            }
+            if !self.accept(":") {
+                return Err(invalid("quantifier operand invalid"));
+            }
+        } else if !self.in_around {
+            number = Some(self.groups.len());
+            self.groups.push(None);
+        }
+        let size_before = self.size;
+        let inner = self.alternatives(depth + 1)?;
+        if !self.accept(")") {
+            return Err(invalid("parentheses () not balanced"));
+        }
+        let Some(number) = number else { return Ok(inner) };
+        self.groups[number] = Some((inner.clone(), self.size - size_before));
+        Ok(Rc::new(Node::Group(number, inner)))
+    }
+
+    fn back_reference(&mut self, group: usize) -> SqlResult<Rc<Node>> {
+        let closed = self.groups.get(group).cloned().flatten().filter(|_| !self.in_around);
+        let Some((node, size)) = closed else {
+            return Err(invalid("invalid backreference number"));
+        };
+        self.grow(size)?;
+        let ignores_case = self.flags.case_insensitive;
+        Ok(Rc::new(Node::BackReference { group, ignores_case, like: node.anywhere() }))
+    }
+
+    fn around(&mut self, is_behind: bool, is_negated: bool, depth: usize) -> SqlResult<Rc<Node>> {
+        let is_within = std::mem::replace(&mut self.in_around, true);
+        let node = self.alternatives(depth + 1)?;
+        self.in_around = is_within;
+        if !self.accept(")") {
+            return Err(invalid("parentheses () not balanced"));
+        }
+        if self.arounds.len() == MARKS.len() {
+            let what = format!("more than {} lookarounds in a regular expression", MARKS.len());
+            return Err(SqlError::unsupported(what));
+        }
+        self.arounds.push(Around { node, is_behind, is_negated });
+        Ok(Rc::new(Node::Around(self.arounds.len() - 1)))
+    }
+
+    fn character(&mut self, c: char) -> SqlResult<Rc<Node>> {
+        let class = of(c, c);
+        let class = if self.flags.case_insensitive { any_case(class) } else { class };
+        self.class(class)
+    }
+
+    fn class(&mut self, class: ClassUnicode) -> SqlResult<Rc<Node>> {
+        self.grow(class.ranges().len() / RANGES_PER_SIZE)?;
+        Ok(Rc::new(Node::Chars(class)))
+    }
+
+    fn escape(&mut self) -> SqlResult<Escape> {
+        let Some(c) = self.next() else { return Err(invalid("invalid escape \\ sequence")) };
+        let name = match c.to_ascii_lowercase() {
+            'd' => "digit",
+            's' => "space",
+            'w' => "word",
+            _ => "",
+        };
+        if let Some(mut class) = named(name) {
+            if c.is_ascii_uppercase() {
+                class.negate();
+            }
+            return Ok(Escape::Class(class));
+        }
+        Ok(match c {
+            'A' => Escape::Look(Look::Start),
+            'Z' => Escape::Look(Look::End),
+            'm' => Escape::Look(Look::WordStartUnicode),
+            'M' => Escape::Look(Look::WordEndUnicode),
+            'y' => Escape::Look(Look::WordUnicode),
+            'Y' => Escape::Look(Look::WordUnicodeNegate),
+            'a' => Escape::Char('\u{7}'),
+            'b' => Escape::Char('\u{8}'),
+            'B' => Escape::Char('\\'),
+            'e' => Escape::Char('\u{1b}'),
+            'f' => Escape::Char('\u{c}'),
+            'n' => Escape::Char('\n'),
+            'r' => Escape::Char('\r'),
+            't' => Escape::Char('\t'),
+            'v' => Escape::Char('\u{b}'),
+            'c' => match self.next() {
+                Some(c) => Escape::Char(char::from((u32::from(c) & 0x1f) as u8)),
+                None => return Err(invalid("invalid escape \\ sequence")),
+            },
+            'u' => Escape::Char(self.code(16, 4, 4)?),
+            'U' => Escape::Char(self.code(16, 8, 8)?),
+            'x' => Escape::Char(self.code(16, 1, 255)?),
+            '0'..='9' => self.number_escape()?,
+            c if c.is_ascii_alphanumeric() => return Err(invalid("invalid escape \\ sequence")),
+            c => Escape::Char(c),
+        })
+    }
+
+    /// `\1` is a back reference; so is a longer number, if there are that many groups; others are octal.
+    fn number_escape(&mut self) -> SqlResult<Escape> {
+        self.at -= 1;
+        let digits = self.chars[self.at..].iter().take_while(|c| c.is_ascii_digit()).take(255);
+        let number: String = digits.collect();
+        let refers = |group: &usize| number.len() == 1 || *group <= self.groups.len();
+        let group = number.parse::<usize>().ok().filter(refers);
+        if let Some(group) = group.filter(|_| !number.starts_with('0')) {
+            self.at += number.len();
+            return Ok(Escape::BackReference(group - 1));
+        }
+        let start = self.at;
+        let value = self.code(8, 1, 3)?;
+        if u32::from(value) <= 0xff {
+            return Ok(Escape::Char(value));
+        }
+        // One digit too many.
+        self.at = start;
+        self.code(8, 1, 2).map(Escape::Char)
+    }
+
+    /// A character by its number.
+    fn code(&mut self, radix: u32, least: usize, most: usize) -> SqlResult<char> {
+        let (mut value, mut count) = (0u32, 0);
+        while let Some(digit) = self.peek().and_then(|c| c.to_digit(radix)).filter(|_| count < most)
+        {
+            value = value.saturating_mul(radix).saturating_add(digit);
+            count += 1;
+            self.at += 1;
+        }
+        if count < least || value > CODE_MAX {
+            return Err(invalid("invalid escape \\ sequence"));
+        }
+        // A code that Unicode does not have is in no text, and this noncharacter hardly is.
+        Ok(char::from_u32(value).unwrap_or(char::MAX))
+    }
+
+    /// The atom with the quantifier behind it.
+    fn quantified(&mut self, node: Rc<Node>) -> SqlResult<Rc<Node>> {
+        let (min, max, is_fixed) = match self.peek() {
+            Some('*') => (0, None, false),
+            Some('+') => (1, None, false),
+            Some('?') => (0, Some(1), false),
+            Some('{') if self.chars.get(self.at + 1).is_some_and(char::is_ascii_digit) => {
+                self.at += 1;
+                let bounds = self.bounds()?;
+                // Behind the brace.
+                self.at -= 1;
+                bounds
+            }
+            _ => return Ok(node),
+        };
+        self.at += 1;
+        let prefers = if self.accept("?") { Preference::Shorter } else { Preference::Longer };
+        Ok(Rc::new(Node::Repeat { node, min, max, prefers: (!is_fixed).then_some(prefers) }))
+    }
+
+    /// `m}`, `m,}` or `m,n}`, and whether it was the first.
+    fn bounds(&mut self) -> SqlResult<(u32, Option<u32>, bool)> {
+        let min = self.number()?;
+        let (max, is_fixed) = match self.accept(",") {
+            false => (Some(min), true),
+            true if self.peek().is_some_and(|c| c.is_ascii_digit()) => {
+                (Some(self.number()?), false)
+            }
+            true => (None, false),
+        };
+        if !self.accept("}") {
+            let what = if self.peek().is_none() {
+                "braces {} not balanced"
+            } else {
+                "invalid repetition count(s)"
+            };
+            return Err(invalid(what));
+        }
+        if max.is_some_and(|max| max < min) {
+            return Err(invalid("invalid repetition count(s)"));
+        }
+        Ok((min, max, is_fixed))
+    }
+
+    fn number(&mut self) -> SqlResult<u32> {
+        let mut value = 0;
+        while let Some(digit) = self.peek().and_then(|c| c.to_digit(10)) {
+            value = value * 10 + digit;
+            self.at += 1;
+            if value > REPEAT_MAX {
+                return Err(invalid("invalid repetition count(s)"));
+            }
+        }
+        Ok(value)
+    }
+
+    /// A bracket expression, behind its `[`.
+    fn bracket(&mut self) -> SqlResult<ClassUnicode> {
+        let negated = self.accept("^");
+        let mut class = ClassUnicode::empty();
+        let mut first = true;
+        while first || !self.accept("]") {
+            self.grow(1)?;
+            let part = self.bracket_part(first)?;
+            class.union(&part);
+            first = false;
+        }
+        if self.flags.case_insensitive {
+            class = any_case(class);
+        }
+        if negated {
+            class.negate();
+            if self.flags.newline_stops {
+                class.difference(&of('\n', '\n'));
+            }
+        }
+        Ok(class)
+    }
+
+    fn bracket_part(&mut self, first: bool) -> SqlResult<ClassUnicode> {
+        if self.accept("[:") {
+            return self.named_class();
+        }
+        if self.accept("[=") {
+            let c = self.collating("=]")?;
+            return Ok(of(c, c));
+        }
+        if self.peek() == Some('-') && !first && self.chars.get(self.at + 1) != Some(&']') {
+            return Err(invalid("invalid character range"));
+        }
+        let low = match self.bracket_char()? {
+            Escape::Char(c) => c,
+            Escape::Class(class) => return Ok(class),
+            Escape::Look(_) | Escape::BackReference(_) => {
+                return Err(invalid("invalid escape \\ sequence"));
+            }
+        };
+        let is_range =
+            self.peek() == Some('-') && self.chars.get(self.at + 1).is_some_and(|c| *c != ']');
+        if !is_range {
+            return Ok(of(low, low));
+        }
+        self.at += 1;
+        match self.bracket_char()? {
+            Escape::Char(high) if low <= high => Ok(of(low, high)),
+            _ => Err(invalid("invalid character range")),
+        }
+    }
+
+    fn bracket_char(&mut self) -> SqlResult<Escape> {
+        if self.accept("[.") {
+            return self.collating(".]").map(Escape::Char);
+        }
+        match self.next() {
+            None => Err(invalid("brackets [] not balanced")),
+            Some('\\') => self.escape(),
+            Some(c) => Ok(Escape::Char(c)),
+        }
+    }
+
+    /// A collating element or equivalence class: a character is the only one of its own.
+    fn collating(&mut self, end: &str) -> SqlResult<char> {
+        match self.next() {
+            Some(c) if self.accept(end) => Ok(c),
+            Some(_) => Err(SqlError::unsupported("a collating element with a name")),
+            None => Err(invalid("brackets [] not balanced")),
+        }
+    }
+
+    fn named_class(&mut self) -> SqlResult<ClassUnicode> {
+        let start = self.at;
+        while self.peek().is_some_and(|c| c.is_ascii_alphabetic()) {
+            self.at += 1;
+        }
+        let name: String = self.chars[start..self.at].iter().collect();
+        if !self.accept(":]") {
+            let what = if self.peek().is_none() {
+                "brackets [] not balanced"
+            } else {
+                "invalid character class"
+            };
+            return Err(invalid(what));
+        }
+        let cased = self.flags.case_insensitive && ["upper", "lower"].contains(&name.as_str());
+        let class = named(if cased { "alpha" } else { &name });
+        class.ok_or_else(|| invalid("invalid character class"))
+    }
+}

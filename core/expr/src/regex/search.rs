@@ -1,0 +1,173 @@
+//! Whether and where a pattern matches, by lazy DFAs.
+
+use std::cell::{OnceCell, RefCell};
+
+use basalt_base::{SqlError, SqlResult};
+use regex_automata::hybrid::dfa::{Cache, Config, DFA};
+use regex_automata::hybrid::regex::{self, Regex};
+use regex_automata::nfa::thompson::NFA;
+use regex_automata::util::prefilter::Prefilter;
+use regex_automata::{Anchored, Input, MatchKind};
+
+use super::nfa::{Automata, Direction, Positions, Text, nfa};
+use super::parse::Node;
+use super::{Span, too_complex};
+use crate::budget::Work;
+
+/// Bytes of DFA states that are kept while a text is read.
+const CACHE_BYTES: usize = 1 << 20;
+/// A DFA that was emptied so often gives up where its states serve few bytes each.
+const CACHE_CLEARS: usize = 3;
+const BYTES_PER_STATE: usize = 10;
+
+/// The automata of a whole pattern.
+#[derive(Debug)]
+pub struct Search {
+    automata: Automata,
+    prefers_short: bool,
+    /// Whether the pattern looks around, which the DFAs below cannot.
+    looks_around: bool,
+    /// Finds where the leftmost match begins.
+    leftmost: Regex,
+    leftmost_cache: RefCell<regex::Cache>,
+    /// Finds where matches end that begin at a place.
+    ends: DFA,
+    ends_cache: RefCell<Cache>,
+}
+
+fn dfa(nfa: NFA, kind: MatchKind, prefilter: Option<Prefilter>) -> SqlResult<DFA> {
+    let config = Config::new()
+        .match_kind(kind)
+        .specialize_start_states(prefilter.is_some())
+        .prefilter(prefilter)
+        .unicode_word_boundary(true)
+        .cache_capacity(CACHE_BYTES)
+        .skip_cache_capacity_check(true)
+        .minimum_cache_clear_count(Some(CACHE_CLEARS))
+        .minimum_bytes_per_state(Some(BYTES_PER_STATE));
+    DFA::builder().configure(config).build_from_nfa(nfa).map_err(|_| too_complex())
+}
+
+impl Search {
+    /// 2201B for a pattern that is too complex.
+    pub fn new(
+        node: &std::rc::Rc<Node>,
+        prefers_short: bool,
+        looks_around: bool,
+    ) -> SqlResult<Search> {
+        let forward = nfa(node, Direction::Forward)?;
+        let backward = nfa(node, Direction::Backward)?;
+        let prefilter = Prefilter::from_hir_prefix(MatchKind::LeftmostFirst, &node.hir());
+        let first = dfa(forward.clone(), MatchKind::LeftmostFirst, prefilter)?;
+        let ends = dfa(forward, MatchKind::All, None)?;
+        let leftmost =
+            Regex::builder().build_from_dfas(first, dfa(backward, MatchKind::All, None)?);
+        Ok(Search {
+            automata: Automata::new(node),
+            prefers_short,
+            looks_around,
+            leftmost_cache: RefCell::new(leftmost.create_cache()),
+            leftmost,
+            ends_cache: RefCell::new(ends.create_cache()),
+            ends,
+        })
+    }
+
+    pub fn is_match(&self, text: Text<'_>, work: &Work) -> SqlResult<bool> {
+        work.spend(text.string.len() as u64 / 8)?;
+        let mut cache = self.leftmost_cache.borrow_mut();
+        let input = Input::new(text.string).earliest(true);
+        let dfa = Some(self.leftmost.forward()).filter(|_| !self.looks_around);
+        match dfa.map(|dfa| dfa.try_search_fwd(cache.forward_mut(), &input)) {
+            Some(Ok(found)) => Ok(found.is_some()),
+            _ => self.automata.of(Direction::Forward)?.is_anywhere(text, work),
+        }
+    }
+
+    /// The first match from `from` on. `starts` keeps where matches begin, if the DFAs gave up on that.
+    pub fn find(
+        &self,
+        text: Text<'_>,
+        from: usize,
+        starts: &OnceCell<Positions>,
+        work: &Work,
+    ) -> SqlResult<Option<Span>> {
+        let start = match starts.get() {
+            Some(starts) => starts.iter().find(|at| *at >= from),
+            None => match self.leftmost_start(text.string, from, work)? {
+                Ok(start) => start,
+                Err(GaveUp) => {
+                    let whole = 0..text.string.len();
+                    let mut ends = Positions::none_of(&whole, work)?;
+                    (0..=whole.end).for_each(|at| ends.insert(at));
+                    let backward = self.automata.of(Direction::Backward)?;
+                    let found = backward.reach(text, &whole, &ends, work)?;
+                    starts.get_or_init(|| found).iter().find(|at| *at >= from)
+                }
+            },
+        };
+        match start {
+            Some(start) => Ok(Some(start..self.end(text, start, work)?)),
+            None => Ok(None),
+        }
+    }
+
+    fn leftmost_start(
+        &self,
+        text: &str,
+        from: usize,
+        work: &Work,
+    ) -> SqlResult<Result<Option<usize>, GaveUp>> {
+        if self.looks_around {
+            return Ok(Err(GaveUp));
+        }
+        let mut cache = self.leftmost_cache.borrow_mut();
+        let before = Read::by(cache.forward());
+        let found = self.leftmost.try_search(&mut cache, &Input::new(text).range(from..));
+        work.spend(before.until(cache.forward()))?;
+        Ok(found.map(|found| found.map(|found| found.start())).map_err(|_| GaveUp))
+    }
+
+    fn end(&self, text: Text<'_>, start: usize, work: &Work) -> SqlResult<usize> {
+        let mut cache = self.ends_cache.borrow_mut();
+        let before = Read::by(&cache);
+        let input = Input::new(text.string).range(start..).anchored(Anchored::Yes);
+        let input = input.earliest(self.prefers_short);
+        let dfa = Some(&self.ends).filter(|_| !self.looks_around);
+        let found = dfa.map(|dfa| dfa.try_search_fwd(&mut cache, &input));
+        work.spend(before.until(&cache))?;
+        let end = match found {
+            Some(Ok(end)) => end.map(|end| end.offset()),
+            _ => {
+                let (rest, from) = (start..text.string.len(), Positions::only(start));
+                let forward = self.automata.of(Direction::Forward)?;
+                let ends = forward.reach(text, &rest, &from, work)?;
+                let mut ends = ends.iter();
+                if self.prefers_short { ends.next() } else { ends.next_back() }
+            }
+        };
+        end.ok_or_else(|| SqlError::internal("a match that begins and does not end"))
+    }
+}
+
+/// A DFA cannot look around, would have needed too many states, or met a word boundary beside a character that is not ASCII.
+struct GaveUp;
+
+/// How much a DFA had read at some time.
+struct Read {
+    bytes: usize,
+    clears: usize,
+}
+
+impl Read {
+    fn by(cache: &Cache) -> Read {
+        Read { bytes: cache.search_total_len(), clears: cache.clear_count() }
+    }
+
+    /// Steps of what was read since; a byte is less than one.
+    fn until(&self, cache: &Cache) -> u64 {
+        // Clearing a cache forgets what was read before.
+        let known = if self.clears == cache.clear_count() { self.bytes } else { 0 };
+        1 + cache.search_total_len().saturating_sub(known) as u64 / 8
+    }
+}

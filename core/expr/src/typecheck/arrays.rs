@@ -1,0 +1,170 @@
+//! Functions and operators over arrays of any type: `array_append`, `||`, `@>`, slices, ….
+//!
+//! Arrays and elements among the arguments are given one type in common, which is that of the result, too:
+//! `array_append(integer[], numeric)` gives `numeric[]`.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::SqlType;
+
+use super::json::untyped;
+use super::{CastContext, ExprBuilder, cast};
+use crate::tree::Expr;
+use crate::{function, overload};
+
+/// What an argument is.
+#[derive(Clone, Copy, PartialEq)]
+enum Part {
+    Array,
+    Element,
+    Number,
+    Numbers,
+}
+
+use Part::{Array, Element, Number, Numbers};
+
+/// A slice is a call of this function, with the first and the last subscript of each dimension.
+pub const SLICE: &str = "array_slice";
+/// What `SET a[1][2] = x` makes of the array, with all subscripts.
+pub const SET_ELEMENT: &str = "array_set_element";
+/// What `SET a[1:2] = b` makes of it, with the first and the last subscript of each dimension.
+pub const SET_SLICE: &str = "array_set_slice";
+/// In place of a first and of a last subscript that were left out.
+pub const BOUND_OMITTED: (i32, i32) = (i32::MIN, i32::MAX);
+
+const FUNCTIONS: &[(&str, &[Part])] = &[
+    ("array_append", &[Array, Element]),
+    ("array_prepend", &[Element, Array]),
+    ("array_cat", &[Array, Array]),
+    ("array_remove", &[Array, Element]),
+    ("array_replace", &[Array, Element, Element]),
+    ("array_position", &[Array, Element]),
+    ("array_position", &[Array, Element, Number]),
+    ("array_positions", &[Array, Element]),
+    ("trim_array", &[Array, Number]),
+    ("width_bucket", &[Element, Array]),
+    (SLICE, &[Array, Numbers, Numbers]),
+    (SET_ELEMENT, &[Array, Numbers, Element]),
+    (SET_SLICE, &[Array, Numbers, Numbers, Array]),
+];
+
+/// The function behind an operator between two arrays of one type.
+const COMPARISONS: [(&str, &str); 3] =
+    [("@>", "arraycontains"), ("<@", "arraycontained"), ("&&", "arrayoverlap")];
+
+fn is_array(ty: SqlType) -> bool {
+    ty.element().is_some() && !ty.is_vector()
+}
+
+impl ExprBuilder {
+    /// A call of a function over arrays; its arguments again for another function.
+    pub(super) fn array_call(
+        &mut self,
+        name: &str,
+        args: Vec<Expr>,
+    ) -> SqlResult<Result<Expr, Vec<Expr>>> {
+        let count = args.len();
+        if name == "array_fill" && (2..=3).contains(&count) {
+            return self.array_fill(args).map(Ok);
+        }
+        let known = FUNCTIONS.iter().find(|(known, parts)| *known == name && parts.len() == count);
+        let Some((_, parts)) = known else { return Ok(Err(args)) };
+        let given: Vec<SqlType> = args.iter().map(Expr::ty).collect();
+        let none = || overload::no_function(name, &given);
+        let mut elements = Vec::with_capacity(count);
+        for (part, ty) in parts.iter().zip(&given) {
+            match (part, ty.element()) {
+                (Number | Numbers, _) => {}
+                (_, _) if *ty == SqlType::Unknown => elements.push(SqlType::Unknown),
+                (Array, Some(element)) => elements.push(element),
+                (Array, None) => return Err(none()),
+                (Element, _) => elements.push(*ty),
+            }
+        }
+        // `anyarray` takes no untyped literal; what has an element with it is more lenient.
+        if !parts[1..].contains(&Element) && parts[1] == Number && given[0] == SqlType::Unknown {
+            return Err(untyped());
+        }
+        let common = overload::common_type(name, &elements).map_err(|_| none())?;
+        let array = common.array().ok_or_else(none)?;
+        let mut converted = Vec::with_capacity(count);
+        for (part, arg) in parts.iter().zip(args) {
+            let wanted = match part {
+                Array => array,
+                Element => common,
+                Number => SqlType::Int4,
+                Numbers => SqlType::Int4Array,
+            };
+            if !cast::can_coerce(arg.ty(), wanted, CastContext::Implicit) {
+                return Err(none());
+            }
+            converted.push(self.coerce(arg, wanted, -1, CastContext::Implicit)?);
+        }
+        self.array_function(name, converted).map(Ok)
+    }
+
+    fn array_fill(&mut self, args: Vec<Expr>) -> SqlResult<Expr> {
+        let mut args = args.into_iter();
+        let value = args.next().ok_or_else(|| SqlError::internal("array_fill of nothing"))?;
+        if value.ty() == SqlType::Unknown {
+            return Err(untyped());
+        }
+        let Some(ty) = value.ty().array() else {
+            let message =
+                format!("could not find array type for data type {}", value.ty().info().sql_name);
+            return Err(SqlError::new(SqlState::UndefinedObject, message));
+        };
+        let mut converted = vec![Expr::Array { elements: vec![value], ty }];
+        for numbers in args {
+            let ty = SqlType::Int4Array;
+            converted.push(self.coerce(numbers, ty, -1, CastContext::Implicit)?);
+        }
+        self.array_function("array_fill", converted)
+    }
+
+    fn array_function(&self, name: &str, args: Vec<Expr>) -> SqlResult<Expr> {
+        let mut named = function::named(name).filter(|function| function.args.len() == args.len());
+        match named.next() {
+            Some(function) => Ok(Expr::Call { function, args }),
+            None => Err(SqlError::internal(format!("function {name} is missing"))),
+        }
+    }
+
+    /// `left name right` where a side is an array and the operator is not a comparison; both sides again for another
+    /// operator.
+    pub(super) fn array_operator(
+        &mut self,
+        name: &str,
+        left: Expr,
+        right: Expr,
+    ) -> SqlResult<Result<Expr, (Expr, Expr)>> {
+        let types = [left.ty(), right.ty()];
+        let no_operator = |error: SqlError| match error.state {
+            SqlState::UndefinedFunction => overload::no_operator(name, Some(types[0]), types[1]),
+            _ => error,
+        };
+        if !types.iter().any(|ty| is_array(*ty)) {
+            return Ok(Err((left, right)));
+        }
+        if name == "||" {
+            // An untyped side is taken for what the other one is.
+            let is_element = |ty: SqlType| !is_array(ty) && ty != SqlType::Unknown;
+            let function = match types.map(is_element) {
+                [false, false] => "array_cat",
+                [true, _] => "array_prepend",
+                [_, true] => "array_append",
+            };
+            let call = self.array_call(function, vec![left, right]).map_err(no_operator)?;
+            return call.map(Ok).map_err(|_| SqlError::internal("a function over arrays"));
+        }
+        let Some((_, function)) = COMPARISONS.iter().find(|(operator, _)| *operator == name) else {
+            return Ok(Err((left, right)));
+        };
+        let ty = if is_array(types[0]) { types[0] } else { types[1] };
+        if types.iter().any(|side| *side != ty && *side != SqlType::Unknown) {
+            return Err(overload::no_operator(name, Some(types[0]), types[1]));
+        }
+        let left = self.coerce(left, ty, -1, CastContext::Implicit)?;
+        let right = self.coerce(right, ty, -1, CastContext::Implicit)?;
+        self.array_function(function, vec![left, right]).map(Ok)
+    }
+}

@@ -1,0 +1,161 @@
+//! Functions that make JSON of any value. A value does not know its type, so that it goes with it: see
+//! [`crate::expr::functions`], `json::make`.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::{Datum, SqlType};
+
+use super::{CastContext, ExprBuilder};
+use crate::aggregate::Aggregate;
+use crate::function::{self, Function};
+use crate::functions::json::{PAIR, RECORD, RECORD_TYPE, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE};
+use crate::tree::Expr;
+
+const ARRAY_TO_JSON: u32 = 3153;
+/// `array_to_json` with a second argument.
+const ARRAY_TO_LINES: u32 = 3154;
+const BUILD_ARRAY: [u32; 2] = [3198, 3271];
+const BUILD_OBJECT: [u32; 2] = [3200, 3273];
+const AGGREGATED_OBJECTS: [u32; 2] = [3197, 3270];
+const AGGREGATED_ARRAYS: [u32; 2] = [3175, 3267];
+
+/// Whether an expression is a row, as [`ExprBuilder::json_record`] makes it.
+fn is_record(expr: &Expr) -> bool {
+    match expr {
+        Expr::Call { function, .. } => function.oid == RECORD,
+        Expr::Case { arms, .. } => arms.first().is_some_and(|arm| is_record(&arm.then)),
+        _ => false,
+    }
+}
+
+/// 42804 for an argument that could be of any type.
+pub(crate) fn untyped() -> SqlError {
+    let message = "could not determine polymorphic type because input has type unknown";
+    SqlError::new(SqlState::DatatypeMismatch, message)
+}
+
+fn call(oid: u32, args: Vec<Expr>) -> SqlResult<Expr> {
+    match function::by_oid(oid) {
+        Some(function) => Ok(Expr::Call { function, args }),
+        None => Err(SqlError::internal(format!("function {oid} is missing"))),
+    }
+}
+
+impl ExprBuilder {
+    /// A call of a function that makes JSON of any values; its arguments again for another function.
+    pub(super) fn json_call(
+        &mut self,
+        function: &'static Function,
+        mut args: Vec<Expr>,
+    ) -> SqlResult<Result<Expr, Vec<Expr>>> {
+        let oid = function.oid;
+        if [TO_JSON, TO_JSONB, ARRAY_TO_JSON].contains(&oid) {
+            let value = args.swap_remove(0);
+            if value.ty() == SqlType::Unknown {
+                return Err(untyped());
+            }
+            return self.with_type(oid, value).map(Ok);
+        }
+        if oid == ARRAY_TO_LINES {
+            let lines =
+                self.coerce(args.swap_remove(1), SqlType::Bool, -1, CastContext::Implicit)?;
+            let json = self.with_type(ARRAY_TO_JSON, args.swap_remove(0))?;
+            return Ok(Ok(Expr::Call { function, args: vec![json, lines] }));
+        }
+        let is_object = BUILD_OBJECT.contains(&oid);
+        if !is_object && !BUILD_ARRAY.contains(&oid) {
+            return Ok(Err(args));
+        }
+        let mut parts = Vec::with_capacity(args.len());
+        for (at, arg) in args.into_iter().enumerate() {
+            parts.push(if is_object && at % 2 == 0 {
+                self.json_key(arg)?
+            } else {
+                self.with_type(TO_VALUE, arg)?
+            });
+        }
+        Ok(Ok(Expr::Call { function, args: parts }))
+    }
+
+    /// `value[subscript]`, where a number finds elements and fields alike.
+    pub(super) fn jsonb_subscript(&mut self, value: Expr, subscript: Expr) -> SqlResult<Expr> {
+        let step = self.jsonb_step(subscript)?;
+        let path = self.array(vec![step])?;
+        self.binary("#>", value, path)
+    }
+
+    /// A subscript of a `jsonb` as a step of a path.
+    pub fn jsonb_step(&mut self, subscript: Expr) -> SqlResult<Expr> {
+        let ty = subscript.ty();
+        let is_integer = matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
+        if ty != SqlType::Unknown && !is_integer && ty.info().category != 'S' {
+            let message = format!("subscript type {} is not supported", ty.info().sql_name);
+            return Err(SqlError::new(SqlState::DatatypeMismatch, message)
+                .with_hint("jsonb subscript must be coercible to either integer or text."));
+        }
+        self.coerce(subscript, SqlType::Text, -1, CastContext::Explicit)
+    }
+
+    fn with_type(&mut self, oid: u32, value: Expr) -> SqlResult<Expr> {
+        let value = match value.ty() {
+            SqlType::Enum(_) => self.coerce(value, SqlType::Text, -1, CastContext::Explicit)?,
+            SqlType::EnumArray(_) => {
+                self.coerce(value, SqlType::TextArray, -1, CastContext::Explicit)?
+            }
+            _ => self.output(value)?,
+        };
+        let ty = if is_record(&value) { RECORD_TYPE } else { value.ty().info().oid };
+        call(oid, vec![value, Expr::constant(Datum::Oid(ty), SqlType::Oid)])
+    }
+
+    fn json_key(&mut self, key: Expr) -> SqlResult<Expr> {
+        let ty = key.ty();
+        if ty.element().is_some() || matches!(ty, SqlType::Json | SqlType::Jsonb) {
+            let message = "key value must be scalar, not array, composite, or json";
+            return Err(SqlError::new(SqlState::InvalidParameterValue, message));
+        }
+        match ty {
+            // As JSON has it, not `t`.
+            SqlType::Bool => self.coerce(key, SqlType::Text, -1, CastContext::Explicit),
+            SqlType::Date | SqlType::Timestamp | SqlType::TimestampTz => {
+                let whole = Expr::constant(Datum::Array([].into()), SqlType::TextArray);
+                let value = self.with_type(TO_JSONB, key)?;
+                self.binary("#>>", value, whole)
+            }
+            _ => self.shown(key),
+        }
+    }
+
+    /// A row as the functions here take it: its columns with their names.
+    pub fn json_record(&mut self, columns: Vec<(String, Expr)>) -> SqlResult<Expr> {
+        let mut args = Vec::with_capacity(columns.len() * 2);
+        for (name, value) in columns {
+            args.push(Expr::constant(Datum::text(name), SqlType::Text));
+            args.push(self.with_type(TO_VALUE, value)?);
+        }
+        call(RECORD, args)
+    }
+
+    /// The arguments of `json_agg` and its like as the accumulator takes them: the text to join comes last. With
+    /// DISTINCT those that were given stand before it, as they decide about what is the same.
+    pub fn json_aggregated(
+        &mut self,
+        aggregate: &Aggregate,
+        mut args: Vec<Expr>,
+        distinct: bool,
+    ) -> SqlResult<Vec<Expr>> {
+        let joined = if AGGREGATED_ARRAYS.contains(&aggregate.oid) {
+            self.with_type(TO_ELEMENT, args[0].clone())?
+        } else if AGGREGATED_OBJECTS.contains(&aggregate.oid) {
+            let (key, value) = (self.json_key(args[0].clone())?, args[1].clone());
+            call(PAIR, vec![key, self.with_type(TO_VALUE, value)?])?
+        } else {
+            return Ok(args);
+        };
+        if !distinct {
+            return Ok(vec![joined]);
+        }
+        // Text has an order, which JSON has not.
+        args.push(self.coerce(joined, SqlType::Text, -1, CastContext::Explicit)?);
+        Ok(args)
+    }
+}

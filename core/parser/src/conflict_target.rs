@@ -1,0 +1,131 @@
+//! `ON CONFLICT (lower(email)) WHERE closed IS NULL`: of the target sqlparser knows columns only.
+//!
+//! Any other one is taken out of the tokens and put into a field of the tree that only ClickHouse's grammar fills, as
+//! [`overriding`](super::overriding) does.
+
+use std::ops::Range;
+
+use basalt_base::{SqlError, SqlResult};
+use sqlparser::ast::{Expr, Ident, Insert, Setting, Statement};
+use sqlparser::parser::Parser;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::cursor::Cursor;
+use super::parser_of;
+use crate::lexer::is_word;
+use crate::span::Source;
+
+/// What the unique index is on that is meant.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Inference {
+    pub keys: Vec<Expr>,
+    pub predicate: Option<Expr>,
+}
+
+const KEYS: &str = "conflict keys";
+const PREDICATE: &str = "conflict predicate";
+
+/// The tokens without the target, and the target, if it is more than columns.
+pub fn taken_out(
+    mut tokens: Vec<TokenWithSpan>,
+    source: &Source<'_>,
+) -> SqlResult<(Vec<TokenWithSpan>, Option<Inference>)> {
+    let Some((keys, target)) = target(&tokens) else { return Ok((tokens, None)) };
+    let has_predicate = keys.end + 1 < target.end;
+    let is_plain = |token: &TokenWithSpan| {
+        matches!(token.token, Token::Word(_) | Token::Comma | Token::Whitespace(_))
+    };
+    if !has_predicate && tokens[keys.clone()].iter().all(is_plain) {
+        return Ok((tokens, None));
+    }
+    let mut has_operator_class = false;
+    let keys = read(&tokens[keys.clone()], source, |parser| {
+        parser.parse_comma_separated(|parser| {
+            let key = parser.parse_expr()?;
+            has_operator_class |= matches!(parser.peek_token_ref().token, Token::Word(_))
+                && parser.parse_object_name(false).is_ok();
+            Ok(key)
+        })
+    })?;
+    if has_operator_class {
+        return Err(SqlError::unsupported("an operator class in ON CONFLICT"));
+    }
+    let predicate = &tokens[target.clone()];
+    let predicate = predicate.iter().position(|token| is_word(token, "WHERE"));
+    let predicate = predicate.filter(|_| has_predicate).map(|at| {
+        read(&tokens[target.start + at + 1..target.end], source, |parser| parser.parse_expr())
+    });
+    let inference = Inference { keys, predicate: predicate.transpose()? };
+    tokens.drain(target);
+    Ok((tokens, Some(inference)))
+}
+
+fn read<T>(
+    tokens: &[TokenWithSpan],
+    source: &Source<'_>,
+    what: impl FnOnce(&mut Parser<'_>) -> Result<T, sqlparser::parser::ParserError>,
+) -> SqlResult<T> {
+    let mut cursor = Cursor::new(parser_of(tokens)?, tokens, source);
+    let value = cursor.foreign(what)?;
+    if cursor.at_end() { Ok(value) } else { Err(cursor.unexpected()) }
+}
+
+/// Where the keys of a target are, without their parentheses, and the whole target up to `DO`.
+fn target(tokens: &[TokenWithSpan]) -> Option<(Range<usize>, Range<usize>)> {
+    let visible = |from: usize| {
+        (from..tokens.len()).find(|at| !matches!(tokens[*at].token, Token::Whitespace(_)))
+    };
+    let mut nesting = 0;
+    let mut before: Option<&TokenWithSpan> = None;
+    let conflict = tokens.iter().position(|token| {
+        match token.token {
+            Token::LParen => nesting += 1,
+            Token::RParen => nesting -= 1,
+            Token::Whitespace(_) => return false,
+            _ => {}
+        }
+        let is_behind_on = before.replace(token).is_some_and(|before| is_word(before, "ON"));
+        nesting == 0 && is_behind_on && is_word(token, "CONFLICT")
+    })?;
+    let open = visible(conflict + 1).filter(|at| tokens[*at].token == Token::LParen)?;
+    let (mut depth, mut close) = (0, None);
+    for (at, token) in tokens.iter().enumerate().skip(open) {
+        match token.token {
+            Token::LParen => depth += 1,
+            Token::RParen => depth -= 1,
+            _ => {}
+        }
+        if depth == 0 && close.is_none() {
+            close = Some(at);
+        }
+        if depth == 0 && is_word(token, "DO") {
+            let close = close?;
+            // Blanks behind the keys are no condition.
+            let next = visible(close + 1)?;
+            let end = if next == at { close + 1 } else { at };
+            return Some((open + 1..close, open..end));
+        }
+    }
+    None
+}
+
+/// Puts the target into the tree of its INSERT. Error: 0A000 where that is not the statement itself.
+pub fn put_into(statement: &mut Statement, inference: Inference) -> SqlResult<()> {
+    let Statement::Insert(insert) = statement else {
+        let what = "ON CONFLICT with an expression or a condition in anything but a plain INSERT";
+        return Err(SqlError::unsupported(what));
+    };
+    let setting = |key: &str, value: Expr| Setting { key: Ident::new(key), value };
+    let settings = insert.settings.get_or_insert_default();
+    settings.push(setting(KEYS, Expr::Tuple(inference.keys)));
+    settings.extend(inference.predicate.map(|predicate| setting(PREDICATE, predicate)));
+    Ok(())
+}
+
+/// The target that was taken out, if there was one.
+pub fn of(insert: &Insert) -> Option<Inference> {
+    let settings = insert.settings.as_ref()?;
+    let value = |key: &str| settings.iter().find(|s| s.key.value == key).map(|s| &s.value);
+    let Expr::Tuple(keys) = value(KEYS)? else { return None };
+    Some(Inference { keys: keys.clone(), predicate: value(PREDICATE).cloned() })
+}

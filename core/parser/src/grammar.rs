@@ -1,0 +1,81 @@
+//! Statements read by our own grammar, chosen by their first words.
+
+mod acl;
+mod comment;
+mod copy;
+mod do_block;
+mod function;
+mod prepare_cursor;
+mod schema;
+mod sequence;
+mod session;
+mod system;
+mod table_as;
+pub mod unsupported;
+mod user_type;
+mod view;
+
+use std::ops::Range;
+
+use basalt_base::{SqlError, SqlResult};
+use sqlparser::tokenizer::Token;
+
+use super::cursor::Cursor;
+use crate::ast::Stmt;
+use crate::ddl_options;
+
+/// Reads a statement of ours, or nothing if the first words are not ours.
+pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
+    if let Some(what) = ["CREATE", "DROP"].into_iter().find(|verb| cursor.sees(&[verb, "DATABASE"]))
+    {
+        return Err(SqlError::unsupported(format_args!("{what} DATABASE"))
+            .with_hint("There is one database; connect to it by any name."));
+    }
+    if let Some(what) = unsupported::statement(cursor) {
+        return Err(SqlError::unsupported(what));
+    }
+    if let Some(stmt) = session::parse(cursor)? {
+        return Ok(Some(Stmt::Session(stmt)));
+    }
+    if let Some(stmt) = prepare_cursor::parse(cursor)? {
+        return Ok(Some(Stmt::Session(stmt)));
+    }
+    if let Some(stmt) = copy::parse(cursor)? {
+        return Ok(Some(Stmt::Copy(Box::new(stmt))));
+    }
+    let mut definition = schema::parse(cursor)?;
+    for parse in [
+        sequence::parse,
+        view::parse,
+        table_as::parse,
+        user_type::parse,
+        comment::parse,
+        do_block::parse,
+        function::parse,
+    ] {
+        definition = match definition {
+            None => parse(cursor)?,
+            found => found,
+        };
+    }
+    if let Some(definition) = definition {
+        return Ok(Some(Stmt::Definition(Box::new(definition), ddl_options::options(cursor)?)));
+    }
+    if let Some(stmt) = acl::parse(cursor)? {
+        return Ok(Some(Stmt::Access(stmt)));
+    }
+    Ok(system::parse(cursor)?.map(Stmt::AlterSystem))
+}
+
+/// Where a statement is that is part of another one: a query or, where `changes`, a change of rows.
+fn query_text(cursor: &mut Cursor<'_>, changes: bool) -> SqlResult<Range<usize>> {
+    let start = cursor.offset();
+    let begins = |words: &[&str]| words.iter().any(|word| cursor.sees(&[word]));
+    let is_query = begins(&["SELECT", "WITH", "VALUES"]) || cursor.next().token == Token::LParen;
+    let is_change = changes && begins(&["INSERT", "UPDATE", "DELETE", "MERGE"]);
+    if !is_query && !is_change {
+        return Err(cursor.unexpected());
+    }
+    cursor.foreign(|parser| parser.parse_statement().map(drop))?;
+    Ok(start..cursor.offset())
+}

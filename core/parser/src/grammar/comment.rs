@@ -1,0 +1,71 @@
+//! `COMMENT ON … IS 'text'`.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::object_kind::ObjectKind;
+use sqlparser::tokenizer::Token;
+
+use super::function::signature;
+use super::sequence::column_name;
+use crate::ast::{CommentOn, CommentStmt, Definition};
+use crate::cursor::Cursor;
+
+/// Objects that have a name in a schema.
+const KINDS: &[(&[&str], ObjectKind)] = &[
+    (&["TABLE"], ObjectKind::Table),
+    (&["INDEX"], ObjectKind::Index),
+    (&["SEQUENCE"], ObjectKind::Sequence),
+    (&["VIEW"], ObjectKind::View),
+    (&["MATERIALIZED", "VIEW"], ObjectKind::MaterializedView),
+    (&["SCHEMA"], ObjectKind::Schema),
+    (&["TYPE"], ObjectKind::Type),
+    (&["DOMAIN"], ObjectKind::Type),
+];
+
+pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
+    if !cursor.words(&["COMMENT", "ON"]) {
+        return Ok(None);
+    }
+    let on = object(cursor)?;
+    cursor.expect_word("IS")?;
+    let text = if cursor.word("NULL") { None } else { Some(cursor.string()?) };
+    Ok(Some(Definition::Comment(CommentStmt { on, text })))
+}
+
+fn object(cursor: &mut Cursor<'_>) -> SqlResult<CommentOn> {
+    if let Some((_, kind)) = KINDS.iter().find(|(words, _)| cursor.words(words)) {
+        return Ok(CommentOn::Object(*kind, cursor.qualified_name()?));
+    }
+    if cursor.word("COLUMN") {
+        let column = column_name(cursor)?
+            .ok_or_else(|| SqlError::new(SqlState::SyntaxError, "column name must be qualified"))?;
+        return Ok(CommentOn::Column(column));
+    }
+    if cursor.word("CONSTRAINT") {
+        let constraint = cursor.name()?;
+        cursor.expect_word("ON")?;
+        if cursor.sees(&["DOMAIN"]) {
+            return Err(SqlError::unsupported("a comment on a constraint of a domain"));
+        }
+        return Ok(CommentOn::Constraint { constraint, table: cursor.qualified_name()? });
+    }
+    if cursor.word("FUNCTION") {
+        return Ok(CommentOn::Function(signature(cursor)?));
+    }
+    if cursor.word("ROLE") {
+        return Ok(CommentOn::Role(cursor.name()?));
+    }
+    if cursor.word("EXTENSION") {
+        return Ok(CommentOn::Extension(cursor.name()?));
+    }
+    if cursor.word("DATABASE") {
+        cursor.name()?;
+        return Ok(CommentOn::Database);
+    }
+    match &cursor.next().token {
+        Token::Word(word) if word.quote_style.is_none() => {
+            let what = word.value.to_uppercase();
+            Err(SqlError::unsupported(format_args!("COMMENT ON {what}")))
+        }
+        _ => Err(cursor.unexpected()),
+    }
+}

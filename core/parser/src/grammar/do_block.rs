@@ -1,0 +1,51 @@
+//! `DO`, in the one form by which tools make an enum type unless it is there:
+//!
+//! ```text
+//!   DO $$ BEGIN CREATE TYPE mood AS ENUM ('sad', 'ok'); EXCEPTION WHEN duplicate_object THEN null; END $$
+//! ```
+
+use basalt_base::{SqlError, SqlResult};
+use sqlparser::tokenizer::Span;
+
+use crate::ast::{Definition, Stmt, TypeStmt};
+use crate::cursor::Cursor;
+use crate::parse_only;
+
+pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
+    if !cursor.word("DO") {
+        return Ok(None);
+    }
+    let names_language = cursor.words(&["LANGUAGE", "plpgsql"]);
+    let body = cursor.string()?;
+    if !names_language {
+        cursor.words(&["LANGUAGE", "plpgsql"]);
+    }
+    let unsupported = || SqlError::unsupported("DO");
+    let text = unless_there(&body).ok_or_else(unsupported)?;
+    match parse_only(text)?.map(|parsed| parsed.stmt) {
+        Some(Stmt::Definition(definition, _)) => match *definition {
+            Definition::Type(TypeStmt::CreateEnum { mut name, labels, .. }) => {
+                // Its place is not one of the statement's.
+                name.span = Span::empty();
+                let stmt = TypeStmt::CreateEnum { name, labels, if_not_exists: true };
+                Ok(Some(Definition::Type(stmt)))
+            }
+            _ => Err(unsupported()),
+        },
+        _ => Err(unsupported()),
+    }
+}
+
+/// The `CREATE TYPE` of a block that does nothing but this, and passes over a type that is there.
+fn unless_there(body: &str) -> Option<&str> {
+    // Letters have the same places in this.
+    let words = body.to_ascii_uppercase();
+    let begin = words.find("BEGIN").filter(|at| words[..*at].trim().is_empty())? + "BEGIN".len();
+    let handler = words.rfind("EXCEPTION").filter(|at| *at > begin)?;
+    let is_end = |c: char| c.is_whitespace() || c == ';';
+    let said: Vec<&str> = words[handler..].split(is_end).filter(|word| !word.is_empty()).collect();
+    let statement = body[begin..handler].trim();
+    let is_it = said == ["EXCEPTION", "WHEN", "DUPLICATE_OBJECT", "THEN", "NULL", "END"]
+        && words[begin..handler].trim_start().starts_with("CREATE TYPE");
+    is_it.then_some(statement)
+}

@@ -1,0 +1,241 @@
+//! What PostgreSQL has and Basalt does not, by the words that ask for it: 0A000 with its name, where sqlparser would see
+//! a syntax error or another statement.
+
+use basalt_base::{SqlError, SqlState};
+use sqlparser::keywords::Keyword;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use crate::cursor::Cursor;
+use crate::keyword_of;
+use crate::span::Source;
+
+/// Statements by their first words, `OR REPLACE` left out.
+const STATEMENTS: &[&str] = &[
+    "CREATE PLUGIN",
+    "ALTER PLUGIN",
+    "DROP PLUGIN",
+    "BACKUP",
+    "AUDIT POLICY",
+    "SECURITY LABEL",
+    "DROP OWNED",
+    "REASSIGN OWNED",
+    "IMPORT FOREIGN SCHEMA",
+    "ALTER DATABASE",
+    "ALTER EXTENSION",
+    "ALTER LARGE OBJECT",
+    "ALTER ROUTINE",
+    "DROP ROUTINE",
+    "CREATE DEFAULT CONVERSION",
+    "CREATE UNLOGGED MATERIALIZED VIEW",
+    "EXPLAIN CREATE",
+    "EXPLAIN DECLARE",
+    "EXPLAIN REFRESH",
+];
+
+/// Objects that can be neither made, changed nor dropped.
+const OBJECTS: &[&str] = &[
+    "ACCESS METHOD",
+    "AGGREGATE",
+    "CAST",
+    "COLLATION",
+    "CONSTRAINT TRIGGER",
+    "CONVERSION",
+    "EVENT TRIGGER",
+    "FOREIGN DATA WRAPPER",
+    "FOREIGN TABLE",
+    "GROUP",
+    "LANGUAGE",
+    "PROCEDURAL LANGUAGE",
+    "PROCEDURE",
+    "PUBLICATION",
+    "RULE",
+    "SERVER",
+    "STATISTICS",
+    "SUBSCRIPTION",
+    "TABLESPACE",
+    "TEXT SEARCH",
+    "TRANSFORM",
+    "TRIGGER",
+    "TRUSTED LANGUAGE",
+    "TRUSTED PROCEDURAL LANGUAGE",
+    "USER MAPPING FOR",
+    "USER MAPPING IF",
+];
+
+/// Clauses: the words with which a statement begins, those at which the parser stops, and what that is. `_` is any word.
+const CLAUSES: &[(&str, &str, &str)] = &[
+    ("ALTER TABLE", "COLLATE _", "ALTER COLUMN … COLLATE"),
+    ("ALTER TABLE", "SET STATISTICS", "SET STATISTICS"),
+    ("ALTER TABLE", "SET STORAGE", "SET STORAGE"),
+    ("ALTER TABLE", "SET COMPRESSION", "COMPRESSION"),
+    ("ALTER TABLE", "SET (", "ALTER COLUMN … SET (…)"),
+    ("ALTER TABLE", "RESET (", "ALTER TABLE … RESET (…)"),
+    ("ALTER TABLE", "SET TABLESPACE", "SET TABLESPACE"),
+    ("ALTER TABLE", "SET WITHOUT", "ALTER TABLE … SET WITHOUT"),
+    ("ALTER TABLE", "SET ACCESS METHOD", "SET ACCESS METHOD"),
+    ("ALTER TABLE", "CLUSTER ON", "CLUSTER ON"),
+    ("ALTER TABLE", "INHERIT", "INHERIT"),
+    ("ALTER TABLE", "NO INHERIT", "INHERIT"),
+    ("ALTER TABLE", "OF", "a typed table"),
+    ("ALTER TABLE", "NOT OF", "a typed table"),
+    ("ALTER TABLE", "ATTACH PARTITION", "partitioning"),
+    ("ALTER TABLE", "DETACH PARTITION", "partitioning"),
+    ("ALTER TABLE", "DROP EXPRESSION", "DROP EXPRESSION"),
+    ("ALTER TABLE", "ALTER CONSTRAINT _", "ALTER CONSTRAINT"),
+    ("ALTER TABLE", "ALL IN TABLESPACE", "ALTER TABLE ALL IN TABLESPACE"),
+    ("ALTER SEQUENCE", "SET LOGGED", "SET LOGGED"),
+    ("ALTER SEQUENCE", "SET UNLOGGED", "SET UNLOGGED"),
+    ("CREATE TABLE", ") USING _", "a table access method"),
+    ("INSERT", "TABLE _", "INSERT … TABLE"),
+    ("DECLARE", "FOR TABLE _", "DECLARE … FOR TABLE"),
+    ("", "IS DOCUMENT", "IS DOCUMENT"),
+    ("ALTER INDEX", "IF EXISTS _", "ALTER INDEX IF EXISTS"),
+    ("ALTER INDEX", "SET (", "ALTER INDEX … SET (…)"),
+    ("ALTER INDEX", "RESET (", "ALTER INDEX … RESET (…)"),
+    ("ALTER TYPE", "ADD ATTRIBUTE", "ALTER TYPE … ATTRIBUTE"),
+    ("ALTER TYPE", "DROP ATTRIBUTE", "ALTER TYPE … ATTRIBUTE"),
+    ("ALTER TYPE", "ALTER ATTRIBUTE", "ALTER TYPE … ATTRIBUTE"),
+    ("CREATE TABLE", "COMPRESSION", "COMPRESSION"),
+    ("CREATE TABLE", "OF", "a typed table"),
+    ("", "WHERE CURRENT OF", "WHERE CURRENT OF"),
+    ("", "ROWS FROM (", "ROWS FROM"),
+    ("", "GROUP BY DISTINCT _", "GROUP BY DISTINCT"),
+    ("WITH", ") SEARCH DEPTH FIRST", "SEARCH"),
+    ("WITH", ") SEARCH BREADTH FIRST", "SEARCH"),
+    ("WITH", ") CYCLE", "CYCLE"),
+    ("", "XMLELEMENT ( NAME _", "XMLELEMENT"),
+    ("", "XMLFOREST (", "XMLFOREST"),
+    ("", "XMLPI ( NAME _", "XMLPI"),
+    ("", ") . * _", "the fields of a row"),
+    ("", "_ ) . *", "the fields of a row"),
+    ("", ". * IS _", "a test of table.*"),
+    ("", "DELETE SET NULL (", "ON DELETE SET NULL of some columns"),
+    ("", "DELETE SET DEFAULT (", "ON DELETE SET DEFAULT of some columns"),
+    ("", "COLLATION FOR (", "COLLATION FOR"),
+    ("", "USING ( _ ) AS", "an alias of JOIN … USING"),
+    ("CREATE", "AS EXECUTE", "CREATE TABLE AS EXECUTE"),
+    ("CREATE TABLE", ") WITH (", "a storage parameter of a key"),
+    ("ALTER TABLE", ") WITH (", "a storage parameter of a key"),
+    ("INSERT", "( _ [", "INSERT into a part of a column"),
+    ("INSERT", ", _ [", "INSERT into a part of a column"),
+    ("ALTER INDEX", "SET TABLESPACE", "SET TABLESPACE"),
+    ("ALTER INDEX", "ALL IN TABLESPACE", "ALTER INDEX ALL IN TABLESPACE"),
+    ("ALTER INDEX", "ATTACH PARTITION", "partitioning"),
+    ("ALTER INDEX", "DEPENDS ON EXTENSION", "DEPENDS ON EXTENSION"),
+    ("ALTER INDEX", "NO DEPENDS ON EXTENSION", "DEPENDS ON EXTENSION"),
+    ("ALTER INDEX", "ALTER _ SET STATISTICS", "SET STATISTICS"),
+    ("ALTER INDEX", "ALTER COLUMN _ SET STATISTICS", "SET STATISTICS"),
+    ("ALTER TYPE", "RENAME ATTRIBUTE", "ALTER TYPE … ATTRIBUTE"),
+    ("ALTER TYPE", "SET (", "ALTER TYPE … SET (…)"),
+    ("ALTER TABLE", "COMPRESSION _", "COMPRESSION"),
+    ("ALTER TABLE", "SET ( _ )", "a storage parameter"),
+    ("ALTER TABLE", "SET ( _ ,", "a storage parameter"),
+    ("ALTER TABLE", "TOAST . _", "a storage parameter"),
+    ("CREATE", "WITH ( _ )", "a storage parameter"),
+    ("CREATE", "WITH ( _ ,", "a storage parameter"),
+    ("CREATE", "TOAST . _", "a storage parameter"),
+    ("ALTER TABLE", "= _ , _ )", "a storage parameter"),
+    ("CREATE", "= _ , _ )", "a storage parameter"),
+    ("CREATE", "UNIQUE WITH (", "a storage parameter of a key"),
+    ("CREATE", "KEY WITH (", "a storage parameter of a key"),
+    ("CREATE", "TABLESPACE _", "a tablespace"),
+    ("", "USING INDEX TABLESPACE _", "a tablespace"),
+    ("", "UNIQUE NULLS NOT DISTINCT", "NULLS NOT DISTINCT"),
+    ("", "UNIQUE NULLS DISTINCT", "NULLS DISTINCT of a column"),
+    ("", "SEQUENCE NAME _", "SEQUENCE NAME in this place"),
+    ("CREATE", ") NOT VALID", "NOT VALID in CREATE TABLE"),
+    ("CREATE", "USING _ AS", "a table access method"),
+    ("CREATE", "RECURSIVE VIEW", "a recursive view"),
+    ("CREATE", "% TYPE", "%TYPE"),
+    ("", "NATIONAL CHARACTER", "NATIONAL CHARACTER"),
+    ("", "NATIONAL CHAR", "NATIONAL CHARACTER"),
+    ("CREATE", "TRANSFORM FOR TYPE", "CREATE FUNCTION … TRANSFORM"),
+    ("CREATE", "AS _ , _", "a function in an object file"),
+    ("", "FROM CURRENT", "SET … FROM CURRENT"),
+    ("SET", "SET CATALOG _", "SET CATALOG"),
+    ("SET", "LOCAL SESSION AUTHORIZATION", "SET LOCAL SESSION AUTHORIZATION"),
+    ("RESET", "TRANSACTION ISOLATION LEVEL", "RESET TRANSACTION ISOLATION LEVEL"),
+    ("PREPARE", "AS TABLE _", "PREPARE … AS TABLE"),
+    ("", "AS SETOF _", "a cast to SETOF"),
+    ("", "IS NOT DOCUMENT", "IS DOCUMENT"),
+    ("", "UESCAPE _", "UESCAPE"),
+    ("", "U & _", "an identifier with Unicode escapes"),
+    ("ALTER TABLE", "TABLE _ *", "a star behind the name of a table"),
+    ("", "FROM _ *", "a star behind the name of a table"),
+    ("", "JOIN _ *", "a star behind the name of a table"),
+    ("ALTER TABLE", "ONLY ( _", "ALTER TABLE ONLY (…)"),
+    ("MERGE", "INSERT DEFAULT VALUES", "INSERT DEFAULT VALUES in MERGE"),
+    ("MERGE", "JOIN", "a join without parentheses as the source of MERGE"),
+    ("MERGE", "_ JOIN", "a join without parentheses as the source of MERGE"),
+    ("MERGE", "_ OUTER JOIN", "a join without parentheses as the source of MERGE"),
+    ("SELECT", "COLLATE _ )", "COLLATE in a column definition list"),
+    ("SELECT", "COLLATE _ ,", "COLLATE in a column definition list"),
+    ("CREATE INDEX", "( _ =", "a parameter of an operator class"),
+    ("CREATE UNIQUE INDEX", "( _ =", "a parameter of an operator class"),
+    ("", "OPERATOR ( _ . _ )", "OPERATOR(…) before its only operand"),
+];
+
+/// As [`CLAUSES`], for what has a grammar of its own: the parser may stop anywhere behind these words.
+const OPENINGS: &[(&str, &str, &str)] = &[
+    ("CREATE", "PARTITION OF", "partitioning"),
+    ("CREATE", ") PARTITION BY", "partitioning"),
+    ("", "XMLEXISTS (", "XMLEXISTS"),
+    ("", "XMLPARSE (", "XMLPARSE"),
+    ("", "XMLROOT (", "XMLROOT"),
+    ("", "XMLSERIALIZE (", "XMLSERIALIZE"),
+    ("", "XMLTABLE (", "XMLTABLE"),
+];
+
+/// The name of a whole statement that Basalt does not have.
+pub fn statement(cursor: &Cursor<'_>) -> Option<String> {
+    // Most statements, for which this is all that it costs.
+    if matches!(
+        keyword_of(&cursor.next().token),
+        Keyword::SELECT | Keyword::INSERT | Keyword::UPDATE | Keyword::DELETE | Keyword::WITH
+    ) {
+        return None;
+    }
+    let sees = |text: &str| cursor.sees(&text.split(' ').collect::<Vec<_>>());
+    if let Some(name) = STATEMENTS.iter().find(|name| sees(name)) {
+        return Some(name.to_string());
+    }
+    // Some are there.
+    if sees("CREATE EXTENSION") {
+        return None;
+    }
+    let verb =
+        ["CREATE OR REPLACE", "CREATE", "ALTER", "DROP"].into_iter().find(|verb| sees(verb))?;
+    let object = OBJECTS.iter().find(|object| sees(&format!("{verb} {object}")))?;
+    let object = object.trim_end_matches(" FOR").trim_end_matches(" IF");
+    Some(format!("{} {object}", verb.trim_end_matches(" OR REPLACE")))
+}
+
+/// A syntax error, or the refusal of the clause that it stands in.
+pub fn clause(error: SqlError, tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlError {
+    if error.state != SqlState::SyntaxError || error.fields.position.is_none() {
+        return error;
+    }
+    let tokens: Vec<&TokenWithSpan> =
+        tokens.iter().filter(|token| !matches!(token.token, Token::Whitespace(_))).collect();
+    let is_it = |token: &&TokenWithSpan| source.position(token.span.start) == error.fields.position;
+    // Or it is at the end of the text.
+    let place = tokens.iter().position(is_it).unwrap_or(tokens.len().saturating_sub(1));
+    let is_at = |start: usize, words: &str| {
+        words.split(' ').enumerate().all(|(nth, word)| {
+            let token = tokens.get(start + nth);
+            token.is_some_and(|token| {
+                word == "_" || source.slice(token.span).eq_ignore_ascii_case(word)
+            })
+        })
+    };
+    let stops_in = |words: &str| {
+        let length = words.split(' ').count();
+        (place.saturating_sub(length - 1)..=place).any(|start| is_at(start, words))
+    };
+    let stops_behind = |words: &str| (0..place).any(|start| is_at(start, words));
+    let begins = |first: &str| first.is_empty() || is_at(0, first);
+    let opening = OPENINGS.iter().find(|(first, words, _)| begins(first) && stops_behind(words));
+    let found = opening
+        .or_else(|| CLAUSES.iter().find(|(first, words, _)| begins(first) && stops_in(words)));
+    found.map_or(error, |(_, _, name)| SqlError::unsupported(name))
+}

@@ -1,0 +1,136 @@
+//! `LIKE name` among the columns of a `CREATE TABLE`. sqlparser knows it only alone, and without most of its options.
+//!
+//! The elements are taken out of the tokens; each notes how many columns stand before it.
+
+use std::ops::Range;
+
+use basalt_base::SqlResult;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::error;
+use super::names::{QualifiedName, next_name, object_name};
+use crate::lexer::is_word;
+use crate::span::Source;
+
+/// `LIKE name [INCLUDING …] [EXCLUDING …]`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LikeClause {
+    pub name: QualifiedName,
+    /// How many columns are declared before it.
+    pub position: usize,
+    pub including: Including,
+}
+
+/// What comes along with the columns.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Including {
+    /// `CHECK`.
+    pub constraints: bool,
+    pub defaults: bool,
+    pub generated: bool,
+    pub identity: bool,
+    pub indexes: bool,
+}
+
+/// What `INCLUDING` and `EXCLUDING` take that tables here do not have.
+const WITHOUT_EFFECT: [&str; 4] = ["COMMENTS", "COMPRESSION", "STATISTICS", "STORAGE"];
+/// What an element begins with that is no column.
+const CONSTRAINTS: [&str; 6] = ["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN", "EXCLUDE"];
+
+/// The tokens without the clauses, and the clauses. Error: `42601` for what none may have.
+pub fn taken_out(
+    tokens: Vec<TokenWithSpan>,
+    source: &Source<'_>,
+) -> SqlResult<(Vec<TokenWithSpan>, Vec<LikeClause>)> {
+    let Some(list) = elements(&tokens) else { return Ok((tokens, Vec::new())) };
+    let mut depth = 0;
+    let is_between = |token: &TokenWithSpan| {
+        depth += nesting(&token.token);
+        depth == 0 && token.token == Token::Comma
+    };
+    let (mut likes, mut kept, mut position) = (Vec::new(), Vec::new(), 0);
+    for element in tokens[list.clone()].split(is_between) {
+        let visible = element.iter().filter(|token| !is_blank(token));
+        let mut visible = visible.chain([&tokens[list.end]]).peekable();
+        if visible.next_if(|first| is_word(first, "LIKE")).is_some() {
+            likes.push(clause(&mut visible, position, source)?);
+            continue;
+        }
+        let is_constraint =
+            visible.peek().is_some_and(|first| CONSTRAINTS.iter().any(|word| is_word(first, word)));
+        position += usize::from(!is_constraint);
+        kept.push(element);
+    }
+    if likes.is_empty() {
+        return Ok((tokens, likes));
+    }
+    let kept = kept.join(&TokenWithSpan::wrap(Token::Comma));
+    Ok(([&tokens[..list.start], &kept, &tokens[list.end..]].concat(), likes))
+}
+
+/// Where the elements of a `CREATE TABLE` are, without the parentheses around them.
+fn elements(tokens: &[TokenWithSpan]) -> Option<Range<usize>> {
+    let first = tokens.iter().find(|token| !is_blank(token))?;
+    if !is_word(first, "CREATE") {
+        return None;
+    }
+    let open = tokens.iter().position(|token| token.token == Token::LParen)?;
+    let has = |word| tokens[..open].iter().any(|token| is_word(token, word));
+    if !has("TABLE") || has("AS") {
+        return None;
+    }
+    let mut depth = 0;
+    let length = tokens[open..].iter().position(|token| {
+        depth += nesting(&token.token);
+        depth == 0
+    })?;
+    Some(open + 1..open + length)
+}
+
+fn nesting(token: &Token) -> i32 {
+    match token {
+        Token::LParen => 1,
+        Token::RParen => -1,
+        _ => 0,
+    }
+}
+
+fn is_blank(token: &TokenWithSpan) -> bool {
+    matches!(token.token, Token::Whitespace(_))
+}
+
+/// Reads a clause behind its first word, up to the token behind it.
+fn clause<'t>(
+    tokens: &mut std::iter::Peekable<impl Iterator<Item = &'t TokenWithSpan>>,
+    position: usize,
+    source: &Source<'_>,
+) -> SqlResult<LikeClause> {
+    let name = next_name(tokens).map_err(|at| error::unexpected(source, at))?;
+    let name = object_name(&name)?;
+    let mut including = Including::default();
+    while let (Some(token), Some(what)) = (tokens.next(), tokens.next()) {
+        let value = is_word(token, "INCLUDING");
+        if !value && !is_word(token, "EXCLUDING") {
+            return Err(error::unexpected(source, token));
+        }
+        let all = is_word(what, "ALL");
+        let fields = [
+            ("CONSTRAINTS", &mut including.constraints),
+            ("DEFAULTS", &mut including.defaults),
+            ("GENERATED", &mut including.generated),
+            ("IDENTITY", &mut including.identity),
+            ("INDEXES", &mut including.indexes),
+        ];
+        let mut is_known = all || WITHOUT_EFFECT.iter().any(|word| is_word(what, word));
+        for (word, field) in fields {
+            if all || is_word(what, word) {
+                *field = value;
+                is_known = true;
+            }
+        }
+        if !is_known {
+            return Err(error::unexpected(source, what));
+        }
+    }
+    Ok(LikeClause { name, position, including })
+}

@@ -1,0 +1,577 @@
+//! Statements that differ in their numbers and strings only are planned once.
+//!
+//! Clients that send no parameters write their values into the text, so that each text is new. Here constants
+//! of such a statement become parameters: integers of the type they have anyway, strings of the type that the
+//! statement gives them, which is found as it is for a string in the text.
+//!
+//! ```text
+//! SELECT v FROM t WHERE k = 17 AND s = 'a' ORDER BY 1
+//! SELECT v FROM t WHERE k = $1 AND s = $2 ORDER BY 1            $1: int4, 17   $2: as s, a
+//! ```
+//! Only those are lifted that are compared with a column (`k = 17`, `k IN (1, 2)`, `k BETWEEN 1 AND 5`), are
+//! a whole value of INSERT, or are integers that a column is computed with (`v - 2`): what else a constant can
+//! mean (a position, a part of a type, a condition that is decided while it is planned) stays in the text. A
+//! text with anything unusual in it is taken as it is.
+//!
+//! Where a constant would be converted for each row that is looked at, the planner says so
+//! ([`Prepared::converts_params`](crate::sql::plan::Prepared)), and the statement is planned with its constants.
+
+use basalt_base::SqlResult;
+use basalt_types::{Datum, SqlType, TextContext, text_format};
+
+use crate::split::{Lexeme, lexeme};
+
+/// A statement's text with parameters for constants, and what they stand for: `$1` is the first.
+#[derive(Debug, Default, PartialEq)]
+pub struct Lifted {
+    pub text: String,
+    /// `Unknown` for strings.
+    pub types: Vec<SqlType>,
+    values: Vec<Datum>,
+}
+
+/// Longer statements are bulk loads, which do not come again.
+const TEXT_BYTES_MAX: usize = 2_048;
+const CONSTANTS_MAX: usize = 64;
+
+/// Words of statements in which expressions are compared with each other, or numbers are parts of types.
+const REFUSED_WORDS: &[&str] = &[
+    "ARRAY",
+    "CAST",
+    "COLLATE",
+    "COPY",
+    "DECLARE",
+    "DISTINCT",
+    "EXCEPT",
+    "EXECUTE",
+    "GROUP",
+    "INTERSECT",
+    "INTERVAL",
+    "MINUS",
+    "OVER",
+    "PREPARE",
+    "TABLESAMPLE",
+    "UNION",
+    "WINDOW",
+    "WITH",
+];
+/// From here on nothing is lifted: numbers may be positions and counts.
+const LAST_WORDS: &[&str] = &["FETCH", "FOR", "LIMIT", "OFFSET", "ORDER"];
+/// Words that are no columns, and behind which one may stand.
+const BEFORE_COLUMNS: &[&str] = &[
+    "ALL",
+    "AND",
+    "ANY",
+    "BETWEEN",
+    "BY",
+    "CASE",
+    "ELSE",
+    "FROM",
+    "HAVING",
+    "ILIKE",
+    "IN",
+    "INTO",
+    "LIKE",
+    "NOT",
+    "ON",
+    "OR",
+    "RETURNING",
+    "SELECT",
+    "SET",
+    "SOME",
+    "THEN",
+    "WHEN",
+    "WHERE",
+];
+/// Words for constants.
+const CONSTANT_WORDS: &[&str] = &["FALSE", "NULL", "TRUE"];
+
+const COMPARISONS: &[&str] = &["=", "<", ">", "<=", ">=", "<>", "!="];
+const ARITHMETIC: &[&str] = &["+", "-", "*", "/", "%"];
+const OPERATOR_BYTES: &[u8] = b"+-*/<>=~!@#%^&|`?";
+
+/// What stands before the next lexeme.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Before {
+    Column,
+    /// A column and a comparison, BETWEEN, or the AND of one.
+    Compared {
+        between: bool,
+    },
+    /// A column, maybe with constants, and an operator between numbers.
+    Computed,
+    /// `column IN`, and then its parentheses.
+    In,
+    List,
+    /// A minus at this byte that belongs to the number behind it.
+    Sign(usize, Place),
+    Lifted(Place),
+    Anything,
+}
+
+/// Where a constant stands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    Compared { between: bool },
+    Computed,
+    List,
+}
+
+impl Before {
+    /// Where a constant that comes next would stand, if it is one to lift.
+    fn place(self) -> Option<Place> {
+        match self {
+            Before::Compared { between } => Some(Place::Compared { between }),
+            Before::Computed => Some(Place::Computed),
+            Before::List => Some(Place::List),
+            Before::Sign(_, place) => Some(place),
+            _ => None,
+        }
+    }
+}
+
+/// The statement with constants as parameters; `None` if it has none to lift, or has to be taken as it is.
+pub fn lift(text: &str) -> Option<Lifted> {
+    if text.len() > TEXT_BYTES_MAX {
+        return None;
+    }
+    let mut reading = Reading::new(text);
+    while reading.next()? {}
+    let Reading { mut lifted, copied, at, .. } = reading;
+    // What was not read may have a `$1` of the client's own.
+    let is_whole = !text[at..].contains('$');
+    if !is_whole || lifted.values.is_empty() || lifted.values.len() > CONSTANTS_MAX {
+        return None;
+    }
+    lifted.text.push_str(&text[copied..]);
+    Some(lifted)
+}
+
+struct Reading<'a> {
+    text: &'a str,
+    at: usize,
+    before: Before,
+    /// An operand comes next: a word is a column then, and not what belongs to the operand before it.
+    wants_operand: bool,
+    /// Behind VALUES of an INSERT: within how many parentheses.
+    values: Option<u32>,
+    inserts: bool,
+    lifted: Lifted,
+    /// How much of the text was copied so far.
+    copied: usize,
+}
+
+impl<'a> Reading<'a> {
+    fn new(text: &'a str) -> Reading<'a> {
+        let (before, lifted) = (Before::Anything, Lifted::default());
+        Reading {
+            text,
+            at: 0,
+            before,
+            wants_operand: false,
+            values: None,
+            inserts: false,
+            lifted,
+            copied: 0,
+        }
+    }
+
+    /// Reads a lexeme. `false`: nothing more is to be lifted. `None`: the text is taken as it is.
+    fn next(&mut self) -> Option<bool> {
+        let Some((kind, end)) = lexeme(self.text, self.at) else { return Some(false) };
+        let (start, token) = (self.at, &self.text[self.at..end]);
+        self.at = end;
+        if matches!(kind, Lexeme::Blank) {
+            let is_comment = token.starts_with("--") || token.starts_with("/*");
+            return (!is_comment).then_some(true);
+        }
+        let byte = token.as_bytes()[0];
+        let wanted = std::mem::replace(&mut self.wants_operand, false);
+        self.before = match byte {
+            b'0'..=b'9' => self.number(start, token)?,
+            b'a'..=b'z' | b'A'..=b'Z' | b'_' | b'"' => {
+                if is_one_of(token, LAST_WORDS) {
+                    return Some(false);
+                }
+                self.word(start, token, wanted)?
+            }
+            b'(' => self.open(),
+            b')' => self.close(),
+            b',' => {
+                self.wants_operand = true;
+                let is_list = self.before == Before::Lifted(Place::List) || self.values == Some(1);
+                if is_list { Before::List } else { Before::Anything }
+            }
+            b'\'' => self.string(start, token)?,
+            b'.' => {
+                self.wants_operand = token == ".";
+                Before::Anything
+            }
+            _ if OPERATOR_BYTES.contains(&byte) => self.operator(start)?,
+            _ => return None,
+        };
+        Some(true)
+    }
+
+    fn number(&mut self, start: usize, token: &str) -> Option<Before> {
+        if self.is_continued() {
+            return None;
+        }
+        let Some(place) = self.before.place() else { return Some(Before::Anything) };
+        let (from, sign) = match self.before {
+            Before::Sign(minus, _) => (minus, "-"),
+            _ => (start, ""),
+        };
+        let Some(value) = integer(sign, token) else { return Some(Before::Anything) };
+        Some(self.lift(from, value, place))
+    }
+
+    fn string(&mut self, start: usize, token: &str) -> Option<Before> {
+        if self.is_continued() {
+            return None;
+        }
+        let place = match self.before {
+            Before::Compared { between } => Place::Compared { between },
+            Before::List => Place::List,
+            // On two lines, `'a' 'b'` is one string.
+            Before::Lifted(_) => return None,
+            _ => return Some(Before::Anything),
+        };
+        let inner = token.get(1..)?.strip_suffix('\'')?;
+        if inner.replace("''", "").contains('\'') {
+            return None;
+        }
+        let value = Datum::text(inner.replace("''", "'"));
+        Some(self.lift(start, value, place))
+    }
+
+    /// Whether something touches the constant just read: `5a`, `1.5.0`, `'a'b`. What it is a part of is not
+    /// decided here.
+    fn is_continued(&self) -> bool {
+        let next = self.text.as_bytes().get(self.at).copied();
+        next.is_some_and(|b| b.is_ascii_alphanumeric() || b"._'\"".contains(&b) || !b.is_ascii())
+    }
+
+    fn lift(&mut self, from: usize, value: Datum, place: Place) -> Before {
+        self.lifted.push(&self.text[self.copied..from], value);
+        self.copied = self.at;
+        Before::Lifted(place)
+    }
+
+    fn word(&mut self, start: usize, token: &str, wanted: bool) -> Option<Before> {
+        let is = |word: &str| token.eq_ignore_ascii_case(word);
+        if start == 0 {
+            self.inserts = is("INSERT");
+            return (self.inserts || is("SELECT") || is("UPDATE") || is("DELETE"))
+                .then_some(Before::Anything);
+        }
+        // `E'…'` and its like.
+        if is_one_of(token, REFUSED_WORDS) || token.ends_with('\'') {
+            return None;
+        }
+        if is("VALUES") && self.inserts {
+            self.values = Some(0);
+        } else if self.values == Some(0) {
+            // ON CONFLICT, RETURNING.
+            self.values = None;
+        }
+        self.wants_operand = is_one_of(token, BEFORE_COLUMNS);
+        Some(match self.before {
+            Before::Column if is("IN") => Before::In,
+            Before::Column if is("BETWEEN") => Before::Compared { between: true },
+            Before::Lifted(Place::Compared { between: true }) if is("AND") => {
+                Before::Compared { between: false }
+            }
+            // A value of a list that is more than the constant.
+            Before::Lifted(Place::List) => return None,
+            _ if self.wants_operand || !wanted || is_one_of(token, CONSTANT_WORDS) => {
+                Before::Anything
+            }
+            // CURRENT_DATE and its like.
+            _ if token.get(..7).is_some_and(|start| start.eq_ignore_ascii_case("CURRENT")) => {
+                Before::Anything
+            }
+            _ => Before::Column,
+        })
+    }
+
+    fn open(&mut self) -> Before {
+        self.wants_operand = true;
+        let depth = self.values.as_mut().map(|depth| {
+            *depth += 1;
+            *depth
+        });
+        let is_list = self.before == Before::In || depth == Some(1);
+        if is_list { Before::List } else { Before::Anything }
+    }
+
+    fn close(&mut self) -> Before {
+        self.values = self.values.and_then(|depth| depth.checked_sub(1));
+        Before::Anything
+    }
+
+    /// Operators are as long as they can be, but for a sign behind a comparison: `a=-1`.
+    fn operator(&mut self, start: usize) -> Option<Before> {
+        let rest = &self.text.as_bytes()[start..];
+        let length = rest.iter().take_while(|byte| OPERATOR_BYTES.contains(byte)).count();
+        self.at = start + length;
+        self.wants_operand = true;
+        let operator = &self.text[start..self.at];
+        let (operator, minus) = match operator.strip_suffix('-') {
+            Some(rest) if COMPARISONS.contains(&rest) && rest != "!=" => (rest, Some(self.at - 1)),
+            _ => (operator, None),
+        };
+        let is_comparison = COMPARISONS.contains(&operator);
+        if !is_comparison && !ARITHMETIC.contains(&operator) {
+            return None;
+        }
+        let before = match (self.before, is_comparison) {
+            (Before::Column | Before::Lifted(Place::Computed), true) => {
+                Before::Compared { between: false }
+            }
+            (Before::Column | Before::Lifted(Place::Computed), false) => Before::Computed,
+            // `k = 2 + 3` is looked up while it is planned with its constants; so is a list of them.
+            (Before::Lifted(_), _) => return None,
+            (before, false) if operator == "-" && minus.is_none() => match before.place() {
+                Some(_) if matches!(before, Before::Sign(..)) => return None,
+                Some(place) => return Some(Before::Sign(start, place)),
+                None => Before::Anything,
+            },
+            _ => Before::Anything,
+        };
+        match (minus, before.place()) {
+            (Some(minus), Some(place)) => Some(Before::Sign(minus, place)),
+            _ => Some(before),
+        }
+    }
+}
+
+fn is_one_of(token: &str, words: &[&str]) -> bool {
+    words.iter().any(|word| word.eq_ignore_ascii_case(token))
+}
+
+impl Lifted {
+    /// The constants as values of the types that the statement's parameters have turned out to be.
+    ///
+    /// # Errors
+    /// A string that is no value of its type: 22P02, 22007 and their like.
+    pub fn constants(self, types: &[SqlType], context: &TextContext<'_>) -> SqlResult<Vec<Datum>> {
+        let typed = self.values.into_iter().zip(types);
+        typed
+            .map(|(value, ty)| match &value {
+                Datum::Text(text) => text_format::parse_in(*ty, -1, text, context),
+                _ => Ok(value),
+            })
+            .collect()
+    }
+
+    fn push(&mut self, text_before: &str, value: Datum) {
+        self.text.push_str(text_before);
+        // `AND-5`: a sign may have kept a word and the number apart.
+        if self.text.ends_with(|c: char| c.is_alphanumeric() || "_\"'".contains(c)) {
+            self.text.push(' ');
+        }
+        self.types.push(match value {
+            Datum::Int4(_) => SqlType::Int4,
+            Datum::Int8(_) => SqlType::Int8,
+            _ => SqlType::Unknown,
+        });
+        self.values.push(value);
+        self.text.push('$');
+        self.text.push_str(&self.values.len().to_string());
+    }
+}
+
+/// int4 or int8: the first that holds the number with its sign, as in PostgreSQL; `None` for those that are
+/// neither.
+fn integer(sign: &str, digits: &str) -> Option<Datum> {
+    let number = format!("{sign}{digits}");
+    number.parse().map(Datum::Int4).or_else(|_| number.parse().map(Datum::Int8)).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use sqlparser::tokenizer::{Token, Tokenizer};
+
+    use super::*;
+
+    /// What becomes of a statement, `-` for one that stays as it is.
+    const LIFTED: &str = r#"
+        SELECT v FROM t WHERE k = 17                  -> SELECT v FROM t WHERE k = $1 [17]
+        select v from t where k in (1, 3000000000)    -> select v from t where k in ($1, $2) [1 3000000000L]
+        UPDATE t SET v = v - 5, w = -7 WHERE k = - 3  -> UPDATE t SET v = v - $1, w = $2 WHERE k = $3 [5 -7 -3]
+        UPDATE t SET v = (v * 9 + 622) % 7 WHERE k=1  -> UPDATE t SET v = (v * $1 + $2) % 7 WHERE k=$3 [9 622 1]
+        INSERT INTO t VALUES (1, 'a 2', -2147483648)  -> INSERT INTO t VALUES ($1, $2, $3) [1 'a 2' -2147483648]
+        SELECT a FROM t WHERE s = 'it''s' AND s IN ('', '5') -> SELECT a FROM t WHERE s = $1 AND s IN ($2, $3) ['it''s' '' '5']
+        SELECT 'a' FROM t WHERE s LIKE 'c%' AND s='d' -> SELECT 'a' FROM t WHERE s LIKE 'c%' AND s=$1 ['d']
+        SELECT a FROM t WHERE s = 'a' || 'b'          -> -
+        UPDATE t SET d = date '2024-01-01', s = 'x' WHERE d < 'today' -> UPDATE t SET d = date '2024-01-01', s = $1 WHERE d < $2 ['x' 'today']
+        SELECT a FROM t WHERE d - '1 day' > 5 AND s > - '5' -> -
+        SELECT a FROM t WHERE a = 1 AND s = 'a' 'b'   -> -
+        SELECT a FROM t WHERE a = 1 AND s = 'a'OR a=2 -> -
+        SELECT a FROM t WHERE a = 1 AND s = 'a        -> -
+        SELECT a FROM t WHERE a = 1 AND s = 'a''      -> -
+        SELECT a FROM t WHERE a = 1 AND s = E'a'      -> -
+        SELECT a FROM t WHERE a = 1 AND s = 'a'::text -> -
+        INSERT INTO t VALUES (1, f(2)), (3, 4 + 5)    -> -
+        INSERT INTO t (a) VALUES (1) RETURNING 2, a+3 -> INSERT INTO t (a) VALUES ($1) RETURNING 2, a+$2 [1 3]
+        DELETE FROM t2 WHERE a3 > 4 AND b = 5.5       -> DELETE FROM t2 WHERE a3 > $1 AND b = 5.5 [4]
+        UPDATE t SET v=-1 WHERE k<=-2 AND v != -3     -> UPDATE t SET v=$1 WHERE k<=$2 AND v != $3 [-1 -2 -3]
+        SELECT a FROM t WHERE a BETWEEN 1 AND -5      -> SELECT a FROM t WHERE a BETWEEN $1 AND $2 [1 -5]
+        SELECT a, 9 FROM t WHERE a=1 ORDER BY 2 LIMIT 3 -> SELECT a, 9 FROM t WHERE a=$1 ORDER BY 2 LIMIT 3 [1]
+        SELECT a FROM t WHERE 10 / a > 1 AND 1 > 2    -> SELECT a FROM t WHERE 10 / a > $1 AND 1 > 2 [1]
+        SELECT a FROM t WHERE 1 IN (2) AND NULL = 5   -> -
+        SELECT a FROM t WHERE a BETWEEN 1 AND-5       -> SELECT a FROM t WHERE a BETWEEN $1 AND $2 [1 -5]
+        SELECT a FROM t WHERE 1 NOT BETWEEN -5 AND 3  -> -
+        SELECT a FROM t WHERE '4' COLLATE "C" > 5     -> -
+        INSERT INTO t VALUES (5 NOT BETWEEN 1 AND 3)  -> -
+        SELECT a b, t.c - 5 FROM t t WHERE "b" < 7    -> SELECT a b, t.c - $1 FROM t t WHERE "b" < $2 [5 7]
+        SELECT a FROM t ORDER BY 1                    -> -
+        SELECT a FROM t WHERE k = 2 + 3               -> -
+        SELECT a FROM t WHERE k = - -3                -> -
+        SELECT a + 1, sum(b) FROM t GROUP BY a + 1    -> -
+        SELECT a !=- 1 FROM t WHERE a = 5             -> -
+        SELECT a FROM t WHERE k > 5 LIMIT $1          -> -
+        SELECT a FROM t WHERE k =/* it's */ 5         -> -
+        SELECT a FROM t WHERE k = 5 -- and more       -> -
+        SELECT a::varchar(3) FROM t WHERE k = 5       -> -
+        SELECT cast(a AS varchar(3)) FROM t           -> -
+        SELECT a FROM t WHERE s = '$2b$ -- /* */'     -> SELECT a FROM t WHERE s = $1 ['$2b$ -- /* */']
+        SELECT a FROM t WHERE s = $$b$$ AND a = 1     -> -
+        SELECT a FROM t WHERE a = 5a                  -> -
+        SELECT a[1] FROM t WHERE a = 5                -> -
+        SELECT ALL -2147483648                        -> -
+        CREATE TABLE t (a varchar(5))                 -> -
+        EXPLAIN SELECT a FROM t WHERE a = 1           -> -
+    "#;
+
+    #[test]
+    fn constants_beside_columns_become_parameters() {
+        for line in LIFTED.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            let (text, expected) = line.split_once("->").unwrap();
+            let value = |value: &Datum| match value {
+                Datum::Int4(v) => v.to_string(),
+                Datum::Int8(v) => format!("{v}L"),
+                Datum::Text(text) => format!("'{}'", text.replace('\'', "''")),
+                other => panic!("{other:?}"),
+            };
+            let shown = lift(text.trim()).map_or("-".to_owned(), |lifted| {
+                let values: Vec<String> = lifted.values.iter().map(value).collect();
+                format!("{} [{}]", lifted.text, values.join(" "))
+            });
+            assert_eq!(shown, expected.trim(), "{text}");
+        }
+    }
+
+    #[test]
+    fn long_texts_and_many_constants_stay() {
+        let values = |count: usize| format!("INSERT INTO t VALUES (1{})", ", 2".repeat(count - 1));
+        assert_eq!(lift(&values(CONSTANTS_MAX)).unwrap().values.len(), CONSTANTS_MAX);
+        assert_eq!(lift(&values(CONSTANTS_MAX + 1)), None);
+        assert_eq!(lift(&format!("{}{}", values(1), " ".repeat(TEXT_BYTES_MAX))), None);
+    }
+
+    /// As sqlparser reads it, but for blanks.
+    fn tokens(text: &str) -> Option<Vec<Token>> {
+        let tokens = Tokenizer::new(&super::super::DIALECT, text).tokenize().ok()?;
+        Some(tokens.into_iter().filter(|token| !matches!(token, Token::Whitespace(_))).collect())
+    }
+
+    /// The tokens of a lifted text with its constants back in their places.
+    fn tokens_with_constants(lifted: &Lifted) -> Option<Vec<Token>> {
+        let number = |value: i64| {
+            let number = Token::Number(value.unsigned_abs().to_string(), false);
+            if value < 0 { vec![Token::Minus, number] } else { vec![number] }
+        };
+        let constant = |name: &str| match &lifted.values[name[1..].parse::<usize>().unwrap() - 1] {
+            Datum::Int4(v) => number(i64::from(*v)),
+            Datum::Int8(v) => number(*v),
+            Datum::Text(text) => vec![Token::SingleQuotedString(text.to_string())],
+            other => panic!("{other:?}"),
+        };
+        let restored = tokens(&lifted.text)?.into_iter().flat_map(|token| match token {
+            Token::Placeholder(name) => constant(&name),
+            token => vec![token],
+        });
+        Some(restored.collect())
+    }
+
+    const WORDS: &[&str] = &[
+        "a",
+        "b",
+        "c",
+        "s",
+        "t",
+        "k",
+        "1",
+        "5",
+        "7",
+        "2147483648",
+        "1.5",
+        "=",
+        "<",
+        ">=",
+        "<>",
+        "!=",
+        "-",
+        "+",
+        "*",
+        "/",
+        "(",
+        ")",
+        ",",
+        "AND",
+        "OR",
+        "NOT",
+        "IN (",
+        "BETWEEN",
+        "ORDER BY",
+        "LIMIT",
+        "WHERE",
+        "SELECT",
+        "VALUES",
+        "RETURNING",
+        "' 7 '",
+        "'it''s'",
+        "N'a'",
+        "'",
+        "\"k\"",
+        "/*",
+        "*/",
+        "--",
+        "\n",
+        "$1",
+        ".",
+        "E'",
+        "::",
+        "FROM t",
+        "NULL",
+        "CASE WHEN",
+        "THEN",
+        "ELSE",
+        "END",
+        ";",
+        "||",
+        "count(*)",
+        "[",
+        "]",
+        "ä",
+    ];
+
+    proptest! {
+        /// Nothing but constants has become parameters, whatever the text is.
+        #[test]
+        fn the_tokens_are_the_same(
+            start in prop::sample::select(&["SELECT", "INSERT INTO t VALUES (", "UPDATE t SET a ="][..]),
+            words in prop::collection::vec(prop::sample::select(WORDS), 1..14),
+            blank in prop::sample::select(&["", " "][..]),
+        ) {
+            let text = format!("{start} {}", words.join(blank));
+            if let Some(lifted) = lift(&text) {
+                prop_assert_eq!(tokens_with_constants(&lifted), tokens(&text), "{}", text);
+            }
+        }
+
+    }
+}

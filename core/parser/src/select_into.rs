@@ -1,0 +1,90 @@
+//! `SELECT … INTO name`, which is `CREATE TABLE name AS SELECT …`.
+//!
+//! The clause is taken out of the tokens, and the query becomes that of the other statement.
+
+use std::ops::Range;
+
+use basalt_base::{SqlError, SqlResult};
+use sqlparser::ast::{OnCommit, Statement};
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use super::error;
+use super::names::{QualifiedName, next_name, object_name};
+use crate::ast::{CreateTableAsStmt, Definition, Stmt};
+use crate::lexer::is_word;
+use crate::span::Source;
+
+/// The clause.
+pub struct Into {
+    name: QualifiedName,
+    unlogged: bool,
+    is_temporary: bool,
+    /// Its bytes in the text.
+    place: Range<usize>,
+}
+
+/// The tokens without the clause, and what it says.
+pub fn taken_out(
+    mut tokens: Vec<TokenWithSpan>,
+    source: &Source<'_>,
+) -> SqlResult<(Vec<TokenWithSpan>, Option<Into>)> {
+    let Some(begin) = place(&tokens) else { return Ok((tokens, None)) };
+    let visible = |token: &&TokenWithSpan| !matches!(token.token, Token::Whitespace(_));
+    let mut next = tokens[begin + 1..].iter().filter(visible).peekable();
+    let is_temporary =
+        next.next_if(|token| is_word(token, "TEMP") || is_word(token, "TEMPORARY")).is_some();
+    let unlogged = next.next_if(|token| is_word(token, "UNLOGGED")).is_some();
+    next.next_if(|token| is_word(token, "TABLE"));
+    let name = next_name(&mut next).map_err(|at| error::unexpected(source, at))?;
+    let end = next.peek().map_or(source.text().len(), |token| source.byte(token.span.start));
+    let place = source.byte(tokens[begin].span.start)..end;
+    let name = object_name(&name)?;
+    tokens.retain(|token| !place.contains(&source.byte(token.span.start)));
+    Ok((tokens, Some(Into { name, unlogged, is_temporary, place })))
+}
+
+/// Where the clause begins: an INTO outside of parentheses, in a statement that is a query.
+fn place(tokens: &[TokenWithSpan]) -> Option<usize> {
+    let mut visible = tokens.iter().filter(|token| !matches!(token.token, Token::Whitespace(_)));
+    let first = visible.next()?;
+    if !is_word(first, "SELECT") && !is_word(first, "WITH") {
+        return None;
+    }
+    let mut depth = 0;
+    for (at, token) in tokens.iter().enumerate() {
+        match token.token {
+            Token::LParen => depth += 1,
+            Token::RParen => depth -= 1,
+            _ if depth != 0 => {}
+            _ if is_word(token, "INSERT") || is_word(token, "MERGE") => return None,
+            _ if is_word(token, "INTO") => return Some(at),
+            _ => {}
+        }
+    }
+    None
+}
+
+/// The statement for a query with the clause. Its text ends at `end`. Error: `0A000` where it is no query.
+pub fn as_definition(stmt: Stmt, into: Into, end: usize) -> SqlResult<Stmt> {
+    let query = match stmt {
+        Stmt::Sql(statement) => match *statement {
+            Statement::Query(query) => query,
+            _ => return Err(SqlError::unsupported("INTO here")),
+        },
+        _ => return Err(SqlError::unsupported("INTO here")),
+    };
+    let create = CreateTableAsStmt {
+        name: into.name,
+        if_not_exists: false,
+        unlogged: into.unlogged,
+        temporary: into.is_temporary.then_some(OnCommit::PreserveRows),
+        columns: Vec::new(),
+        query,
+        text: 0..end,
+        is_view: false,
+        into: Some(into.place),
+        with_data: true,
+    };
+    let definition = Box::new(Definition::CreateTableAs(create));
+    Ok(Stmt::Definition(definition, Default::default()))
+}

@@ -1,0 +1,124 @@
+//! `UPDATE t SET a[2] = 7`: sqlparser assigns to whole columns only.
+//!
+//! The subscripts become a last part of the column's name, as written, behind a dollar that no name of a user's has first:
+//!
+//! ```text
+//!   SET a[2] = 7, b [1:2][3] = c        SET a."$[2]" = 7, b."$[1:2][3]" = c
+//! ```
+//! The binder reads them: [`of_target`].
+
+use basalt_base::{SqlError, SqlResult};
+use sqlparser::ast::{AccessExpr, Expr, Ident};
+use sqlparser::keywords::Keyword;
+use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Word};
+
+use super::{keyword_of, parse_expression};
+use crate::lexer::is_word;
+use crate::span::Source;
+
+const MARK: char = '$';
+
+/// The tokens with names in the place of assigned parts of columns.
+pub fn as_names(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWithSpan> {
+    let has = |wanted: &dyn Fn(&TokenWithSpan) -> bool| tokens.iter().any(wanted);
+    if !has(&|token| token.token == Token::LBracket) || !has(&|token| is_word(token, "SET")) {
+        return tokens;
+    }
+    let mut result = Vec::with_capacity(tokens.len());
+    // The parentheses that are open, and how many were where each SET clause began.
+    let (mut depth, mut clauses) = (0usize, Vec::new());
+    let mut begins_target = false;
+    let mut at = 0;
+    while let Some(token) = tokens.get(at) {
+        at += 1;
+        result.push(token.clone());
+        if matches!(token.token, Token::Whitespace(_)) {
+            continue;
+        }
+        let is_target = std::mem::take(&mut begins_target);
+        match &token.token {
+            Token::LParen | Token::LBracket => depth += 1,
+            Token::RParen | Token::RBracket => {
+                depth = depth.saturating_sub(1);
+                clauses.retain(|clause| *clause <= depth);
+            }
+            Token::Comma => begins_target = clauses.last() == Some(&depth),
+            Token::Word(_) if is_target => {
+                if let Some(end) = end_of_subscripts(&tokens, at) {
+                    let first = tokens[at..end].iter().find(|t| t.token == Token::LBracket);
+                    let (Some(first), last) = (first, &tokens[end - 1]) else { continue };
+                    let span = Span { start: first.span.start, end: last.span.end };
+                    let value = format!("{MARK}{}", source.slice(span));
+                    let part = Word { value, quote_style: Some('"'), keyword: Keyword::NoKeyword };
+                    for token in [Token::Period, Token::Word(part)] {
+                        result.push(TokenWithSpan { token, span });
+                    }
+                    at = end;
+                }
+            }
+            other => match keyword_of(other) {
+                Keyword::SET => {
+                    clauses.push(depth);
+                    begins_target = true;
+                }
+                // Behind these a comma is another's.
+                Keyword::WHERE | Keyword::RETURNING | Keyword::WHEN => {
+                    clauses.retain(|clause| *clause != depth);
+                }
+                _ => {}
+            },
+        }
+    }
+    result
+}
+
+/// The place behind the subscripts that stand before an equals sign; `None` if there are none.
+fn end_of_subscripts(tokens: &[TokenWithSpan], from: usize) -> Option<usize> {
+    let (mut depth, mut end) = (0usize, None);
+    for (at, token) in tokens.iter().enumerate().skip(from) {
+        match token.token {
+            Token::Whitespace(_) => {}
+            Token::LBracket => depth += 1,
+            Token::RBracket => {
+                depth = depth.checked_sub(1)?;
+                end = Some(at + 1);
+            }
+            _ if depth > 0 => {}
+            Token::Eq => return end,
+            _ => return None,
+        }
+    }
+    None
+}
+
+/// The subscripts that the last part of an assigned name stands for; `None` for a field of a composite type.
+pub fn of_target(part: &Ident) -> SqlResult<Option<Vec<AccessExpr>>> {
+    let Some(subscripts) = part.value.strip_prefix(MARK) else { return Ok(None) };
+    match parse_expression(&format!("x{subscripts}"))? {
+        Expr::CompoundFieldAccess { access_chain, .. } => Ok(Some(access_chain)),
+        _ => Err(SqlError::internal("subscripts that are none")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Stmt, parse};
+
+    #[test]
+    fn only_assigned_columns_have_subscripts_in_their_names() {
+        for (text, expected) in [
+            (
+                "update t set a [b[1]] [2:] = c[3], d = e[1] = f, g[1]=2 where h[1] = 2 returning i, j[1] = 3",
+                r#"UPDATE t SET a."$[b[1]] [2:]" = c[3], d = e[1] = f, g."$[1]" = 2 WHERE h[1] = 2 RETURNING i, j[1] = 3"#,
+            ),
+            (
+                "insert into t values (1) on conflict do update set a['x'] = (select b, c[1] = 2)",
+                r#"INSERT INTO t VALUES (1) ON CONFLICT DO UPDATE SET a."$['x']" = (SELECT b, c[1] = 2)"#,
+            ),
+        ] {
+            let parsed = parse(text).unwrap();
+            let Stmt::Sql(statement) = &parsed[0].stmt else { panic!("{text}") };
+            assert_eq!(statement.to_string(), expected);
+        }
+    }
+}

@@ -1,0 +1,899 @@
+//! Spellings of PostgreSQL that sqlparser does not know, written as ones it knows before it reads them.
+//!
+//! | written | read |
+//! |---|---|
+//! | `trim(both from x)` | `trim(both ' ' from x)` |
+//! | `substring(x for n from m)`, `substring(x similar p escape e)` | `substring(x, m, n)`, `substring(x, p, e)` |
+//! | `fetch first (n) rows only`, `… with ties` | `limit (n)`, `limit "$with ties"(n)`, see [`with_ties`] |
+//! | `identity (start 5 minvalue 1)` | `identity (minvalue 1 start 5)` |
+//! | `insert into t (values …)` | `insert into t values …` |
+//! | a query `(values …)` in an expression | `(select * from (values …) as "*VALUES*")` |
+//! | `((select …) union (select …))` in an expression | `(select * from ((select …) union (select …)) as "?")` |
+//! | `for no key update`, `for key share` | `for update`, `for share` |
+//! | `for update of a, b` | `for update of a for update of b` |
+//! | `delete from t *`, `update only t` | without the star and ONLY: no table has children |
+//! | `from only (t)`, `group by all a`, `for read only` | `from t`, `group by a`, nothing |
+//! | `from f(x) as (a int)` | `from f(x) as f (a int)` |
+//! | `explain analyse`, `explain (select …)` | `explain analyze`, `explain (format text) (select …)` |
+//! | `f(a := 1)` | `f(a => 1)` |
+//! | `drop index concurrently i` | `drop index i`: it keeps nobody waiting anyway |
+//! | `x between a = b and c` | `x between (a = b) and c` |
+//! | `select` without anything | `select from (select 1) as "?"` |
+//! | `current_schema`, `current_role` | `current_schema()`, `current_role()` |
+//! | `operator(pg_catalog.=) any` | `= any` |
+//! | `row (a, b)` | `(a, b)` |
+//! | `(t).a`, `(t).*` | `t.a`, `t.*` |
+//! | `alter column a type text collate "C"` | `alter column a type text` |
+//! | `alter column a drop identity if exists` | `alter column a set default "$drop identity if exists"`, see [`Dropped`] |
+//! | `tablespace pg_default`, `using index tablespace pg_default` | nothing: there is no other |
+//! | `create table … with (oids = false)`, `… without oids` | without it: that is all there is |
+//! | `f(a, variadic b)` | `f(a, variadic => b)` |
+//! | `x in ((select …), 2)` | `x in ("$list", (select …), 2)`, see [`elements_of_list`] |
+//! | `(order by a rows 1 preceding exclude ties)` | `(order by a, $exclude ties rows 1 preceding)`, see [`excluded_from_frame`] |
+//!
+//! `TABLE t` has a module of its own, [`super::table_query`].
+
+use sqlparser::ast::{
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, OrderByExpr, Value,
+};
+use sqlparser::keywords::Keyword;
+use sqlparser::tokenizer::{Token, TokenWithSpan, Word};
+
+use super::keyword_of;
+use crate::Exclusion;
+
+const DEFAULT_TABLESPACE: &str = "pg_default";
+const KNOWN_COLLATIONS: [&str; 4] = ["default", "C", "POSIX", "ucs_basic"];
+/// Arguments that are exchanged may have others in them; so deep they are read.
+const PASSES_MAX: usize = 8;
+
+/// Stands first in a list behind IN that would be taken for a subquery.
+const LIST_MARK: &str = "$list";
+
+/// The elements that were written in a list behind IN.
+pub fn elements_of_list(list: &[Expr]) -> &[Expr] {
+    match list {
+        [Expr::Identifier(mark), rest @ ..] if mark.value == LIST_MARK && !rest.is_empty() => rest,
+        all => all,
+    }
+}
+
+/// The tokens of a statement as sqlparser reads them.
+pub fn known_to_parser(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    if !tokens.iter().any(|token| may_begin(&token.token)) {
+        return tokens;
+    }
+    for _ in 0..PASSES_MAX {
+        let (result, is_done) = pass(tokens);
+        tokens = result;
+        if is_done {
+            break;
+        }
+    }
+    tokens
+}
+
+/// Rewrites what it can at once; false if there may be more in what it moved.
+fn pass(tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, bool) {
+    let is_blank = |at: &usize| matches!(tokens[*at].token, Token::Whitespace(_));
+    let visible: Vec<usize> = (0..tokens.len()).filter(|at| !is_blank(at)).collect();
+    let mut text = Text::new(visible.iter().map(|at| &tokens[*at].token).collect());
+    for at in 0..text.tokens.len() {
+        if at >= text.moved_to {
+            text.look_at(at);
+        }
+    }
+    let (mut edits, is_done) = (text.edits, text.moved_to == 0);
+    if edits.is_empty() {
+        return (tokens, true);
+    }
+    edits.sort_by_key(|edit| edit.at);
+    let mut result = Vec::with_capacity(tokens.len() + 8);
+    let mut edits = edits.into_iter().peekable();
+    for (nth, at) in visible.iter().enumerate() {
+        let span = tokens[*at].span;
+        let mut is_kept = true;
+        while let Some(edit) = edits.next_if(|edit| edit.at == nth) {
+            is_kept &= edit.keeps;
+            result.extend(edit.tokens.into_iter().map(|token| TokenWithSpan { token, span }));
+        }
+        if is_kept {
+            result.push(tokens[*at].clone());
+        }
+    }
+    for edit in edits {
+        let span = tokens.last().map_or_else(sqlparser::tokenizer::Span::empty, |last| last.span);
+        result.extend(edit.tokens.into_iter().map(|token| TokenWithSpan { token, span }));
+    }
+    (result, is_done)
+}
+
+/// Whether a statement with this token may have one of the spellings.
+fn may_begin(token: &Token) -> bool {
+    matches!(
+        keyword_of(token),
+        Keyword::TRIM
+            | Keyword::SUBSTRING
+            | Keyword::FETCH
+            | Keyword::IDENTITY
+            | Keyword::VALUES
+            | Keyword::FOR
+            | Keyword::DELETE
+            | Keyword::UPDATE
+            | Keyword::SELECT
+            | Keyword::OPERATOR
+            | Keyword::ONLY
+            | Keyword::EXCLUDE
+            | Keyword::ROW
+            | Keyword::IN
+            | Keyword::VARIADIC
+            | Keyword::UNION
+            | Keyword::EXCEPT
+            | Keyword::INTERSECT
+            | Keyword::COLLATE
+            | Keyword::DROP
+            | Keyword::TABLESPACE
+            | Keyword::EXPLAIN
+    ) || is_word(token, "oids")
+}
+
+/// Whether a token is this word, in any case, without quotes.
+fn is_word(token: &Token, word: &str) -> bool {
+    matches!(token, Token::Word(found)
+        if found.quote_style.is_none() && found.value.eq_ignore_ascii_case(word))
+}
+
+/// Tokens put before the one at a place, which is kept or not.
+struct Edit {
+    at: usize,
+    tokens: Vec<Token>,
+    keeps: bool,
+}
+
+/// The tokens of a statement without blanks, and what is to be changed.
+struct Text<'a> {
+    tokens: Vec<&'a Token>,
+    edits: Vec<Edit>,
+    /// Behind the last tokens that were moved, which are left for the next pass.
+    moved_to: usize,
+    /// The parenthesis that may hold the VALUES of an INSERT.
+    source_of_insert: Option<usize>,
+}
+
+fn word(keyword: &str) -> Token {
+    Token::make_keyword(keyword)
+}
+
+fn name(quoted: &str) -> Token {
+    Token::Word(Word { value: quoted.into(), quote_style: Some('"'), keyword: Keyword::NoKeyword })
+}
+
+impl<'a> Text<'a> {
+    fn new(tokens: Vec<&'a Token>) -> Text<'a> {
+        let mut text = Text { tokens, edits: Vec::new(), moved_to: 0, source_of_insert: None };
+        let into = (1..text.tokens.len()).find(|at| {
+            text.keyword(*at) == Keyword::INTO && text.keyword(at - 1) == Keyword::INSERT
+        });
+        text.source_of_insert = into.and_then(|into| {
+            let behind = text.behind_name(into + 1);
+            let has_columns =
+                text.is(behind, &Token::LParen) && text.keyword(behind + 1) != Keyword::VALUES;
+            if has_columns { text.closing(behind).map(|close| close + 1) } else { Some(behind) }
+        });
+        text
+    }
+
+    fn keyword(&self, at: usize) -> Keyword {
+        self.tokens.get(at).map_or(Keyword::NoKeyword, |token| keyword_of(token))
+    }
+
+    fn is(&self, at: usize, token: &Token) -> bool {
+        self.tokens.get(at).is_some_and(|found| *found == token)
+    }
+
+    fn put(&mut self, at: usize, tokens: Vec<Token>) {
+        self.edits.push(Edit { at, tokens, keeps: true });
+    }
+
+    fn replace(&mut self, at: usize, tokens: Vec<Token>) {
+        self.edits.push(Edit { at, tokens, keeps: false });
+    }
+
+    fn remove(&mut self, at: usize) {
+        self.replace(at, Vec::new());
+    }
+
+    /// The place of the parenthesis that closes the one at a place.
+    fn closing(&self, open: usize) -> Option<usize> {
+        let mut depth = 0usize;
+        for (at, token) in self.tokens.iter().enumerate().skip(open) {
+            match token {
+                Token::LParen => depth += 1,
+                Token::RParen => depth -= 1,
+                _ => {}
+            }
+            if depth == 0 {
+                return Some(at);
+            }
+            if depth > super::NESTING_MAX {
+                break;
+            }
+        }
+        None
+    }
+
+    /// The place of a keyword right within the parentheses from `open` to `close`.
+    fn within(&self, open: usize, close: usize, keyword: Keyword) -> Option<usize> {
+        let mut depth = 0usize;
+        (open..close).find(|at| {
+            match self.tokens[*at] {
+                Token::LParen => depth += 1,
+                Token::RParen => depth -= 1,
+                _ => {}
+            }
+            depth == 1 && self.keyword(*at) == keyword
+        })
+    }
+
+    /// The place behind a name with its schema.
+    fn behind_name(&self, mut at: usize) -> usize {
+        if self.keyword(at) == Keyword::ONLY {
+            at += 1;
+        }
+        while self.is(at + 1, &Token::Period) {
+            at += 2;
+        }
+        at + 1
+    }
+
+    fn look_at(&mut self, at: usize) {
+        match self.keyword(at) {
+            Keyword::TRIM if self.is(at + 1, &Token::LParen) => self.trim(at + 2),
+            Keyword::SUBSTRING if self.is(at + 1, &Token::LParen) => self.substring(at + 1),
+            Keyword::FETCH if at > 0 => self.fetch(at),
+            Keyword::IDENTITY if self.is(at + 1, &Token::LParen) => self.identity(at),
+            Keyword::VALUES if at > 0 && self.is(at - 1, &Token::LParen) => self.values(at - 1),
+            Keyword::FOR => self.lock(at),
+            Keyword::DELETE if self.keyword(at + 1) == Keyword::FROM => self.star(at + 2),
+            Keyword::UPDATE if at == 0 || self.is(at - 1, &Token::RParen) => self.star(at + 1),
+            Keyword::ONLY if at > 0 && self.names_table(at - 1) => self.only(at),
+            Keyword::ALL if self.follows(at, &[Keyword::GROUP, Keyword::BY]) => self.remove(at),
+            Keyword::AS if self.is(at + 1, &Token::LParen) => self.definitions_without_alias(at),
+            Keyword::EXPLAIN if at == 0 => self.explain(),
+            Keyword::CONCURRENTLY if at == 2 && self.keyword(0) == Keyword::DROP => self.remove(at),
+            Keyword::SELECT => self.select(at),
+            Keyword::CURRENT_SCHEMA | Keyword::CURRENT_ROLE => self.call_without_list(at),
+            Keyword::BETWEEN => self.between(at),
+            Keyword::OPERATOR => self.operator(at),
+            Keyword::EXCLUDE => self.exclude(at),
+            Keyword::ROW if self.is(at + 1, &Token::LParen) => self.row(at),
+            Keyword::VARIADIC if at > 0 && !self.is(at + 1, &Token::RArrow) => {
+                self.put(at + 1, vec![Token::RArrow]);
+            }
+            Keyword::IN if at > 0 && self.is(at + 1, &Token::LParen) => self.in_list(at),
+            Keyword::UNION | Keyword::EXCEPT | Keyword::INTERSECT => self.set_operation(at),
+            Keyword::COLLATE if self.keyword(0) == Keyword::ALTER => self.collation(at),
+            Keyword::DROP if self.keyword(0) == Keyword::ALTER => self.drop_of_column(at),
+            Keyword::TABLESPACE if at > 3 => self.tablespace(at),
+            Keyword::NoKeyword if at > 1 && is_word(self.tokens[at], "oids") => self.oids(at),
+            _ if self.is(at, &Token::Assignment) => self.replace(at, vec![Token::RArrow]),
+            _ if self.is_row_of_table(at) => {
+                self.remove(at);
+                self.remove(at + 2);
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether these keywords stand right before a place.
+    fn follows(&self, at: usize, keywords: &[Keyword]) -> bool {
+        let Some(first) = at.checked_sub(keywords.len()) else { return false };
+        (first..at).map(|at| self.keyword(at)).eq(keywords.iter().copied())
+    }
+
+    fn only(&mut self, at: usize) {
+        self.remove(at);
+        let behind = self.behind_name(at + 2);
+        if self.is(at + 1, &Token::LParen) && self.is(behind, &Token::RParen) {
+            self.remove(at + 1);
+            self.remove(behind);
+        }
+    }
+
+    /// The AS between a function in FROM and the definitions of its columns: the function's name is its alias.
+    fn definitions_without_alias(&mut self, at: usize) {
+        let is_name = matches!(self.tokens.get(at + 2), Some(Token::Word(_)));
+        let is_statement = matches!(
+            self.keyword(at + 2),
+            Keyword::SELECT
+                | Keyword::VALUES
+                | Keyword::WITH
+                | Keyword::TABLE
+                | Keyword::INSERT
+                | Keyword::UPDATE
+                | Keyword::DELETE
+        );
+        let open = at.checked_sub(1).and_then(|close| self.opening(close));
+        let Some(open) = open.filter(|open| *open > 1 && is_name && !is_statement) else { return };
+        let is_item = self.is(open - 2, &Token::Comma)
+            || matches!(self.keyword(open - 2), Keyword::FROM | Keyword::JOIN | Keyword::LATERAL);
+        if is_item && matches!(self.tokens[open - 1], Token::Word(_)) {
+            self.put(at + 1, vec![self.tokens[open - 1].clone()]);
+        }
+    }
+
+    fn explain(&mut self) {
+        if self.tokens.get(1).is_some_and(|token| is_word(token, "analyse")) {
+            self.replace(1, vec![word("ANALYZE")]);
+        } else if self.is(1, &Token::LParen) && self.keyword(2) == Keyword::SELECT {
+            self.put(1, vec![Token::LParen, word("FORMAT"), word("TEXT"), Token::RParen]);
+        }
+    }
+
+    /// `TYPE text COLLATE "C"`: all collations that there are compare bytes.
+    fn collation(&mut self, at: usize) {
+        let is_type =
+            (0..at).rev().map(|before| self.tokens[before]).find_map(|token| match token {
+                Token::Comma => Some(false),
+                token => (keyword_of(token) == Keyword::TYPE).then_some(true),
+            });
+        let last = if self.is(at + 2, &Token::Period) { at + 3 } else { at + 1 };
+        let Some(Token::Word(collation)) = self.tokens.get(last) else { return };
+        if is_type == Some(true) && KNOWN_COLLATIONS.contains(&&*collation.value) {
+            (at..=last).for_each(|at| self.remove(at));
+        }
+    }
+
+    /// `ALTER COLUMN … DROP`, where sqlparser knows only defaults and NOT NULL.
+    fn drop_of_column(&mut self, at: usize) {
+        let before = |count| at.checked_sub(count).map(|at| self.keyword(at));
+        let is_of_column = before(2) == Some(Keyword::ALTER)
+            || (before(3), before(2)) == (Some(Keyword::ALTER), Some(Keyword::COLUMN));
+        let is_here = |words: &str| {
+            let mut words = words.split(' ').enumerate();
+            words.all(|(nth, word)| self.tokens.get(at + nth).is_some_and(|t| is_word(t, word)))
+        };
+        let found = DROPPED.iter().find(|(words, _)| is_of_column && is_here(words));
+        if let Some((words, _)) = found {
+            self.replace(at, vec![word("SET"), word("DEFAULT"), name(&format!("${words}"))]);
+            (at + 1..at + words.split(' ').count()).for_each(|at| self.remove(at));
+        }
+    }
+
+    fn tablespace(&mut self, at: usize) {
+        let is_default = self.tokens.get(at + 1).is_some_and(|name| match name {
+            Token::Word(name) if name.quote_style.is_some() => name.value == DEFAULT_TABLESPACE,
+            name => is_word(name, DEFAULT_TABLESPACE),
+        });
+        let defines = matches!(self.keyword(0), Keyword::CREATE | Keyword::ALTER);
+        if !is_default || !defines || self.keyword(at - 1) == Keyword::SET {
+            return;
+        }
+        let is_of_key =
+            (self.keyword(at - 2), self.keyword(at - 1)) == (Keyword::USING, Keyword::INDEX);
+        let first = if is_of_key { at - 2 } else { at };
+        (first..at + 2).for_each(|at| self.remove(at));
+    }
+
+    fn oids(&mut self, at: usize) {
+        if self.keyword(0) != Keyword::CREATE {
+            return;
+        }
+        let is_option = self.keyword(at - 2) == Keyword::WITH
+            && self.is(at - 1, &Token::LParen)
+            && self.is(at + 1, &Token::Eq)
+            && self.keyword(at + 2) == Keyword::FALSE
+            && self.is(at + 3, &Token::RParen);
+        if is_option {
+            (at - 2..at + 4).for_each(|at| self.remove(at));
+        } else if self.keyword(at - 1) == Keyword::WITHOUT {
+            (at - 1..=at).for_each(|at| self.remove(at));
+        }
+    }
+
+    /// `(t).`, before a column or a star.
+    fn is_row_of_table(&self, open: usize) -> bool {
+        let is_name = |at: usize| matches!(self.tokens.get(at), Some(Token::Word(_)));
+        let is_called =
+            open > 0 && is_name(open - 1) && self.keyword(open - 1) == Keyword::NoKeyword;
+        self.is(open, &Token::LParen)
+            && is_name(open + 1)
+            && self.is(open + 2, &Token::RParen)
+            && self.is(open + 3, &Token::Period)
+            && !is_called
+    }
+
+    /// A list that begins with a subquery: sqlparser takes that for all there is.
+    fn in_list(&mut self, at: usize) {
+        let open = at + 1;
+        let first = (open..).find(|at| !self.is(*at, &Token::LParen)).unwrap_or(open);
+        let is_query = matches!(self.keyword(first), Keyword::SELECT | Keyword::WITH);
+        if first < open + 2 || !is_query {
+            return;
+        }
+        let Some(end) = self.closing(open + 1) else { return };
+        // What goes on as a query is one.
+        let goes_on = matches!(
+            self.keyword(end + 1),
+            Keyword::UNION
+                | Keyword::INTERSECT
+                | Keyword::EXCEPT
+                | Keyword::ORDER
+                | Keyword::LIMIT
+                | Keyword::OFFSET
+                | Keyword::FETCH
+                | Keyword::FOR
+        );
+        let Some(close) = self.closing(open) else { return };
+        if end + 1 == close || goes_on {
+            return;
+        }
+        self.put(open + 1, vec![name(LIST_MARK), Token::Comma]);
+    }
+
+    /// A lower bound that is a comparison: sqlparser ends it at the operator.
+    fn between(&mut self, at: usize) {
+        /// Operands and operators of a bound that are looked at.
+        const PARTS_MAX: usize = 32;
+        let (mut end, mut compares) = (at + 1, false);
+        for _ in 0..PARTS_MAX {
+            match (self.tokens.get(end), self.keyword(end)) {
+                (_, Keyword::AND) if compares => {
+                    self.put(at + 1, vec![Token::LParen]);
+                    return self.put(end, vec![Token::RParen]);
+                }
+                (None | Some(Token::RParen), _)
+                | (
+                    _,
+                    Keyword::AND
+                    | Keyword::OR
+                    | Keyword::NOT
+                    | Keyword::IS
+                    | Keyword::IN
+                    | Keyword::LIKE
+                    | Keyword::ILIKE
+                    | Keyword::BETWEEN
+                    | Keyword::CASE
+                    | Keyword::SYMMETRIC
+                    | Keyword::ASYMMETRIC,
+                ) => return,
+                (Some(Token::LParen), _) => end = self.closing(end).unwrap_or(self.tokens.len()),
+                (
+                    Some(
+                        Token::Eq | Token::Neq | Token::Lt | Token::Gt | Token::LtEq | Token::GtEq,
+                    ),
+                    _,
+                ) => compares = true,
+                _ => {}
+            }
+            end += 1;
+        }
+    }
+
+    fn trim(&mut self, at: usize) {
+        let blank = || Token::SingleQuotedString(" ".to_owned());
+        match self.keyword(at) {
+            Keyword::FROM => self.put(at, vec![word("BOTH"), blank()]),
+            Keyword::BOTH | Keyword::LEADING | Keyword::TRAILING
+                if self.keyword(at + 1) == Keyword::FROM =>
+            {
+                self.put(at + 1, vec![blank()]);
+            }
+            _ => {}
+        }
+    }
+
+    fn substring(&mut self, open: usize) {
+        let Some(close) = self.closing(open) else { return };
+        if let Some(similar) = self.within(open, close, Keyword::SIMILAR) {
+            if let Some(escape) = self.within(open, close, Keyword::ESCAPE) {
+                self.replace(similar, vec![Token::Comma]);
+                self.replace(escape, vec![Token::Comma]);
+            }
+            return;
+        }
+        let places =
+            (self.within(open, close, Keyword::FOR), self.within(open, close, Keyword::FROM));
+        if let (Some(length), Some(start)) = places
+            && length < start
+        {
+            let taken = |range: std::ops::Range<usize>| range.map(|at| self.tokens[at].clone());
+            let mut turned = vec![Token::Comma];
+            turned.extend(taken(start + 1..close));
+            turned.push(Token::Comma);
+            turned.extend(taken(length + 1..start));
+            (length..close).for_each(|at| self.remove(at));
+            self.put(close, turned);
+            self.moved_to = close;
+        }
+    }
+
+    fn fetch(&mut self, at: usize) {
+        let is_first = matches!(self.keyword(at + 1), Keyword::FIRST | Keyword::NEXT);
+        if !is_first || !self.is(at + 2, &Token::LParen) {
+            return;
+        }
+        let Some(close) = self.closing(at + 2) else { return };
+        if !matches!(self.keyword(close + 1), Keyword::ROW | Keyword::ROWS) {
+            return;
+        }
+        let has_ties =
+            (self.keyword(close + 2), self.keyword(close + 3)) == (Keyword::WITH, Keyword::TIES);
+        if !has_ties && self.keyword(close + 2) != Keyword::ONLY {
+            return;
+        }
+        self.replace(at, vec![word("LIMIT")]);
+        self.replace(at + 1, if has_ties { vec![name(WITH_TIES)] } else { Vec::new() });
+        (close + 1..close + 3 + usize::from(has_ties)).for_each(|at| self.remove(at));
+    }
+
+    /// The options of a sequence in the one order that sqlparser reads.
+    fn identity(&mut self, at: usize) {
+        const ORDER: [Keyword; 6] = [
+            Keyword::INCREMENT,
+            Keyword::MINVALUE,
+            Keyword::MAXVALUE,
+            Keyword::START,
+            Keyword::CACHE,
+            Keyword::CYCLE,
+        ];
+        let Some(close) = self.closing(at + 1) else { return };
+        let mut options: Vec<(usize, Vec<Token>)> = Vec::new();
+        for place in at + 2..close {
+            let is_no = self.keyword(place) == Keyword::NO;
+            let option = self.keyword(place + usize::from(is_no));
+            let follows_no = self.keyword(place - 1) == Keyword::NO;
+            match ORDER.iter().position(|known| *known == option) {
+                Some(rank) if !follows_no => options.push((rank, Vec::new())),
+                _ if options.is_empty() => return,
+                _ => {}
+            }
+            if let Some((_, tokens)) = options.last_mut() {
+                tokens.push(self.tokens[place].clone());
+            }
+        }
+        if !options.is_sorted_by_key(|(rank, _)| *rank) {
+            options.sort_by_key(|(rank, _)| *rank);
+            (at + 2..close).for_each(|at| self.remove(at));
+            self.put(close, options.into_iter().flat_map(|(_, tokens)| tokens).collect());
+        }
+    }
+
+    /// A parenthesis with VALUES behind it.
+    fn values(&mut self, open: usize) {
+        let Some(close) = self.closing(open) else { return };
+        if self.source_of_insert == Some(open) {
+            self.remove(open);
+            self.remove(close);
+            return;
+        }
+        if !self.begins_query(open) {
+            self.put_in_from(open, close, "*VALUES*");
+        }
+    }
+
+    /// Whether sqlparser takes a parenthesis for that of a query, whatever is in it.
+    fn begins_query(&self, open: usize) -> bool {
+        let before = if open == 0 { Keyword::AS } else { self.keyword(open - 1) };
+        matches!(
+            before,
+            Keyword::FROM
+                | Keyword::JOIN
+                | Keyword::AS
+                | Keyword::LATERAL
+                | Keyword::UNION
+                | Keyword::EXCEPT
+                | Keyword::INTERSECT
+                | Keyword::ALL
+                | Keyword::MATERIALIZED
+                | Keyword::USING
+        )
+    }
+
+    /// Makes the query in parentheses one over itself.
+    fn put_in_from(&mut self, open: usize, close: usize, alias: &str) {
+        let begin = [word("SELECT"), Token::Mul, word("FROM"), Token::LParen];
+        self.put(open + 1, begin.to_vec());
+        self.put(close, vec![Token::RParen, word("AS"), name(alias)]);
+    }
+
+    /// The first one behind a query in parentheses that others are around: sqlparser takes those for an expression's.
+    fn set_operation(&mut self, at: usize) {
+        let Some(first) = at.checked_sub(1).and_then(|close| self.opening(close)) else { return };
+        let Some(open) = first.checked_sub(1).filter(|open| self.is(*open, &Token::LParen)) else {
+            return;
+        };
+        let is_operand = match open.checked_sub(1) {
+            Some(before) if self.is(before, &Token::LParen) => false,
+            Some(before) => !matches!(self.keyword(before), Keyword::IN | Keyword::EXISTS),
+            None => false,
+        };
+        if is_operand
+            && !self.begins_query(open)
+            && let Some(close) = self.closing(open)
+        {
+            self.put_in_from(open, close, "?");
+        }
+    }
+
+    /// The place of the parenthesis that the one at a place closes.
+    fn opening(&self, close: usize) -> Option<usize> {
+        let mut depth = 0usize;
+        for at in (0..=close).rev() {
+            match self.tokens[at] {
+                Token::RParen => depth += 1,
+                Token::LParen => depth = depth.checked_sub(1)?,
+                _ => {}
+            }
+            if depth == 0 {
+                return self.is(at, &Token::LParen).then_some(at);
+            }
+        }
+        None
+    }
+
+    fn lock(&mut self, at: usize) {
+        if self.follows(at + 3, &[Keyword::READ, Keyword::ONLY]) {
+            return (at..at + 3).for_each(|at| self.remove(at));
+        }
+        let mut end = at + 1;
+        while matches!(self.keyword(end), Keyword::NO | Keyword::KEY) {
+            end += 1;
+        }
+        let strength = match self.keyword(end) {
+            Keyword::UPDATE => "UPDATE",
+            Keyword::SHARE => "SHARE",
+            _ => return,
+        };
+        (at + 1..end).for_each(|at| self.remove(at));
+        if self.keyword(end + 1) != Keyword::OF {
+            return;
+        }
+        let (mut commas, mut behind) = (Vec::new(), self.behind_name(end + 2));
+        while self.is(behind, &Token::Comma) {
+            commas.push(behind);
+            behind = self.behind_name(behind + 1);
+        }
+        let policy: &[&str] = match self.keyword(behind) {
+            Keyword::SKIP => &["SKIP", "LOCKED"],
+            Keyword::NOWAIT => &["NOWAIT"],
+            _ => &[],
+        };
+        for comma in commas {
+            let words = policy.iter().copied().chain(["FOR", strength, "OF"]);
+            self.replace(comma, words.map(word).collect());
+        }
+    }
+
+    /// Whether a table follows what stands here.
+    fn names_table(&self, at: usize) -> bool {
+        let before = self.keyword(at);
+        matches!(
+            before,
+            Keyword::FROM | Keyword::UPDATE | Keyword::JOIN | Keyword::TRUNCATE | Keyword::USING
+        ) || self.follows(at + 1, &[Keyword::MERGE, Keyword::INTO])
+            || (self.keyword(0), before) == (Keyword::CREATE, Keyword::ON)
+    }
+
+    fn star(&mut self, name: usize) {
+        let behind = self.behind_name(name);
+        if self.is(behind, &Token::Mul) {
+            self.remove(behind);
+        }
+    }
+
+    fn select(&mut self, at: usize) {
+        let is_bare = match self.tokens.get(at + 1) {
+            None | Some(Token::SemiColon | Token::RParen | Token::EOF) => true,
+            Some(token) => matches!(
+                keyword_of(token),
+                Keyword::WHERE
+                    | Keyword::UNION
+                    | Keyword::EXCEPT
+                    | Keyword::INTERSECT
+                    | Keyword::LIMIT
+            ),
+        };
+        if is_bare {
+            let one = Token::Number("1".to_owned(), false);
+            let row = [word("FROM"), Token::LParen, word("SELECT"), one, Token::RParen, word("AS")];
+            self.put(at + 1, row.into_iter().chain([name("?")]).collect());
+        }
+    }
+
+    /// Only where an operand begins: elsewhere it is a name.
+    fn call_without_list(&mut self, at: usize) {
+        let begins = match at.checked_sub(1).map(|before| self.tokens[before]) {
+            None | Some(Token::Period | Token::RParen | Token::Number(..)) => false,
+            Some(Token::SingleQuotedString(_)) => false,
+            Some(Token::Word(word)) => {
+                word.keyword != Keyword::NoKeyword && word.keyword != Keyword::AS
+            }
+            Some(_) => true,
+        };
+        if begins && !self.is(at + 1, &Token::LParen) && !self.is(at + 1, &Token::Period) {
+            self.put(at + 1, vec![Token::LParen, Token::RParen]);
+        }
+    }
+
+    /// A row of several columns needs no word.
+    fn row(&mut self, at: usize) {
+        let Some(close) = self.closing(at + 1) else { return };
+        let mut depth = 0usize;
+        let has_comma = self.tokens[at + 1..close].iter().any(|token| {
+            match token {
+                Token::LParen | Token::LBracket => depth += 1,
+                Token::RParen | Token::RBracket => depth = depth.saturating_sub(1),
+                _ => {}
+            }
+            depth == 1 && **token == Token::Comma
+        });
+        if has_comma {
+            self.remove(at);
+        }
+    }
+
+    /// At the end of a window's frame.
+    fn exclude(&mut self, at: usize) {
+        let rest: String =
+            self.tokens[at..].iter().take(4).map(|token| format!("{token} ")).collect();
+        let rest = rest.to_lowercase();
+        let Some((words, _)) =
+            EXCLUSIONS.iter().find(|(words, _)| rest.starts_with(&format!("{words} ) ")))
+        else {
+            return;
+        };
+        let (mut depth, mut frame, mut is_ordered) = (0, None, false);
+        for before in (0..at).rev() {
+            match self.tokens[before] {
+                Token::RParen => depth += 1,
+                Token::LParen if depth == 0 => break,
+                Token::LParen => depth -= 1,
+                _ if depth > 0 => {}
+                _ => match self.keyword(before) {
+                    Keyword::ROWS | Keyword::RANGE | Keyword::GROUPS => {
+                        frame = frame.or(Some(before));
+                    }
+                    Keyword::ORDER => is_ordered = true,
+                    _ => {}
+                },
+            }
+        }
+        let Some(frame) = frame else { return };
+        let mark = Token::Placeholder(format!("${words}"));
+        let before = if is_ordered { vec![Token::Comma] } else { vec![word("ORDER"), word("BY")] };
+        self.put(frame, before.into_iter().chain([mark]).collect());
+        (at..at + words.split(' ').count()).for_each(|at| self.remove(at));
+    }
+
+    fn operator(&mut self, at: usize) {
+        if !self.is(at + 1, &Token::LParen) {
+            return;
+        }
+        let Some(close) = self.closing(at + 1) else { return };
+        let over_many =
+            [Keyword::ANY, Keyword::ALL, Keyword::SOME].contains(&self.keyword(close + 1));
+        if over_many {
+            (at..close - 1).chain([close]).for_each(|at| self.remove(at));
+        }
+    }
+}
+
+/// What a frame may leave out, as written.
+const EXCLUSIONS: &[(&str, Exclusion)] = &[
+    ("exclude no others", Exclusion::Nothing),
+    ("exclude current row", Exclusion::CurrentRow),
+    ("exclude group", Exclusion::Group),
+    ("exclude ties", Exclusion::Ties),
+];
+
+/// The sort keys of a window, and what its frame leaves out: sqlparser has no place for that, so it stands behind
+/// the keys.
+pub fn excluded_from_frame(order: &[OrderByExpr]) -> (&[OrderByExpr], Exclusion) {
+    if let Some((last, keys)) = order.split_last()
+        && let Expr::Value(value) = &last.expr
+        && let Value::Placeholder(name) = &value.value
+        && let Some((_, exclusion)) =
+            EXCLUSIONS.iter().find(|(words, _)| name.strip_prefix('$') == Some(words))
+    {
+        return (keys, *exclusion);
+    }
+    (order, Exclusion::Nothing)
+}
+
+/// What `ALTER COLUMN … DROP` takes away that sqlparser does not know. It stands where a default is set, as a name that no
+/// column of a user's has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Dropped {
+    Identity { if_exists: bool },
+    ExpressionIfExists,
+}
+
+const DROPPED: &[(&str, Dropped)] = &[
+    ("drop identity if exists", Dropped::Identity { if_exists: true }),
+    ("drop identity", Dropped::Identity { if_exists: false }),
+    ("drop expression if exists", Dropped::ExpressionIfExists),
+];
+
+/// What is dropped where a default seems to be set to `value`.
+pub fn dropped(value: &Expr) -> Option<Dropped> {
+    let Expr::Identifier(name) = value else { return None };
+    let words = name.value.strip_prefix('$')?;
+    DROPPED.iter().find(|(known, _)| *known == words).map(|(_, dropped)| *dropped)
+}
+
+/// The function that the row count of `WITH TIES` is an argument of: no name of a user's has a dollar first.
+const WITH_TIES: &str = "$with ties";
+
+/// The row count of a LIMIT that was `FETCH FIRST (n) ROWS WITH TIES`.
+pub fn with_ties(limit: &Expr) -> Option<&Expr> {
+    let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = limit else {
+        return None;
+    };
+    let is_it = matches!(name.0.as_slice(), [part] if part.as_ident().is_some_and(|name| name.value == WITH_TIES));
+    match list.args.as_slice() {
+        [FunctionArg::Unnamed(FunctionArgExpr::Expr(count))] if is_it => Some(count),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Stmt, parse};
+
+    /// As sqlparser prints what it read.
+    fn read(text: &str) -> String {
+        match parse(text) {
+            Ok(statements) => match &statements[0].stmt {
+                Stmt::Sql(statement) => statement.to_string(),
+                other => format!("{other:?}"),
+            },
+            Err(error) => format!("! {}", error.message),
+        }
+    }
+
+    #[test]
+    fn spellings_are_read_as_what_they_mean() {
+        for (text, expected) in [
+            ("select trim(both from x)", "SELECT TRIM(BOTH ' ' FROM x)"),
+            ("select trim(from x)", "SELECT TRIM(BOTH ' ' FROM x)"),
+            (
+                "select substring(x for 3 from substring(a for b))",
+                "SELECT SUBSTRING(x, SUBSTRING(a FOR b), 3)",
+            ),
+            ("select substring(x for 3 from (2))", "SELECT SUBSTRING(x, (2), 3)"),
+            ("select substring(x similar 'a' escape '#')", "SELECT SUBSTRING(x, 'a', '#')"),
+            ("select 1 fetch first (2) rows only", "SELECT 1 LIMIT (2)"),
+            ("insert into s.t (values (1), (2))", "INSERT INTO s.t VALUES (1), (2)"),
+            ("insert into t (a) (values (1))", "INSERT INTO t (a) VALUES (1)"),
+            ("select (values (1)), 2", "SELECT (SELECT * FROM (VALUES (1)) AS \"*VALUES*\"), 2"),
+            ("select * from (values (1)) v", "SELECT * FROM (VALUES (1)) v"),
+            (
+                "select ((select 1) union (select 1)) is null",
+                "SELECT (SELECT * FROM ((SELECT 1) UNION (SELECT 1)) AS \"?\") IS NULL",
+            ),
+            (
+                "select 1 where 1 in ((select 1) union (select 2))",
+                "SELECT 1 WHERE 1 IN ((SELECT 1) UNION (SELECT 2))",
+            ),
+            ("select 1 from t for no key update", "SELECT 1 FROM t FOR UPDATE"),
+            (
+                "select 1 from a, b for key share of a, b",
+                "SELECT 1 FROM a, b FOR SHARE OF a FOR SHARE OF b",
+            ),
+            ("delete from t * where a = 1", "DELETE FROM t WHERE a = 1"),
+            ("update only t * set a = 1", "UPDATE t SET a = 1"),
+            ("select 1 from only t join only u on true", "SELECT 1 FROM t JOIN u ON true"),
+            (
+                "select current_schema, a.current_schema",
+                "SELECT current_schema(), a.current_schema",
+            ),
+            ("select a operator(pg_catalog.=) any (b)", "SELECT a = ANY(b)"),
+        ] {
+            assert_eq!(read(text), expected, "{text}");
+        }
+        for text in ["select", "select;", "select where false", "select exists (select)"] {
+            assert!(read(text).contains("FROM (SELECT 1) AS \"?\""), "{}", read(text));
+        }
+    }
+}

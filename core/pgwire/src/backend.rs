@@ -1,0 +1,590 @@
+//! Replies of the server, appended to a buffer.
+//!
+//! Written by hand: a reply of three small messages costs 9 ns here and 119 ns through message
+//! structs. Each function appends one whole message: `tag u8, length i32, body`.
+//! Strings end with a zero byte on the wire, so a zero byte inside one is dropped.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use bytes::BufMut;
+
+use super::{Format, Severity};
+
+/// Tags of messages that are looked for in what was written.
+pub const PARAMETER_STATUS: u8 = b'S';
+pub const READY_FOR_QUERY: u8 = b'Z';
+
+/// What `ReadyForQuery` says in an open transaction block, and in one that has failed.
+pub const IN_BLOCK: u8 = b'T';
+pub const IN_FAILED_BLOCK: u8 = b'E';
+
+/// What `RowDescription` says about one column of a result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Field<'a> {
+    pub name: &'a str,
+    /// Oid of the table and 1-based number of the column it comes from; 0 for an expression.
+    pub table_oid: u32,
+    pub attnum: i16,
+    pub type_oid: u32,
+    /// `typlen`: bytes, or -1 for variable length.
+    pub type_len: i16,
+    pub typmod: i32,
+    pub format: Format,
+}
+
+#[cfg(test)]
+impl<'a> Field<'a> {
+    /// A computed `int4`, as text.
+    pub fn of_int4(name: &'a str) -> Field<'a> {
+        let (type_oid, type_len, format) = (23, 4, Format::Text);
+        Field { name, table_oid: 0, attnum: 0, type_oid, type_len, typmod: -1, format }
+    }
+}
+
+/// Appends a message: its tag, a length patched afterwards, and what `body` writes.
+fn message(out: &mut Vec<u8>, tag: u8, body: impl FnOnce(&mut Vec<u8>)) {
+    out.put_u8(tag);
+    let at = out.len();
+    out.put_i32(0);
+    body(out);
+    // Only rows may grow without a bound of their own; they are no message of this function's.
+    let len = length(out.len() - at).expect("names and texts of a message are bounded");
+    out[at..at + 4].copy_from_slice(&len);
+}
+
+/// A length on the wire. Error: 54000 for one that cannot be framed.
+fn length(bytes: usize) -> SqlResult<[u8; 4]> {
+    match i32::try_from(bytes) {
+        Ok(len) => Ok(len.to_be_bytes()),
+        Err(_) => Err(SqlError::new(
+            SqlState::ProgramLimitExceeded,
+            format!("a message of {bytes} bytes is longer than the protocol can tell"),
+        )),
+    }
+}
+
+fn c_string(out: &mut Vec<u8>, text: &str) {
+    if text.as_bytes().contains(&0) {
+        out.extend(text.bytes().filter(|b| *b != 0));
+    } else {
+        out.put_slice(text.as_bytes());
+    }
+    out.put_u8(0);
+}
+
+/// A count on the wire. Error: 54011 for more than its 16 bits hold.
+fn count(n: usize) -> SqlResult<u16> {
+    u16::try_from(n).map_err(|_| {
+        let message = format!("{n} columns or parameters are more than the protocol can tell");
+        SqlError::new(SqlState::TooManyColumns, message)
+    })
+}
+
+pub fn authentication_ok(out: &mut Vec<u8>) {
+    out.put_slice(b"R\0\0\0\x08\0\0\0\0");
+}
+
+/// Asks for SASL with one of `mechanisms`.
+pub fn authentication_sasl(out: &mut Vec<u8>, mechanisms: &[&str]) {
+    message(out, b'R', |out| {
+        out.put_i32(10);
+        for name in mechanisms {
+            c_string(out, name);
+        }
+        out.put_u8(0);
+    });
+}
+
+pub fn authentication_sasl_continue(out: &mut Vec<u8>, data: &str) {
+    message(out, b'R', |out| {
+        out.put_i32(11);
+        out.put_slice(data.as_bytes());
+    });
+}
+
+pub fn authentication_sasl_final(out: &mut Vec<u8>, data: &str) {
+    message(out, b'R', |out| {
+        out.put_i32(12);
+        out.put_slice(data.as_bytes());
+    });
+}
+
+/// Tells the newest version spoken here and the `_pq_.` options not known.
+pub fn negotiate_protocol_version(out: &mut Vec<u8>, minor: u16, unknown: &[String]) {
+    message(out, b'v', |out| {
+        out.put_u16(3);
+        out.put_u16(minor);
+        out.put_u32(u32::try_from(unknown.len()).unwrap_or(u32::MAX));
+        for option in unknown {
+            c_string(out, option);
+        }
+    });
+}
+
+pub fn parameter_status(out: &mut Vec<u8>, name: &str, value: &str) {
+    message(out, PARAMETER_STATUS, |out| {
+        c_string(out, name);
+        c_string(out, value);
+    });
+}
+
+pub fn backend_key_data(out: &mut Vec<u8>, pid: u32, secret: &[u8]) {
+    message(out, b'K', |out| {
+        out.put_u32(pid);
+        out.put_slice(secret);
+    });
+}
+
+/// `status`: `I` idle, or [`IN_BLOCK`] or [`IN_FAILED_BLOCK`].
+pub fn ready_for_query(out: &mut Vec<u8>, status: u8) {
+    out.put_slice(&[READY_FOR_QUERY, 0, 0, 0, 5, status]);
+}
+
+pub fn parse_complete(out: &mut Vec<u8>) {
+    out.put_slice(b"1\0\0\0\x04");
+}
+
+pub fn bind_complete(out: &mut Vec<u8>) {
+    out.put_slice(b"2\0\0\0\x04");
+}
+
+pub fn close_complete(out: &mut Vec<u8>) {
+    out.put_slice(b"3\0\0\0\x04");
+}
+
+pub fn no_data(out: &mut Vec<u8>) {
+    out.put_slice(b"n\0\0\0\x04");
+}
+
+pub fn portal_suspended(out: &mut Vec<u8>) {
+    out.put_slice(b"s\0\0\0\x04");
+}
+
+pub fn empty_query_response(out: &mut Vec<u8>) {
+    out.put_slice(b"I\0\0\0\x04");
+}
+
+/// Error: 54011, with nothing appended.
+pub fn parameter_description(
+    out: &mut Vec<u8>,
+    oids: impl ExactSizeIterator<Item = u32>,
+) -> SqlResult<()> {
+    let oid_count = count(oids.len())?;
+    message(out, b't', |out| {
+        out.put_u16(oid_count);
+        for oid in oids {
+            out.put_u32(oid);
+        }
+    });
+    Ok(())
+}
+
+/// Error: 54011, with nothing appended.
+pub fn row_description<'a>(
+    out: &mut Vec<u8>,
+    fields: impl ExactSizeIterator<Item = Field<'a>>,
+) -> SqlResult<()> {
+    let field_count = count(fields.len())?;
+    message(out, b'T', |out| {
+        out.put_u16(field_count);
+        for field in fields {
+            c_string(out, field.name);
+            out.put_u32(field.table_oid);
+            out.put_i16(field.attnum);
+            out.put_u32(field.type_oid);
+            out.put_i16(field.type_len);
+            out.put_i32(field.typmod);
+            out.put_i16(field.format as i16);
+        }
+    });
+    Ok(())
+}
+
+/// `CommandComplete` with `tag`, followed by a space and `rows` where given.
+pub fn command_complete(out: &mut Vec<u8>, tag: &str, rows: Option<u64>) {
+    message(out, b'C', |out| {
+        out.put_slice(tag.as_bytes());
+        if let Some(rows) = rows {
+            out.put_u8(b' ');
+            decimal(out, rows);
+        }
+        out.put_u8(0);
+    });
+}
+
+fn decimal(out: &mut Vec<u8>, mut value: u64) {
+    let mut digits = [0u8; 20];
+    let mut at = digits.len();
+    loop {
+        at -= 1;
+        digits[at] = b'0' + (value % 10) as u8;
+        value /= 10;
+        if value == 0 {
+            break;
+        }
+    }
+    out.put_slice(&digits[at..]);
+}
+
+/// A `DataRow` being written; finish it with [`DataRow::end`], or take it back with
+/// [`DataRow::abandon`] after an error.
+#[derive(Debug)]
+pub struct DataRow {
+    /// Where the length belongs.
+    at: usize,
+}
+
+impl DataRow {
+    /// Error: 54011, with nothing appended.
+    pub fn begin(out: &mut Vec<u8>, columns: usize) -> SqlResult<DataRow> {
+        let columns = count(columns)?;
+        out.put_u8(b'D');
+        let at = out.len();
+        out.put_i32(0);
+        out.put_u16(columns);
+        Ok(DataRow { at })
+    }
+
+    pub fn null(&mut self, out: &mut Vec<u8>) {
+        out.put_i32(-1);
+    }
+
+    /// Error: 54000, with nothing appended.
+    pub fn bytes(&mut self, out: &mut Vec<u8>, value: &[u8]) -> SqlResult<()> {
+        out.put_slice(&length(value.len())?);
+        out.put_slice(value);
+        Ok(())
+    }
+
+    /// A value as `write` appends it; nothing remains of it after an error.
+    pub fn value(
+        &mut self,
+        out: &mut Vec<u8>,
+        write: impl FnOnce(&mut Vec<u8>) -> SqlResult<()>,
+    ) -> SqlResult<()> {
+        let at = out.len();
+        out.put_i32(0);
+        match write(out).and_then(|()| length(out.len() - at - 4)) {
+            Ok(len) => {
+                out[at..at + 4].copy_from_slice(&len);
+                Ok(())
+            }
+            Err(error) => {
+                out.truncate(at);
+                Err(error)
+            }
+        }
+    }
+
+    /// Error: 54000; the row is then to be abandoned.
+    pub fn end(&mut self, out: &mut [u8]) -> SqlResult<()> {
+        let len = length(out.len() - self.at)?;
+        out[self.at..self.at + 4].copy_from_slice(&len);
+        Ok(())
+    }
+
+    /// Takes the unfinished row back out of the buffer.
+    pub fn abandon(self, out: &mut Vec<u8>) {
+        out.truncate(self.at - 1);
+    }
+}
+
+/// Whose turn it is to send the data of a COPY.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyDirection {
+    /// `CopyInResponse`: the client's.
+    In,
+    /// `CopyOutResponse`
+    Out,
+}
+
+/// Error: 54011, with nothing appended.
+pub fn copy_response(
+    out: &mut Vec<u8>,
+    direction: CopyDirection,
+    format: Format,
+    columns: usize,
+) -> SqlResult<()> {
+    let columns = count(columns)?;
+    let tag = if direction == CopyDirection::In { b'G' } else { b'H' };
+    message(out, tag, |out| {
+        out.put_u8(format as u8);
+        out.put_u16(columns);
+        (0..columns).for_each(|_| out.put_i16(format as i16));
+    });
+    Ok(())
+}
+
+/// Data of a COPY, as `write` appends it.
+pub fn copy_data(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    message(out, b'd', write);
+}
+
+pub fn copy_done(out: &mut Vec<u8>) {
+    out.put_slice(b"c\0\0\0\x04");
+}
+
+/// The values of a `DataRow`, given its body.
+pub fn values_of(body: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
+    let mut rest = body.get(2..).unwrap_or_default();
+    std::iter::from_fn(move || {
+        let (length, behind) = rest.split_first_chunk::<4>()?;
+        let length = usize::try_from(i32::from_be_bytes(*length)).ok();
+        let (value, behind) = behind.split_at_checked(length.unwrap_or(0))?;
+        rest = behind;
+        Some(length.map(|_| value))
+    })
+}
+
+/// How many bytes and how many messages the first `wanted` messages in `encoded` are; it holds whole
+/// messages only, perhaps fewer than wanted.
+pub fn leading_messages(encoded: &[u8], wanted: usize) -> (usize, usize) {
+    let (mut at, mut count) = (0, 0);
+    while count < wanted {
+        let Some(length) = encoded.get(at + 1..at + 5) else { break };
+        let length = u32::from_be_bytes([length[0], length[1], length[2], length[3]]);
+        at += 1 + length as usize;
+        count += 1;
+    }
+    (at.min(encoded.len()), count)
+}
+
+/// `ErrorResponse` with every field the error has.
+pub fn error_response(out: &mut Vec<u8>, severity: Severity, error: &SqlError) {
+    let severity = match severity {
+        Severity::Error => "ERROR",
+        Severity::Fatal => "FATAL",
+    };
+    report(out, b'E', severity, error);
+}
+
+/// `NoticeResponse`; `severity` is `WARNING`, `NOTICE`, `INFO`, `LOG` or `DEBUG`.
+pub fn notice_response(out: &mut Vec<u8>, severity: &str, notice: &SqlError) {
+    report(out, b'N', severity, notice);
+}
+
+/// Somebody has notified a channel that the client listens on.
+pub fn notification_response(out: &mut Vec<u8>, pid: i32, channel: &str, payload: &str) {
+    message(out, b'A', |out| {
+        out.extend_from_slice(&pid.to_be_bytes());
+        for text in [channel, payload] {
+            out.extend_from_slice(text.as_bytes());
+            out.push(0);
+        }
+    });
+}
+
+fn report(out: &mut Vec<u8>, tag: u8, severity: &str, error: &SqlError) {
+    let fields = &error.fields;
+    let position = fields.position.map(|p| p.to_string());
+    message(out, tag, |out| {
+        let optional = [
+            (b'D', &fields.detail),
+            (b'H', &fields.hint),
+            (b'P', &position),
+            (b'W', &fields.context),
+            (b's', &fields.schema),
+            (b't', &fields.table),
+            (b'c', &fields.column),
+            (b'd', &fields.data_type),
+            (b'n', &fields.constraint),
+        ];
+        let always = [
+            (b'S', severity),
+            (b'V', severity),
+            (b'C', error.state.code()),
+            (b'M', error.message.as_str()),
+        ];
+        let given = optional.iter().filter_map(|(code, text)| Some((*code, text.as_deref()?)));
+        let routine = error.routine().map(|routine| (b'R', routine));
+        for (code, text) in always.into_iter().chain(given).chain(routine) {
+            out.put_u8(code);
+            c_string(out, text);
+        }
+        out.put_u8(0);
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use basalt_base::SqlState;
+    use bytes::{Bytes, BytesMut};
+    use pgwire::messages::startup::{
+        Authentication, BackendKeyData, NegotiateProtocolVersion, ParameterStatus, SecretKey,
+    };
+    use pgwire::messages::{Message, data, extendedquery, response};
+
+    /// Our bytes and those of the other implementation are the same.
+    fn same(ours: impl FnOnce(&mut Vec<u8>), theirs: &impl Message) {
+        let (mut a, mut b) = (Vec::new(), BytesMut::new());
+        ours(&mut a);
+        theirs.encode(&mut b).unwrap();
+        assert_eq!(a, b);
+    }
+
+    #[test]
+    fn login_messages_agree_with_another_implementation() {
+        same(authentication_ok, &Authentication::Ok);
+        same(
+            |out| authentication_sasl(out, &["SCRAM-SHA-256"]),
+            &Authentication::SASL(vec!["SCRAM-SHA-256".into()]),
+        );
+        same(
+            |out| authentication_sasl_continue(out, "r=x"),
+            &Authentication::SASLContinue(Bytes::from_static(b"r=x")),
+        );
+        same(
+            |out| authentication_sasl_final(out, "v=x"),
+            &Authentication::SASLFinal(Bytes::from_static(b"v=x")),
+        );
+        same(
+            |out| parameter_status(out, "TimeZone", "UTC"),
+            &ParameterStatus::new("TimeZone".into(), "UTC".into()),
+        );
+        same(
+            |out| backend_key_data(out, 7, &[0, 0, 1, 2]),
+            &BackendKeyData::new(7, SecretKey::I32(258)),
+        );
+        same(
+            |out| negotiate_protocol_version(out, 2, &["_pq_.x".into()]),
+            &NegotiateProtocolVersion::new(196_610, vec!["_pq_.x".into()]),
+        );
+    }
+
+    #[test]
+    fn small_messages_agree_with_another_implementation() {
+        same(parse_complete, &extendedquery::ParseComplete::new());
+        same(bind_complete, &extendedquery::BindComplete::new());
+        same(close_complete, &extendedquery::CloseComplete::new());
+        same(portal_suspended, &extendedquery::PortalSuspended::new());
+        same(no_data, &data::NoData::new());
+        same(empty_query_response, &response::EmptyQueryResponse::new());
+        let idle = response::TransactionStatus::Idle;
+        same(|out| ready_for_query(out, b'I'), &response::ReadyForQuery::new(idle));
+        for rows in [0, 9, 10, u64::MAX] {
+            same(
+                |out| command_complete(out, "INSERT 0", Some(rows)),
+                &response::CommandComplete::new(format!("INSERT 0 {rows}")),
+            );
+        }
+        same(
+            |out| command_complete(out, "BEGIN", None),
+            &response::CommandComplete::new("BEGIN".into()),
+        );
+    }
+
+    #[test]
+    fn rows_agree_with_another_implementation() {
+        let field = Field {
+            name: "id",
+            table_oid: 16_384,
+            attnum: 1,
+            type_oid: 20,
+            type_len: 8,
+            typmod: -1,
+            format: Format::Binary,
+        };
+        let theirs = data::FieldDescription::new("id".into(), 16_384, 1, 20, 8, -1, 1);
+        same(
+            |out| row_description(out, [field].into_iter()).unwrap(),
+            &data::RowDescription::new(vec![theirs]),
+        );
+        same(
+            |out| parameter_description(out, [23, 25].into_iter()).unwrap(),
+            &data::ParameterDescription::new(vec![23, 25]),
+        );
+        let mut values = BytesMut::new();
+        values.put_slice(b"\0\0\0\x02ab\xff\xff\xff\xff\0\0\0\0");
+        same(
+            |out| {
+                let mut row = DataRow::begin(out, 3).unwrap();
+                row.bytes(out, b"ab").unwrap();
+                row.null(out);
+                row.value(out, |_| Ok(())).unwrap();
+                row.end(out).unwrap();
+            },
+            &data::DataRow::new(values, 3),
+        );
+    }
+
+    #[test]
+    fn errors_carry_all_fields() {
+        let error = SqlError::new(SqlState::UniqueViolation, "duplicate key\0 value")
+            .with_detail("Key (id)=(1) already exists.")
+            .with_hint("try 2")
+            .at(12)
+            .with_table("public", "t")
+            .with_column("id")
+            .with_constraint("t_pkey");
+        let text = |code: u8, text: &str| (code, text.to_owned());
+        let theirs = response::ErrorResponse::new(vec![
+            text(b'S', "ERROR"),
+            text(b'V', "ERROR"),
+            text(b'C', "23505"),
+            text(b'M', "duplicate key value"),
+            text(b'D', "Key (id)=(1) already exists."),
+            text(b'H', "try 2"),
+            text(b'P', "12"),
+            text(b's', "public"),
+            text(b't', "t"),
+            text(b'c', "id"),
+            text(b'n', "t_pkey"),
+        ]);
+        same(|out| error_response(out, Severity::Error, &error), &theirs);
+    }
+
+    /// Drivers look for this name before they prepare a statement anew.
+    #[test]
+    fn a_changed_plan_names_its_routine() {
+        let theirs = response::ErrorResponse::new(vec![
+            (b'S', "ERROR".to_owned()),
+            (b'V', "ERROR".to_owned()),
+            (b'C', "0A000".to_owned()),
+            (b'M', "cached plan must not change result type".to_owned()),
+            (b'R', "RevalidateCachedQuery".to_owned()),
+        ]);
+        same(|out| error_response(out, Severity::Error, &SqlError::plan_changed()), &theirs);
+    }
+
+    #[test]
+    fn a_failed_value_leaves_nothing_behind() {
+        let mut out = b"before".to_vec();
+        let mut row = DataRow::begin(&mut out, 1).unwrap();
+        let no = SqlError::internal("no");
+        let failed = row.value(&mut out, |out| {
+            out.put_slice(b"half");
+            Err(no.clone())
+        });
+        assert_eq!(failed, Err(no));
+        row.abandon(&mut out);
+        assert_eq!(&out[..], b"before");
+    }
+
+    /// Counts that do not fit their 16 bits are refused before anything is written.
+    #[test]
+    fn what_cannot_be_counted_is_refused() {
+        let mut out = Vec::new();
+        let fields: Vec<Field<'_>> = vec![Field::of_int4("c"); 65_536];
+        let oids: Vec<u32> = vec![23; 65_536];
+        let errors = [
+            row_description(&mut out, fields.into_iter()).unwrap_err(),
+            parameter_description(&mut out, oids.into_iter()).unwrap_err(),
+            DataRow::begin(&mut out, 65_536).unwrap_err(),
+        ];
+        assert!(errors.iter().all(|error| error.state == SqlState::TooManyColumns));
+        assert_eq!(out, b"");
+    }
+
+    #[test]
+    fn rows_are_counted_off_by_their_lengths() {
+        let mut out = Vec::new();
+        for k in 0..3u8 {
+            let mut row = DataRow::begin(&mut out, 1).unwrap();
+            row.bytes(&mut out, &vec![k; usize::from(k)]).unwrap();
+            row.end(&mut out).unwrap();
+        }
+        assert_eq!(leading_messages(&out, 0), (0, 0));
+        assert_eq!(leading_messages(&out, 2), (11 + 12, 2));
+        assert_eq!(leading_messages(&out, 9), (out.len(), 3));
+    }
+}

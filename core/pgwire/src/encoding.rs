@@ -1,0 +1,276 @@
+//! Encodings of clients: text comes and goes in the one that the client has asked for, and is UTF-8 inside.
+//!
+//! A client that reads UTF-8, or takes bytes as they are (`SQL_ASCII`), needs nothing of this. For all others the
+//! texts in a message are converted: of what comes, the whole [`Frame`] before it is read; of what goes, values one
+//! by one as they are written, and the other messages as a whole ([`Encoding::encode_message`]).
+
+use std::borrow::Cow;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use bytes::{BufMut, Bytes, BytesMut};
+use encoding_rs::{self as rs, DecoderResult, EncoderResult};
+
+use super::Frame;
+
+/// How characters of a client become bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Encoding {
+    name: &'static str,
+    form: Form,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Form {
+    /// The bytes are those of UTF-8, or nobody asks.
+    AsTheyAre,
+    /// A byte a character, the first 256 of Unicode.
+    Latin1,
+    Table(&'static rs::Encoding),
+}
+
+impl Eq for Form {}
+
+const fn table(name: &'static str, table: &'static rs::Encoding) -> Encoding {
+    Encoding { name, form: Form::Table(table) }
+}
+
+/// Names are PostgreSQL's; behind each are the other names it has for the encoding, reduced to letters and digits.
+static ENCODINGS: &[(Encoding, &[&str])] = &[
+    (Encoding::UTF8, &["utf8", "unicode"]),
+    (Encoding { name: "SQL_ASCII", form: Form::AsTheyAre }, &["sqlascii"]),
+    (Encoding { name: "LATIN1", form: Form::Latin1 }, &["latin1", "iso88591"]),
+    (table("LATIN2", &rs::ISO_8859_2_INIT), &["latin2", "iso88592"]),
+    (table("LATIN3", &rs::ISO_8859_3_INIT), &["latin3", "iso88593"]),
+    (table("LATIN4", &rs::ISO_8859_4_INIT), &["latin4", "iso88594"]),
+    (table("LATIN6", &rs::ISO_8859_10_INIT), &["latin6", "iso885910"]),
+    (table("LATIN7", &rs::ISO_8859_13_INIT), &["latin7", "iso885913"]),
+    (table("LATIN8", &rs::ISO_8859_14_INIT), &["latin8", "iso885914"]),
+    (table("LATIN9", &rs::ISO_8859_15_INIT), &["latin9", "iso885915"]),
+    (table("LATIN10", &rs::ISO_8859_16_INIT), &["latin10", "iso885916"]),
+    (table("ISO_8859_5", &rs::ISO_8859_5_INIT), &["iso88595"]),
+    (table("ISO_8859_6", &rs::ISO_8859_6_INIT), &["iso88596"]),
+    (table("ISO_8859_7", &rs::ISO_8859_7_INIT), &["iso88597"]),
+    (table("ISO_8859_8", &rs::ISO_8859_8_INIT), &["iso88598"]),
+    (table("WIN866", &rs::IBM866_INIT), &["win866", "windows866", "alt"]),
+    (table("WIN874", &rs::WINDOWS_874_INIT), &["win874", "windows874"]),
+    (table("WIN1250", &rs::WINDOWS_1250_INIT), &["win1250", "windows1250"]),
+    (table("WIN1251", &rs::WINDOWS_1251_INIT), &["win1251", "windows1251", "win"]),
+    (table("WIN1252", &rs::WINDOWS_1252_INIT), &["win1252", "windows1252"]),
+    (table("WIN1253", &rs::WINDOWS_1253_INIT), &["win1253", "windows1253"]),
+    (table("WIN1254", &rs::WINDOWS_1254_INIT), &["win1254", "windows1254"]),
+    (table("WIN1255", &rs::WINDOWS_1255_INIT), &["win1255", "windows1255"]),
+    (table("WIN1256", &rs::WINDOWS_1256_INIT), &["win1256", "windows1256"]),
+    (table("WIN1257", &rs::WINDOWS_1257_INIT), &["win1257", "windows1257"]),
+    (table("WIN1258", &rs::WINDOWS_1258_INIT), &["win1258", "windows1258", "abc", "tcvn", "vscii"]),
+    (table("KOI8R", &rs::KOI8_R_INIT), &["koi8r", "koi8"]),
+    (table("KOI8U", &rs::KOI8_U_INIT), &["koi8u"]),
+    (table("BIG5", &rs::BIG5_INIT), &["big5", "win950", "windows950"]),
+    (table("EUC_JP", &rs::EUC_JP_INIT), &["eucjp"]),
+    (table("SJIS", &rs::SHIFT_JIS_INIT), &["sjis", "shiftjis", "mskanji", "win932", "windows932"]),
+    (table("UHC", &rs::EUC_KR_INIT), &["uhc", "win949", "windows949"]),
+    (table("GBK", &rs::GBK_INIT), &["gbk", "win936", "windows936"]),
+    (table("GB18030", &rs::GB18030_INIT), &["gb18030"]),
+];
+
+impl Encoding {
+    pub const UTF8: Encoding = Encoding { name: "UTF8", form: Form::AsTheyAre };
+
+    /// The encoding of this name; only letters and digits count, in any case. `None` where there is no conversion.
+    pub fn named(name: &str) -> Option<Encoding> {
+        let plain = name.chars().filter(char::is_ascii_alphanumeric);
+        let plain: String = plain.map(|c| c.to_ascii_lowercase()).collect();
+        let found = ENCODINGS.iter().find(|(_, names)| names.contains(&plain.as_str()));
+        found.map(|(encoding, _)| *encoding)
+    }
+
+    /// As PostgreSQL calls it.
+    pub fn name(self) -> &'static str {
+        self.name
+    }
+
+    /// Whether text is converted at all.
+    pub fn converts(self) -> bool {
+        self.form != Form::AsTheyAre
+    }
+
+    /// Whether a byte of ASCII may be a part of another character.
+    pub fn embeds_ascii(self) -> bool {
+        matches!(self.name, "BIG5" | "SJIS" | "UHC" | "GBK" | "GB18030")
+    }
+
+    /// The bytes of a text. Error: 22P05 for a character that the encoding has not.
+    pub fn encode(self, text: &str) -> SqlResult<Cow<'_, [u8]>> {
+        let missing = |c: char| {
+            let mut bytes = [0; 4];
+            let shown: Vec<String> =
+                c.encode_utf8(&mut bytes).bytes().map(|b| format!("0x{b:02x}")).collect();
+            let message = format!(
+                "character with byte sequence {} in encoding \"UTF8\" has no equivalent in encoding \"{}\"",
+                shown.join(" "),
+                self.name
+            );
+            SqlError::new(SqlState::UntranslatableCharacter, message)
+        };
+        match self.form {
+            _ if text.is_ascii() => Ok(Cow::Borrowed(text.as_bytes())),
+            Form::AsTheyAre => Ok(Cow::Borrowed(text.as_bytes())),
+            Form::Latin1 => {
+                let bytes = text.chars().map(|c| u8::try_from(c).map_err(|_| missing(c)));
+                bytes.collect::<SqlResult<Vec<u8>>>().map(Cow::Owned)
+            }
+            Form::Table(table) => {
+                let mut encoder = table.new_encoder();
+                let room = encoder.max_buffer_length_from_utf8_without_replacement(text.len());
+                let mut out = vec![0; room.unwrap_or(4 * text.len() + 16)];
+                let (result, _, written) =
+                    encoder.encode_from_utf8_without_replacement(text, &mut out, true);
+                if let EncoderResult::Unmappable(c) = result {
+                    return Err(missing(c));
+                }
+                out.truncate(written);
+                Ok(Cow::Owned(out))
+            }
+        }
+    }
+
+    /// The text in bytes. Error: 22021 for bytes that mean nothing.
+    pub fn decode(self, bytes: &[u8]) -> SqlResult<Cow<'_, [u8]>> {
+        match self.form {
+            _ if bytes.is_ascii() => Ok(Cow::Borrowed(bytes)),
+            Form::AsTheyAre => Ok(Cow::Borrowed(bytes)),
+            Form::Latin1 => {
+                let text: String = bytes.iter().map(|byte| char::from(*byte)).collect();
+                Ok(Cow::Owned(text.into_bytes()))
+            }
+            Form::Table(table) => {
+                let mut decoder = table.new_decoder_without_bom_handling();
+                let room = decoder.max_utf8_buffer_length_without_replacement(bytes.len());
+                let mut out = vec![0; room.unwrap_or(4 * bytes.len() + 16)];
+                let (result, read, written) =
+                    decoder.decode_to_utf8_without_replacement(bytes, &mut out, true);
+                if let DecoderResult::Malformed(length, behind) = result {
+                    let end = read - usize::from(behind);
+                    let bad = &bytes[end - usize::from(length)..end];
+                    let shown: Vec<String> = bad.iter().map(|b| format!("0x{b:02x}")).collect();
+                    let message = format!(
+                        "invalid byte sequence for encoding \"{}\": {}",
+                        self.name,
+                        shown.join(" ")
+                    );
+                    return Err(SqlError::new(SqlState::CharacterNotInRepertoire, message));
+                }
+                out.truncate(written);
+                Ok(Cow::Owned(out))
+            }
+        }
+    }
+
+    /// The frame with its names and SQL text in UTF-8. Values of parameters stay as they are: whoever knows their
+    /// types converts them.
+    pub fn decode_frame(self, frame: &Frame) -> SqlResult<Cow<'_, Frame>> {
+        if !self.converts() || frame.body.is_ascii() {
+            return Ok(Cow::Borrowed(frame));
+        }
+        let mut texts = match frame.tag {
+            b'Q' | b'E' | b'f' => 1,
+            b'P' | b'B' => 2,
+            b'D' | b'C' => 1,
+            _ => return Ok(Cow::Borrowed(frame)),
+        };
+        let mut body = BytesMut::with_capacity(2 * frame.body.len());
+        let mut rest = &frame.body[..];
+        if matches!(frame.tag, b'D' | b'C') {
+            let Some((kind, behind)) = rest.split_first() else {
+                return Ok(Cow::Borrowed(frame));
+            };
+            body.put_u8(*kind);
+            rest = behind;
+        }
+        while texts > 0
+            && let Some(end) = rest.iter().position(|byte| *byte == 0)
+        {
+            body.put_slice(&self.decode(&rest[..end])?);
+            body.put_u8(0);
+            rest = &rest[end + 1..];
+            texts -= 1;
+        }
+        body.put_slice(rest);
+        Ok(Cow::Owned(Frame { tag: frame.tag, body: Bytes::from(body) }))
+    }
+
+    /// Converts the texts of the one message that begins at `start`: an error, a notice, a setting or a description
+    /// of rows. What the encoding has not becomes `?`, since it is not what was asked for.
+    pub fn encode_message(self, out: &mut Vec<u8>, start: usize) {
+        const HEADER: usize = 5;
+        /// Behind the name of a column.
+        const COLUMN: usize = 18;
+        if !self.converts() || out[start..].is_ascii() {
+            return;
+        }
+        let message = out.split_off(start);
+        let mut rest = &message[HEADER..];
+        out.extend_from_slice(&message[..HEADER]);
+        if message[0] == b'T' {
+            out.extend_from_slice(&rest[..2]);
+            rest = &rest[2..];
+        }
+        while let Some(end) = rest.iter().position(|byte| *byte == 0) {
+            let text = String::from_utf8_lossy(&rest[..end]);
+            let known = |c: char| self.encode(c.encode_utf8(&mut [0; 4])).is_ok();
+            let text: String = text.chars().map(|c| if known(c) { c } else { '?' }).collect();
+            out.extend_from_slice(&self.encode(&text).unwrap_or_default());
+            let behind = if message[0] == b'T' { end + 1 + COLUMN } else { end + 1 };
+            out.extend_from_slice(&rest[end..behind.min(rest.len())]);
+            rest = &rest[behind.min(rest.len())..];
+        }
+        out.extend_from_slice(rest);
+        let length = u32::try_from(out.len() - start - 1).unwrap_or(u32::MAX);
+        out[start + 1..start + HEADER].copy_from_slice(&length.to_be_bytes());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_there_and_back() {
+        for (name, text, bytes) in [
+            ("latin-1", "käse", &b"k\xe4se"[..]),
+            ("WIN1252", "5 €", b"5 \x80"),
+            ("iso_8859_2", "řeka", b"\xf8eka"),
+            ("sjis", "日本", b"\x93\xfa\x96\x7b"),
+            ("utf-8", "ř", "ř".as_bytes()),
+        ] {
+            let encoding = Encoding::named(name).unwrap();
+            assert_eq!(&*encoding.encode(text).unwrap(), bytes, "{name}");
+            assert_eq!(&*encoding.decode(bytes).unwrap(), text.as_bytes(), "{name}");
+        }
+        assert_eq!(Encoding::named("EUC_TW"), None);
+    }
+
+    #[test]
+    fn what_an_encoding_has_not() {
+        let error = Encoding::named("LATIN1").unwrap().encode("€").unwrap_err();
+        assert_eq!(
+            error.message,
+            "character with byte sequence 0xe2 0x82 0xac in encoding \"UTF8\" has no equivalent in encoding \"LATIN1\""
+        );
+        let error = Encoding::named("EUC_JP").unwrap().decode(b"a\xff").unwrap_err();
+        assert_eq!(error.message, "invalid byte sequence for encoding \"EUC_JP\": 0xff");
+    }
+
+    #[test]
+    fn messages_are_converted_as_a_whole() {
+        let latin1 = Encoding::named("LATIN1").unwrap();
+        let body = Bytes::from_static(b"\xfc\0select '\xe4'\0\0\0");
+        let frame = Frame { tag: b'P', body };
+        let frame = latin1.decode_frame(&frame).unwrap();
+        assert_eq!(&*frame.body, "ü\0select 'ä'\0\0\0".as_bytes());
+        let mut out = b"before".to_vec();
+        let start = out.len();
+        crate::backend::parameter_status(&mut out, "application_name", "ä€");
+        latin1.encode_message(&mut out, start);
+        assert_eq!(&out[start..], b"S\0\0\0\x18application_name\0\xe4?\0");
+    }
+}

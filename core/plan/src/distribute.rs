@@ -1,0 +1,152 @@
+//! What of a plan is done beside the rows, where these lie in several replica sets.
+//!
+//! ```text
+//!   Aggregate                     Aggregate, final
+//!   └─ Scan t                ►    └─ Gather ◄── Scan t, Aggregate, partial      at each replica set
+//!
+//!   Limit 10                      Limit 10
+//!   └─ Sort by a, top        ►    └─ Sort by a, top
+//!      └─ Scan t                     └─ Gather ◄── Scan t, Sort by a, top
+//! ```
+//! Only what gives fewer rows than there are is worth it. What is left of the plan reads the rows themselves.
+
+use basalt_expr::Expr;
+
+use super::logical::AggregateCall;
+use super::physical::{Access, Buckets, Gather, HashAggregate, Phase, Physical, TableScan};
+use super::{Plan, Prepared};
+use crate::fragment::{Part, Step};
+
+impl Prepared {
+    /// The statement with parts that each replica set carries out; `None` where there are none.
+    pub fn distributed(&self) -> Option<Prepared> {
+        let mut found = Distribution { known: self.params.len() + self.subqueries.len(), parts: 0 };
+        let mut prepared = self.clone();
+        for subquery in &mut prepared.subqueries {
+            found.distribute_source(&mut subquery.plan);
+        }
+        found.distribute_source(&mut prepared.plan);
+        (found.parts > 0).then_some(prepared)
+    }
+}
+
+struct Distribution {
+    /// Parameters below this one have a value before the plan is run.
+    known: usize,
+    parts: usize,
+}
+
+impl Distribution {
+    /// Rows that are to be changed come whole.
+    fn distribute_source(&mut self, plan: &mut Plan) {
+        match plan {
+            Plan::Query(plan) => self.distribute(plan),
+            Plan::Insert(insert) => self.distribute(&mut insert.source),
+            _ => {}
+        }
+    }
+
+    fn distribute(&mut self, plan: &mut Physical) {
+        if let Some(gathered) = self.gathered(plan) {
+            self.parts += 1;
+            *plan = gathered;
+            return;
+        }
+        plan.inputs_mut().into_iter().for_each(|input| self.distribute(input));
+    }
+
+    /// What a node becomes that is done beside the rows, at least in part.
+    fn gathered(&self, plan: &Physical) -> Option<Physical> {
+        let gather = |mut part: Part, step: Step| {
+            part.steps.push(step);
+            Box::new(Physical::Gather(Gather { types: part.types(), part }))
+        };
+        Some(match plan {
+            Physical::Aggregate(HashAggregate { input, keys, calls, sets: None, .. }) => {
+                let part = self.part(input)?;
+                let can_split = |call: &AggregateCall| {
+                    let mut exprs = call.args.iter().chain(&call.filter);
+                    !call.distinct && call.order.is_empty() && exprs.all(|e| self.can_travel(e))
+                };
+                if !calls.iter().all(can_split) || !keys.iter().all(|key| self.can_travel(key)) {
+                    return None;
+                }
+                let column = |(at, key): (usize, &Expr)| Expr::column(at, key.ty());
+                let step = Step::Aggregate { keys: keys.clone(), calls: calls.clone() };
+                Physical::Aggregate(HashAggregate {
+                    input: gather(part, step),
+                    keys: keys.iter().enumerate().map(column).collect(),
+                    calls: calls.clone(),
+                    phase: Phase::Final,
+                    sets: None,
+                })
+            }
+            Physical::Sort { input, keys, top: Some(top) } => {
+                let part = self.part(input)?;
+                let bounds = [&top.limit].into_iter().chain(&top.offset);
+                if !keys.iter().map(|key| &key.expr).chain(bounds).all(|e| self.can_travel(e)) {
+                    return None;
+                }
+                let step = Step::Top { keys: keys.clone(), top: top.clone() };
+                let (keys, top) = (keys.clone(), Some(top.clone()));
+                Physical::Sort { input: gather(part, step), keys, top }
+            }
+            Physical::Limit { input, limit: Some(limit), offset: None } => {
+                let part = self.part(input).filter(|_| self.can_travel(limit))?;
+                let input = gather(part, Step::Limit(limit.clone()));
+                Physical::Limit { input, limit: Some(limit.clone()), offset: None }
+            }
+            Physical::Distinct { input, columns } => {
+                let part = self.part(input)?;
+                let input = gather(part, Step::Distinct(columns.clone()));
+                Physical::Distinct { input, columns: columns.clone() }
+            }
+            _ => return None,
+        })
+    }
+
+    /// A plan as a part, if each replica set can carry it out.
+    fn part(&self, plan: &Physical) -> Option<Part> {
+        match plan {
+            Physical::Scan(scan) if self.is_everywhere(scan) => {
+                Some(Part { scan: scan.clone(), steps: Vec::new() })
+            }
+            Physical::Filter { input, condition } if self.can_travel(condition) => {
+                let mut part = self.part(input)?;
+                part.steps.push(Step::Filter(condition.clone()));
+                Some(part)
+            }
+            Physical::Project { input, exprs } if exprs.iter().all(|e| self.can_travel(e)) => {
+                let mut part = self.part(input)?;
+                part.steps.push(Step::Project(exprs.clone()));
+                Some(part)
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether a scan finds rows in every replica set, by what each can know.
+    fn is_everywhere(&self, scan: &TableScan) -> bool {
+        let range = match &scan.access {
+            Access::Full => None,
+            Access::KeyRange { range, buckets: Buckets::All } | Access::Index { range, .. } => {
+                Some(range)
+            }
+            Access::Get { .. } | Access::KeyRange { .. } => return false,
+        };
+        let limits = range.iter().flat_map(|range| range.lower.iter().chain(&range.upper));
+        let of_range = range.iter().flat_map(|range| range.equal.iter().chain(&range.among));
+        let mut exprs = of_range.chain(limits.map(|limit| &limit.value)).chain(&scan.filter);
+        !scan.table.distribution_columns().is_empty() && exprs.all(|expr| self.can_travel(expr))
+    }
+
+    /// Whether an expression gives the same at any instance, once what depends on no row is a constant.
+    fn can_travel(&self, expr: &Expr) -> bool {
+        if let Expr::Param { index, .. } = expr {
+            return *index < self.known;
+        }
+        !expr.is_volatile_call()
+            && (!expr.depends_on_session() || expr.is_row_independent())
+            && expr.children().into_iter().all(|child| self.can_travel(child))
+    }
+}

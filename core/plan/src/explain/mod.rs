@@ -1,0 +1,638 @@
+//! Plans as text, in the shape of PostgreSQL's EXPLAIN without costs.
+//!
+//! ```text
+//!   Sort
+//!     Sort Key: a DESC
+//!     ->  Index Scan using t_pkey on t
+//!           Index Cond: (id = $1)
+//!           Buckets: one, by (id)
+//! ```
+//!
+//! A *motion* is how rows get from the instance that has them to the one that needs them: `local` where they are there,
+//! `gather` where the client's instance is sent what it needs of each replica set. Where rows lie in several replica sets,
+//! the last lines tell which of them take part, and what is asked of them one after the other:
+//!
+//! ```text
+//!   Finalize Aggregate
+//!     ->  Gather
+//!           Motion: gather
+//!           ->  Partial Aggregate
+//!                 ->  Seq Scan on t
+//!                       Buckets: all
+//!   Replica Sets: default_1 (1500 buckets), default_2 (1500 buckets)
+//!   Round Trips: 2 (gather, validate)
+//! ```
+//! `EXPLAIN ANALYZE` runs the statement and tells for each part how many rows it gave, and how often it was begun. What was
+//! done beside the rows of other replica sets is not counted.
+
+mod expr;
+mod instrumentation;
+
+pub use instrumentation::Instrumentation;
+
+use std::fmt::Write as _;
+
+use basalt_catalog::index_deparse;
+use basalt_expr::Expr;
+use basalt_expr::deparse::Style;
+use basalt_types::schema::{ColumnIndex, Distribution, TableDef};
+
+use crate::logical::{JoinKind, MarkArgument, MarkKind, SetKind, SortKey, WORKING_TABLE};
+use crate::physical::{
+    Access, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, NestedLoop, Phase, Physical,
+    TableScan,
+};
+use crate::window::WindowKind;
+use crate::{Analyze, Explain, Plan, PointPlan, Prepared, SubqueryKind};
+use expr::{shown, shown_all};
+use instrumentation::RowCounts;
+
+/// Where a statement is carried out, in a cluster whose rows lie in several replica sets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Placement {
+    /// Names of the replica sets that it needs at least, and which buckets of each, in words.
+    pub replica_sets: Vec<(String, String)>,
+    /// Each a request that is answered before the next one: to all these replica sets at once, or to one of them.
+    pub round_trips: Vec<&'static str>,
+    /// What is found may ask for more of them.
+    pub is_least: bool,
+}
+
+impl Placement {
+    fn round_trips(&self) -> String {
+        let least = if self.is_least { "at least " } else { "" };
+        let (count, names) = (self.round_trips.len(), self.round_trips.join(", "));
+        if count == 0 { "0".to_owned() } else { format!("{least}{count} ({names})") }
+    }
+
+    fn write(&self, lines: &mut Vec<String>) {
+        let sets = self.replica_sets.iter().map(|(name, buckets)| format!("{name} ({buckets})"));
+        lines.push(format!("Replica Sets: {}", sets.collect::<Vec<_>>().join(", ")));
+        lines.push(format!("Round Trips: {}", self.round_trips()));
+    }
+
+    fn json(&self) -> [(String, serde_json::Value); 2] {
+        let set = |(name, buckets): &(String, String)| serde_json::json!({ "Name": name, "Buckets": buckets });
+        let sets = self.replica_sets.iter().map(set).collect();
+        [("Replica Sets".to_owned(), sets), ("Round Trips".to_owned(), self.round_trips().into())]
+    }
+}
+
+/// The lines of an EXPLAIN; without a `placement` one replica set has all rows.
+pub fn lines(explain: &Explain, placement: Option<&Placement>) -> Vec<String> {
+    let is_spread = placement.is_some_and(|placement| placement.replica_sets.len() > 1);
+    let distributed = if is_spread { explain.of.distributed() } else { None };
+    let mut root = statement(distributed.as_ref().unwrap_or(&explain.of));
+    if is_spread {
+        root.gather_rows();
+    }
+    if explain.json {
+        let mut json = serde_json::Map::from_iter([("Plan".to_owned(), root.json())]);
+        json.extend(placement.into_iter().flat_map(Placement::json));
+        return vec![serde_json::to_string_pretty(&[json]).unwrap_or_default()];
+    }
+    let mut lines = Vec::new();
+    root.write(0, &mut lines);
+    if explain.buckets {
+        lines.push(format!("Buckets: {}", buckets_of(&explain.of.plan)));
+    }
+    placement.inspect(|placement| placement.write(&mut lines));
+    lines
+}
+
+/// The lines of an `EXPLAIN ANALYZE` of a statement that has run, and was to give so many rows.
+pub fn analyzed(prepared: &Prepared, actual: &Instrumentation, rows: u64) -> Vec<String> {
+    let mut root = statement(prepared);
+    root.add_actual(&|part| actual.of(part));
+    if let Plan::Point(_) = prepared.plan {
+        root.actual = Some(RowCounts { rows, loops: 1, disk_bytes: 0 });
+    }
+    let Some(Analyze { json, buckets, .. }) = prepared.analyzes else { return Vec::new() };
+    if json {
+        let json = serde_json::json!([{ "Plan": root.json() }]);
+        return vec![serde_json::to_string_pretty(&json).unwrap_or_default()];
+    }
+    let mut lines = Vec::new();
+    root.write(0, &mut lines);
+    if buckets {
+        lines.push(format!("Buckets: {}", buckets_of(&prepared.plan)));
+    }
+    lines
+}
+
+/// Where the rows of a node come from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Rows {
+    /// From the nodes below.
+    Below,
+    /// From a table: where several replica sets take part, whoever goes on with them is sent them.
+    Table,
+    /// From others, who were sent the nodes below.
+    Gathered,
+}
+
+/// A node of the printed tree.
+struct Node<'p> {
+    title: String,
+    /// The part of the plan that it is, if it is an operator that runs here.
+    part: Option<&'p Physical>,
+    actual: Option<RowCounts>,
+    rows: Rows,
+    /// `Name: text` lines under the title.
+    notes: Vec<(&'static str, String)>,
+    children: Vec<Node<'p>>,
+    /// Names of its columns, for the node above.
+    columns: Vec<String>,
+}
+
+impl<'p> Node<'p> {
+    fn new(title: impl Into<String>, columns: Vec<String>) -> Node<'p> {
+        let (notes, children) = (Vec::new(), Vec::new());
+        let (part, actual) = (None, None);
+        Node { title: title.into(), part, actual, rows: Rows::Below, notes, children, columns }
+    }
+
+    /// The same of a part that others carry out.
+    fn without_counts<'q>(self) -> Node<'q> {
+        let children = self.children.into_iter().map(Node::without_counts).collect();
+        let Node { title, rows, notes, columns, .. } = self;
+        Node { title, part: None, actual: None, rows, notes, children, columns }
+    }
+
+    /// Notes that the rows of tables are sent, but for what is done with them where they are.
+    fn gather_rows(&mut self) {
+        match self.rows {
+            Rows::Below => self.children.iter_mut().for_each(Node::gather_rows),
+            Rows::Table => self.notes.push(("Motion", "gather".to_owned())),
+            Rows::Gathered => {}
+        }
+    }
+
+    fn add_actual(&mut self, of: &dyn Fn(&Physical) -> RowCounts) {
+        self.actual = self.part.map(of);
+        self.children.iter_mut().for_each(|child| child.add_actual(of));
+    }
+
+    /// Behind the title, as in PostgreSQL without times.
+    fn shown_actual(&self) -> String {
+        match self.actual {
+            None => String::new(),
+            Some(RowCounts { loops: 0, .. }) => " (never executed)".to_owned(),
+            Some(RowCounts { rows, loops, .. }) => {
+                format!(" (actual rows={} loops={loops})", rows_a_loop(rows, loops))
+            }
+        }
+    }
+
+    fn is_sort(&self) -> bool {
+        matches!(self.part, Some(Physical::Sort { .. }))
+    }
+
+    /// What it has written to temporary files, if anything.
+    fn disk_kilobytes(&self) -> Option<u64> {
+        let bytes = self.actual.map_or(0, |actual| actual.disk_bytes);
+        (bytes > 0).then(|| bytes.div_ceil(1_024))
+    }
+
+    fn note(mut self, name: &'static str, text: impl Into<String>) -> Node<'p> {
+        self.notes.push((name, text.into()));
+        self
+    }
+
+    fn note_some(self, name: &'static str, text: Option<String>) -> Node<'p> {
+        match text {
+            Some(text) => self.note(name, text),
+            None => self,
+        }
+    }
+
+    fn over(mut self, children: Vec<Node<'p>>) -> Node<'p> {
+        self.children = children;
+        self
+    }
+
+    /// PostgreSQL indents a child by six, and what stands under an arrow by two more.
+    fn write(&self, depth: usize, lines: &mut Vec<String>) {
+        let (title, notes) = if depth == 0 {
+            (String::new(), 2)
+        } else {
+            (format!("{}->  ", " ".repeat(depth * 6 - 4)), depth * 6 + 2)
+        };
+        lines.push(format!("{title}{}{}", self.title, self.shown_actual()));
+        for (name, text) in &self.notes {
+            lines.push(format!("{}{name}: {text}", " ".repeat(notes)));
+        }
+        if let Some(kilobytes) = self.disk_kilobytes() {
+            let what =
+                if self.is_sort() { "Sort Method: external merge  Disk" } else { "Disk Usage" };
+            lines.push(format!("{}{what}: {kilobytes}kB", " ".repeat(notes)));
+        }
+        for child in &self.children {
+            child.write(depth + 1, lines);
+        }
+    }
+
+    fn json(&self) -> serde_json::Value {
+        let mut map = serde_json::Map::new();
+        map.insert("Node Type".into(), self.title.clone().into());
+        for (name, text) in &self.notes {
+            map.insert((*name).into(), text.clone().into());
+        }
+        if let Some(RowCounts { rows, loops, .. }) = self.actual {
+            map.insert("Actual Rows".into(), rows_a_loop(rows, loops).into());
+            map.insert("Actual Loops".into(), loops.into());
+        }
+        if let Some(kilobytes) = self.disk_kilobytes() {
+            if self.is_sort() {
+                map.insert("Sort Method".into(), "external merge".into());
+                map.insert("Sort Space Used".into(), kilobytes.into());
+                map.insert("Sort Space Type".into(), "Disk".into());
+            } else {
+                map.insert("Disk Usage".into(), kilobytes.into());
+            }
+        }
+        if !self.children.is_empty() {
+            map.insert("Plans".into(), self.children.iter().map(Node::json).collect());
+        }
+        map.into()
+    }
+}
+
+/// On average, rounded.
+fn rows_a_loop(rows: u64, loops: u64) -> u64 {
+    let loops = loops.max(1);
+    (rows + loops / 2) / loops
+}
+
+fn statement(prepared: &Prepared) -> Node<'_> {
+    let mut node = part(&prepared.plan);
+    for (at, subquery) in prepared.subqueries.iter().enumerate() {
+        let name = match subquery.kind {
+            SubqueryKind::Scalar => "InitPlan",
+            SubqueryKind::Exists => "InitPlan (exists)",
+            SubqueryKind::Rows => "CTE",
+        };
+        let number = prepared.params.len() + at + 1;
+        let init = Node::new(format!("{name} (returns ${number})"), Vec::new())
+            .over(vec![part(&subquery.plan)]);
+        node.children.insert(at, init);
+    }
+    node
+}
+
+fn part(plan: &Plan) -> Node<'_> {
+    let (what, table, source) = match plan {
+        Plan::Query(plan) => return operator(plan),
+        Plan::Point(plan) => return point(plan),
+        Plan::Insert(plan) => ("Insert", &plan.table, &plan.source),
+        Plan::Update(plan) => ("Update", &plan.table, &plan.source),
+        Plan::Delete(plan) => ("Delete", &plan.table, &plan.source),
+        Plan::Merge(plan) => ("Merge", &plan.table, &plan.source),
+        other => return Node::new(format!("{other:?}"), Vec::new()),
+    };
+    Node::new(format!("{what} on {}", table.name), Vec::new()).over(vec![operator(source)])
+}
+
+fn operator(plan: &Physical) -> Node<'_> {
+    Node { part: Some(plan), ..described(plan) }
+}
+
+fn described(plan: &Physical) -> Node<'_> {
+    let children: Vec<Node<'_>> = plan.inputs().into_iter().map(operator).collect();
+    let below = children.first().map(|child| child.columns.clone()).unwrap_or_default();
+    match plan {
+        Physical::Scan(scan) => table_scan(scan),
+        Physical::VirtualScan(scan) => {
+            let names: Vec<String> = scan.table.columns.iter().map(|c| c.name.clone()).collect();
+            let columns = scan.columns.iter().map(|at| names[*at].clone()).collect();
+            let filter = scan.filter.as_ref().map(|filter| shown(filter, &names));
+            Node::new(titled("Virtual Scan", &scan.table.name, &scan.alias), columns)
+                .note_some("Filter", filter)
+        }
+        Physical::Series(_) => {
+            Node::new("Function Scan on generate_series", vec!["generate_series".into()])
+        }
+        Physical::Recursion(_) => Node::new("Recursive Union", below).over(children),
+        Physical::Shared(shared) if shared.param >= WORKING_TABLE => {
+            let columns = shared.columns.iter().map(|(name, _)| name.clone()).collect();
+            Node::new(format!("WorkTable Scan on {}", shared.name), columns)
+        }
+        Physical::Shared(shared) => {
+            let columns = shared.columns.iter().map(|(name, _)| name.clone()).collect();
+            Node::new(format!("CTE Scan on {} (${})", shared.name, shared.param + 1), columns)
+        }
+        Physical::Values { rows } => {
+            let width = rows.first().map_or(0, Vec::len);
+            let columns = (1..=width).map(|at| format!("column{at}")).collect();
+            let title = match (rows.len(), width) {
+                (0 | 1, _) => "Result".to_owned(),
+                _ => format!("Values Scan ({} rows)", rows.len()),
+            };
+            let node = Node::new(title, columns);
+            if rows.is_empty() { node.note("One-Time Filter", "false") } else { node }
+        }
+        Physical::Filter { condition, .. } => {
+            let text = shown(condition, &below);
+            Node::new("Filter", below).note("Filter", text).over(children)
+        }
+        Physical::Project { exprs, .. } => {
+            let columns = shown_all(exprs, &below);
+            Node::new("Project", columns.clone()).note("Output", columns.join(", ")).over(children)
+        }
+        Physical::Window { windows, .. } => {
+            let added = windows.calls.iter().map(|call| {
+                let args = shown_all(&call.args, &below).join(", ");
+                let name = match call.kind {
+                    WindowKind::Aggregate(aggregate) => aggregate.name,
+                    WindowKind::Function(function) => function.name(),
+                };
+                format!("{name}({args}) OVER (?)")
+            });
+            let added: Vec<String> = added.collect();
+            Node::new("WindowAgg", [below, added].concat()).over(children)
+        }
+        Physical::Distinct { .. } => Node::new("Unique", below).over(children),
+        Physical::Sort { keys, top, .. } => {
+            let title = if top.is_some() { "Top-N Sort" } else { "Sort" };
+            let text = sort_keys(keys, &below);
+            Node::new(title, below).note("Sort Key", text).over(children)
+        }
+        Physical::LockRows { .. } => Node::new("LockRows", below).over(children),
+        Physical::Limit { .. } => Node::new("Limit", below).over(children),
+        Physical::Append { .. } => Node::new("Append", below).over(children),
+        Physical::SetOperation { kind, all, .. } => {
+            let name = match kind {
+                SetKind::Except => "Except",
+                SetKind::Intersect => "Intersect",
+                SetKind::Union => "Union",
+            };
+            let all = if *all { " All" } else { "" };
+            Node::new(format!("SetOp {name}{all}"), below).over(children)
+        }
+        Physical::Aggregate(node) => aggregate(node, below).over(children),
+        Physical::Gather(gather) => {
+            let part = gather.part.clone().into_physical();
+            let part = operator(&part).without_counts();
+            let node = Node::new("Gather", part.columns.clone()).note("Motion", "gather");
+            Node { rows: Rows::Gathered, ..node }.over(vec![part])
+        }
+        Physical::HashJoin(join) => hash_join(join, children),
+        Physical::NestedLoop(join) => nested_loop(join, children),
+        Physical::DependentJoin(join) => dependent_join(join, children),
+        Physical::Expand(expand) => {
+            let arrays = shown_all(&expand.arrays, &below);
+            let text = arrays.join(", ");
+            let ordinality = expand.with_ordinality.then(|| "ordinality".to_owned());
+            let columns = below.into_iter().chain(arrays).chain(ordinality).collect();
+            Node::new("ProjectSet", columns).note("Rows", text).over(children)
+        }
+        Physical::Mark(mark) => mark_join(mark, children),
+    }
+}
+
+fn hash_join<'p>(join: &HashJoin, children: Vec<Node<'p>>) -> Node<'p> {
+    let [left, right] = columns_of_sides(&children);
+    let keys = join.left_keys.iter().zip(&join.right_keys);
+    let pairs: Vec<String> =
+        keys.map(|(l, r)| format!("({} = {})", shown(l, left), shown(r, right))).collect();
+    let (columns, filter) = joined(join.kind, join.condition.as_ref(), &children);
+    Node::new(format!("Hash {}Join", join.kind.name()), columns)
+        .note("Hash Cond", pairs.join(" AND "))
+        .note_some("Join Filter", filter)
+        .note("Motion", "local")
+        .over(children)
+}
+
+fn nested_loop<'p>(join: &NestedLoop, children: Vec<Node<'p>>) -> Node<'p> {
+    let (columns, filter) = joined(join.kind, join.condition.as_ref(), &children);
+    let title = match join.kind.name() {
+        "" => "Nested Loop".to_owned(),
+        kind => format!("Nested Loop {kind}Join"),
+    };
+    Node::new(title, columns)
+        .note_some("Join Filter", filter)
+        .note("Motion", "local")
+        .over(children)
+}
+
+fn dependent_join<'p>(join: &DependentJoin, children: Vec<Node<'p>>) -> Node<'p> {
+    let [left, _] = columns_of_sides(&children);
+    let arguments = shown_arguments(&join.arguments, left);
+    let (columns, filter) = joined(join.kind, join.condition.as_ref(), &children);
+    Node::new(format!("Nested Loop {}Join", join.kind.name()), columns)
+        .note_some("Join Filter", filter)
+        .note("Parameters", arguments)
+        .note("Motion", "local")
+        .over(children)
+}
+
+fn mark_join<'p>(mark: &MarkJoin, children: Vec<Node<'p>>) -> Node<'p> {
+    let [left, right] = columns_of_sides(&children);
+    let mut columns = left.to_vec();
+    let (title, condition) = match &mark.kind {
+        MarkKind::In { keys, matches } => {
+            let (keys, matches) = (shown_all(keys, left), shown_all(matches, right));
+            let text = format!("({}) IN ({})", keys.join(", "), matches.join(", "));
+            ("Hash Mark Join", text)
+        }
+        MarkKind::Scalar => ("SubPlan", "(SubPlan)".to_owned()),
+        MarkKind::Exists => ("SubPlan", "EXISTS(SubPlan)".to_owned()),
+    };
+    columns.push(condition.clone());
+    let arguments = shown_arguments(&mark.arguments, left);
+    Node::new(title, columns)
+        .note("Output", condition)
+        .note_some("Parameters", (!arguments.is_empty()).then_some(arguments))
+        .note("Motion", "local")
+        .over(children)
+}
+
+/// Names of the columns of both inputs of a join.
+fn columns_of_sides<'c>(children: &'c [Node<'_>]) -> [&'c [String]; 2] {
+    [0, 1].map(|side| children.get(side).map_or(&[][..], |child| &child.columns))
+}
+
+/// Names of the columns that a join gives, and its condition as text.
+fn joined(
+    kind: JoinKind,
+    condition: Option<&Expr>,
+    children: &[Node<'_>],
+) -> (Vec<String>, Option<String>) {
+    let [left, right] = columns_of_sides(children);
+    let both = [left, right].concat();
+    let filter = condition.map(|condition| shown(condition, &both));
+    (if kind.is_left_only() { left.to_vec() } else { both }, filter)
+}
+
+/// What a subquery takes from a row.
+fn shown_arguments(arguments: &[MarkArgument], below: &[String]) -> String {
+    let shown = arguments
+        .iter()
+        .map(|a| format!("{} = {}", expr::shown(&a.param, below), expr::shown(&a.value, below)));
+    shown.collect::<Vec<String>>().join(", ")
+}
+
+fn aggregate<'p>(node: &HashAggregate, below: Vec<String>) -> Node<'p> {
+    let HashAggregate { keys, calls, sets, phase, .. } = node;
+    let title = match (phase, keys.is_empty()) {
+        (Phase::Whole, true) => "Aggregate",
+        (Phase::Whole, false) => "HashAggregate",
+        (Phase::Partial, true) => "Partial Aggregate",
+        (Phase::Partial, false) => "Partial HashAggregate",
+        (Phase::Final, true) => "Finalize Aggregate",
+        (Phase::Final, false) => "Finalize HashAggregate",
+    };
+    if *phase == Phase::Final {
+        // What is below has these columns already.
+        let key = below[..keys.len().min(below.len())].join(", ");
+        return Node::new(title, below).note_some("Group Key", (!key.is_empty()).then_some(key));
+    }
+    let mut columns = shown_all(keys, &below);
+    let groups: Vec<String> = match sets {
+        None => vec![columns.join(", ")],
+        Some(sets) => sets
+            .iter()
+            .map(|set| set.iter().map(|key| columns[*key].clone()).collect::<Vec<_>>().join(", "))
+            .collect(),
+    };
+    for call in calls {
+        let args = if call.args.is_empty() {
+            "*".into()
+        } else {
+            shown_all(&call.args, &below).join(", ")
+        };
+        let distinct = if call.distinct { "DISTINCT " } else { "" };
+        columns.push(format!("{}({distinct}{args})", call.aggregate.name));
+    }
+    if sets.is_some() {
+        columns.push("grouping set".to_owned());
+    }
+    let node = Node::new(title, columns);
+    if keys.is_empty() {
+        return node;
+    }
+    groups.into_iter().fold(node, |node, group| {
+        node.note("Group Key", if group.is_empty() { "()".to_owned() } else { group })
+    })
+}
+
+fn sort_keys(keys: &[SortKey], below: &[String]) -> String {
+    let mut text = String::new();
+    for (at, key) in keys.iter().enumerate() {
+        let comma = if at > 0 { ", " } else { "" };
+        let descending = if key.descending { " DESC" } else { "" };
+        let nulls = match (key.descending, key.nulls_first) {
+            (false, true) => " NULLS FIRST",
+            (true, false) => " NULLS LAST",
+            _ => "",
+        };
+        let shown = shown(&key.expr, below);
+        write!(text, "{comma}{shown}{descending}{nulls}").expect("strings take any text");
+    }
+    text
+}
+
+fn table_scan(scan: &TableScan) -> Node<'_> {
+    let table = &scan.table;
+    let names = table.columns.iter().enumerate().map(|(at, column)| {
+        let at = at as ColumnIndex;
+        let generated = index_deparse::generation(table, at, Style::Plan);
+        generated.filter(|_| column.hidden).unwrap_or_else(|| column.name.clone())
+    });
+    let names: Vec<String> = names.collect();
+    let columns = scan.columns.iter().map(|at| names[usize::from(*at)].clone()).collect();
+    let primary = format!("Index Scan using {}", table.primary_key_name);
+    let title = match &scan.access {
+        Access::Full => "Seq Scan".to_owned(),
+        Access::KeyRange { range, .. } if range.is_unbounded() => "Seq Scan".to_owned(),
+        Access::Get { .. } | Access::KeyRange { .. } => primary,
+        Access::Index { index, .. } => {
+            format!("Index Scan using {}", table.indexes[*index].name)
+        }
+    };
+    let ensured: Vec<String> = scan.ensured.iter().map(|e| shown(e, &names)).collect();
+    let condition = (!ensured.is_empty()).then(|| ensured.join(" AND "));
+    let filter = scan.filter.as_ref().map(|filter| shown(filter, &names));
+    let node = Node::new(titled(&title, &table.name, &scan.alias), columns)
+        .note_some("Index Cond", condition)
+        .note_some("Filter", filter)
+        .note("Buckets", scan_buckets(table, &scan.access));
+    Node { rows: Rows::Table, ..node }
+}
+
+fn point(plan: &PointPlan) -> Node<'_> {
+    let table = &plan.table;
+    let slots: Vec<String> = table
+        .primary_key
+        .iter()
+        .zip(&plan.key)
+        .map(|(column, slot)| {
+            let name = &table.columns[usize::from(*column)].name;
+            format!("({name} = {})", expr::slot(slot))
+        })
+        .collect();
+    Node::new(format!("Point Get using {} on {}", table.primary_key_name, table.name), Vec::new())
+        .note("Index Cond", slots.join(" AND "))
+        .note("Buckets", by_distribution(table, "one"))
+}
+
+fn titled(what: &str, name: &str, alias: &str) -> String {
+    if name == alias { format!("{what} on {name}") } else { format!("{what} on {name} {alias}") }
+}
+
+fn scan_buckets(table: &TableDef, access: &Access) -> String {
+    if table.distribution == Distribution::Global {
+        return "none (global table)".to_owned();
+    }
+    // The elements of an array are several keys.
+    let has_array = |keys: &[Vec<basalt_expr::Expr>]| {
+        keys.iter().flatten().any(|value| value.ty().element().is_some())
+    };
+    match access {
+        Access::Get { keys } if has_array(keys) => by_distribution(table, "some"),
+        Access::Get { keys } if keys.len() > 1 => {
+            by_distribution(table, &format!("at most {}", keys.len()))
+        }
+        Access::Get { .. } | Access::KeyRange { buckets: Buckets::One(_), .. } => {
+            by_distribution(table, "one")
+        }
+        Access::KeyRange { .. } | Access::Index { .. } | Access::Full => "all".to_owned(),
+    }
+}
+
+fn by_distribution(table: &TableDef, count: &str) -> String {
+    let names: Vec<&str> = table
+        .distribution_columns()
+        .iter()
+        .map(|column| table.columns[usize::from(*column)].name.as_str())
+        .collect();
+    match names.is_empty() {
+        true => "none (global table)".to_owned(),
+        false => format!("{count}, by ({})", names.join(", ")),
+    }
+}
+
+/// The buckets a whole statement touches, in words.
+fn buckets_of(plan: &Plan) -> String {
+    if let Plan::Point(plan) = plan {
+        return by_distribution(&plan.table, "one");
+    }
+    let Some(source) = plan.source() else { return "none".to_owned() };
+    let mut scans = Vec::new();
+    collect_scans(source, &mut scans);
+    let mut texts: Vec<String> = scans
+        .into_iter()
+        .map(|scan| format!("{}: {}", scan.alias, scan_buckets(&scan.table, &scan.access)))
+        .collect();
+    texts.dedup();
+    if texts.is_empty() { "none".to_owned() } else { texts.join("; ") }
+}
+
+fn collect_scans<'p>(plan: &'p Physical, scans: &mut Vec<&'p TableScan>) {
+    if let Physical::Scan(scan) = plan {
+        scans.push(scan);
+    }
+    for input in plan.inputs() {
+        collect_scans(input, scans);
+    }
+}

@@ -1,0 +1,318 @@
+//! From logical to physical: access paths, join algorithms, top-N.
+
+use std::sync::Arc;
+
+use basalt_expr::{CompareOp, Expr};
+use basalt_types::row::RowLayout;
+use basalt_types::schema::{ColumnIndex, TableDef};
+use basalt_types::{SqlType, memcomparable};
+
+use super::logical::{Join, JoinKind, Logical, Mark, Scan, SetKind, SortKey};
+use super::physical::{
+    Buckets, DependentJoin, ExpandRows, HashAggregate, HashJoin, MarkJoin, NestedLoop, Phase,
+    Physical, Recursive, TableScan, Top, VirtualScan,
+};
+use super::window::Windows;
+use crate::access_path;
+use crate::catalog::Relation;
+
+/// The physical plan of a logical one, with the same rows.
+pub fn lower(plan: Logical) -> Physical {
+    match plan {
+        Logical::Scan(scan) => lower_scan(scan),
+        Logical::Series(series) => Physical::Series(series),
+        Logical::Shared(shared) => Physical::Shared(shared),
+        Logical::Recursion(recursion) => Physical::Recursion(Recursive {
+            distinct: (!recursion.all).then(|| recursion.first.types()),
+            first: Box::new(lower(*recursion.first)),
+            next: Box::new(lower(*recursion.next)),
+            param: recursion.param,
+        }),
+        Logical::Values { rows, .. } => Physical::Values { rows },
+        Logical::Filter { input, conditions } => {
+            Physical::Filter { input: Box::new(lower(*input)), condition: Expr::and(conditions) }
+        }
+        Logical::Project { input, exprs } => lower_project(*input, exprs),
+        Logical::Join(join) => lower_join(join),
+        Logical::Mark(mark) => lower_mark(mark),
+        Logical::Expand(expand) => Physical::Expand(ExpandRows {
+            input: Box::new(lower(*expand.input)),
+            arrays: expand.rows.into_iter().map(|rows| rows.array).collect(),
+            with_ordinality: expand.with_ordinality,
+            keeps_empty: expand.keeps_empty,
+        }),
+        Logical::Aggregate(group) => Physical::Aggregate(HashAggregate {
+            input: Box::new(lower_grouped(*group.input)),
+            keys: group.keys,
+            calls: group.calls,
+            phase: Phase::Whole,
+            sets: group.sets,
+        }),
+        Logical::Window { input, windows } => lower_window(*input, windows),
+        Logical::Distinct { input, columns } => {
+            let types = input.types();
+            let columns = columns.into_iter().map(|at| (at, types[at])).collect();
+            Physical::Distinct { input: Box::new(lower(*input)), columns }
+        }
+        Logical::Sort { input, keys } => {
+            Physical::Sort { input: Box::new(lower(*input)), keys, top: None }
+        }
+        Logical::LockRows { input, tables } => {
+            Physical::LockRows { input: Box::new(lower(*input)), tables }
+        }
+        Logical::Limit { input, limit, offset } => lower_limit(*input, limit, offset),
+        Logical::SetOperation { kind, all, left, right } => {
+            let types = left.types();
+            let (left, right) = (Box::new(lower(*left)), Box::new(lower(*right)));
+            match (kind, all) {
+                (SetKind::Union, true) => Physical::Append { left, right },
+                (SetKind::Union, false) => {
+                    let input = Box::new(Physical::Append { left, right });
+                    Physical::Distinct { input, columns: types.into_iter().enumerate().collect() }
+                }
+                _ => Physical::SetOperation { kind, all, left, right, types },
+            }
+        }
+    }
+}
+
+/// What is grouped: rows of which no column is read keep those that they have.
+fn lower_grouped(input: Logical) -> Physical {
+    match input {
+        Logical::Project { input, exprs } if exprs.is_empty() => lower(*input),
+        input => lower(input),
+    }
+}
+
+/// Rows are sorted into partitions first.
+fn lower_window(input: Logical, windows: Windows) -> Physical {
+    let partition = windows.partition.iter().cloned();
+    let partition = partition.map(|expr| SortKey { expr, descending: false, nulls_first: false });
+    let keys: Vec<SortKey> = partition.chain(windows.order.iter().cloned()).collect();
+    let mut input = Box::new(lower(input));
+    if !keys.is_empty() {
+        input = Box::new(Physical::Sort { input, keys, top: None });
+    }
+    Physical::Window { input, windows }
+}
+
+/// The layout of a table's rows. The version in a row's header is the table's, cut to its width.
+pub fn layout_of(table: &TableDef) -> Arc<RowLayout> {
+    Arc::new(RowLayout::new(&table.columns, table.version.0 as u16))
+}
+
+fn lower_scan(scan: Scan) -> Physical {
+    let Scan { relation, alias, conditions, columns, skips_locked, index } = scan;
+    let table = match relation {
+        Relation::Table(table) => table,
+        Relation::Virtual(table) => {
+            let filter = conjunction(conditions);
+            return Physical::VirtualScan(VirtualScan { table, alias, filter, columns });
+        }
+    };
+    let conditions = access_path::over_expressions(&table, conditions);
+    let path = match index {
+        Some(index) => access_path::in_order_of(&table, index, &conditions),
+        None => access_path::choose(&table, &conditions),
+    };
+    let mut ensured = Vec::new();
+    let mut left = Vec::new();
+    for (at, condition) in conditions.into_iter().enumerate() {
+        if path.ensured.contains(&at) { ensured.push(condition) } else { left.push(condition) }
+    }
+    Physical::Scan(TableScan {
+        layout: layout_of(&table),
+        alias,
+        access: path.access,
+        filter: conjunction(left),
+        columns: columns.into_iter().map(|at| at as ColumnIndex).collect(),
+        ensured,
+        skips_locked,
+        table,
+    })
+}
+
+fn conjunction(conditions: Vec<Expr>) -> Option<Expr> {
+    (!conditions.is_empty()).then(|| Expr::and(conditions))
+}
+
+/// A projection of all columns in order is left out.
+fn lower_project(input: Logical, exprs: Vec<Expr>) -> Physical {
+    let width = input.width();
+    let is_identity = exprs.len() == width
+        && exprs
+            .iter()
+            .enumerate()
+            .all(|(at, e)| matches!(e, Expr::Column { index, .. } if *index == at));
+    let input = lower(input);
+    if is_identity && width > 0 {
+        return input;
+    }
+    match input {
+        // Plain columns of a scan: let the scan give them in this order.
+        Physical::Scan(mut scan) => match plain_columns(&exprs) {
+            Some(columns) => {
+                scan.columns = columns.iter().map(|at| scan.columns[*at]).collect();
+                Physical::Scan(scan)
+            }
+            None => Physical::Project { input: Box::new(Physical::Scan(scan)), exprs },
+        },
+        input => Physical::Project { input: Box::new(input), exprs },
+    }
+}
+
+/// The columns that expressions are, if all of them are columns.
+pub fn plain_columns(exprs: &[Expr]) -> Option<Vec<usize>> {
+    let column = |e: &Expr| match e {
+        Expr::Column { index, .. } => Some(*index),
+        _ => None,
+    };
+    exprs.iter().map(column).collect()
+}
+
+fn lower_limit(input: Logical, limit: Option<Expr>, offset: Option<Expr>) -> Physical {
+    let mut input = Box::new(lower(input));
+    if let (Some(top), Some(limit)) = (top_of_sort(&mut input), &limit) {
+        *top = Some(Top { limit: limit.clone(), offset: offset.clone() });
+    }
+    Physical::Limit { input, limit, offset }
+}
+
+/// What the sort is told of a LIMIT that a plan has its rows from, as many and in the same order.
+fn top_of_sort(plan: &mut Physical) -> Option<&mut Option<Top>> {
+    match plan {
+        Physical::Sort { top, .. } => Some(top),
+        Physical::Project { input, .. } => top_of_sort(input),
+        Physical::Mark(mark) => top_of_sort(&mut mark.input),
+        _ => None,
+    }
+}
+
+fn lower_join(join: Join) -> Physical {
+    let Join { kind, left, right, on, arguments } = join;
+    let (left_width, right_width) = (left.width(), right.width());
+    if !arguments.is_empty() {
+        return Physical::DependentJoin(DependentJoin {
+            kind,
+            left: Box::new(lower(*left)),
+            right: Box::new(lower(*right)),
+            arguments,
+            left_width,
+            right_width,
+            condition: conjunction(on),
+        });
+    }
+    let (mut left_keys, mut right_keys, mut rest) = (Vec::new(), Vec::new(), Vec::new());
+    for condition in on {
+        match equal_sides(condition, left_width) {
+            Ok((l, r)) => {
+                left_keys.push(l);
+                right_keys.push(r);
+            }
+            Err(condition) => rest.push(condition),
+        }
+    }
+    let (left, right) = (Box::new(lower(*left)), Box::new(lower(*right)));
+    let condition = conjunction(rest);
+    if left_keys.is_empty() {
+        return Physical::NestedLoop(NestedLoop {
+            kind,
+            left,
+            right,
+            left_width,
+            right_width,
+            condition,
+        });
+    }
+    Physical::HashJoin(HashJoin {
+        kind,
+        left,
+        right,
+        left_keys,
+        right_keys,
+        left_width,
+        right_width,
+        condition,
+    })
+}
+
+/// The sides of `left = right` over one side each; the condition itself if it is not of that form.
+fn equal_sides(condition: Expr, left_width: usize) -> Result<(Expr, Expr), Expr> {
+    let Expr::Compare { op: CompareOp::Eq, left, right } = condition else {
+        return Err(condition);
+    };
+    let sides = (side(&left, left_width), side(&right, left_width));
+    if !is_hashable(left.ty(), right.ty()) {
+        return Err(Expr::Compare { op: CompareOp::Eq, left, right });
+    }
+    let (left, mut right) = match sides {
+        (Some(true), Some(false)) => (*left, *right),
+        (Some(false), Some(true)) => (*right, *left),
+        _ => return Err(Expr::Compare { op: CompareOp::Eq, left, right }),
+    };
+    right.rewrite(&mut |e| {
+        if let Expr::Column { index, .. } = e {
+            *index -= left_width;
+        }
+    });
+    Ok((left, right))
+}
+
+/// Whether an expression reads only the left side (true) or only the right (false).
+fn side(expr: &Expr, left_width: usize) -> Option<bool> {
+    let (mut left, mut right) = (false, false);
+    expr.walk(&mut |e| {
+        if let Expr::Column { index, .. } = e {
+            if *index < left_width {
+                left = true;
+            } else {
+                right = true;
+            }
+        }
+    });
+    (left != right).then_some(left)
+}
+
+/// Whether equal values of the two types have equal bytes in [`crate::exec::key`]'s form.
+pub fn is_hashable(a: SqlType, b: SqlType) -> bool {
+    let class = |ty| match ty {
+        SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => SqlType::Int8,
+        SqlType::Float4 | SqlType::Float8 => SqlType::Float8,
+        SqlType::Text | SqlType::Varchar | SqlType::Name => SqlType::Text,
+        SqlType::Timestamp | SqlType::TimestampTz => ty,
+        other => other,
+    };
+    memcomparable::is_orderable(a) && class(a) == class(b)
+}
+
+fn lower_mark(mut mark: Mark) -> Physical {
+    Physical::Mark(MarkJoin {
+        column: mark.input.width(),
+        is_volatile: mark.subquery.is_volatile(),
+        input: Box::new(lower(*mark.input)),
+        subquery: Box::new(lower(*mark.subquery)),
+        kind: mark.kind,
+        arguments: mark.arguments,
+        guard: mark.guard,
+    })
+}
+
+impl JoinKind {
+    /// As EXPLAIN names it.
+    pub fn name(self) -> &'static str {
+        match self {
+            JoinKind::Inner => "",
+            JoinKind::Left => "Left ",
+            JoinKind::Full => "Full ",
+            JoinKind::Semi => "Semi ",
+            JoinKind::Anti => "Anti ",
+        }
+    }
+}
+
+impl Buckets {
+    /// Whether one bucket is enough.
+    pub fn is_one(&self) -> bool {
+        matches!(self, Buckets::One(_))
+    }
+}

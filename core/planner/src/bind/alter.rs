@@ -1,0 +1,592 @@
+//! ALTER TABLE, ALTER INDEX.
+//!
+//! What a statement adds is bound as that of a new table is: into a draft that has the table's columns and grows with
+//! each action. PostgreSQL makes the actions of a statement in passes, so that a constraint may be written before the
+//! column it is about.
+
+use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState, UserId};
+use basalt_catalog::ddl::{
+    AddedColumn, ConstraintRequest, CreateTableRequest, DdlRequest, DistributionRequest, NewType,
+    ObjectName, TableAlteration, generated_from,
+};
+use basalt_expr::deparse::{Deparser, Style};
+use basalt_expr::{CastContext, Expr};
+use basalt_parser::names::QualifiedName;
+use basalt_parser::{Dropped, dropped, fold, object_name, parse_expression};
+use basalt_plan::catalog::Relation;
+use basalt_plan::{Check, Ddl};
+use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
+use basalt_types::typmod::format_type;
+use basalt_types::{SqlType, quote_identifier};
+use sqlparser::ast::{
+    self, AlterColumnOperation, AlterIndexOperation, AlterTableOperation, DropBehavior,
+    GeneratedAs, Owner, RenameTableNameKind, TableConstraint,
+};
+
+use super::constraint::{is_deferrable, scope_of};
+use super::user_type::NamedType;
+use super::{At, Binder};
+
+/// A statement under way.
+struct Altering {
+    table: TableRef,
+    /// The table as it is after the actions so far; what they add is taken from it.
+    draft: CreateTableRequest,
+    alterations: Vec<TableAlteration>,
+    notices: Vec<String>,
+}
+
+impl Binder<'_> {
+    pub(super) fn alter_table(&mut self, alter: &ast::AlterTable) -> SqlResult<Ddl> {
+        let tag = "ALTER TABLE";
+        let name = object_name(&alter.name)?;
+        let table = match self.find_relation(&name) {
+            None if alter.if_exists => {
+                let notice = format!("relation \"{}\" does not exist, skipping", name.display());
+                return Ok(Ddl::nothing(tag, notice));
+            }
+            _ => self.alterable(&name)?,
+        };
+        let mut altering = Altering {
+            draft: draft_of(&table),
+            table,
+            alterations: Vec::new(),
+            notices: Vec::new(),
+        };
+        let mut operations: Vec<&AlterTableOperation> = alter.operations.iter().collect();
+        operations.sort_by_key(|operation| pass(operation));
+        for operation in operations {
+            self.alteration(&mut altering, operation)?;
+        }
+        let Altering { table, alterations, notices, .. } = altering;
+        let counts_columns = alterations.iter().any(counts_columns);
+        let mut request = self.alter_request(&table, alter.if_exists, alterations);
+        if counts_columns {
+            request.planned_with = Some(table.version);
+        }
+        let request = (!request.alterations.is_empty()).then_some(DdlRequest::AlterTable(request));
+        Ok(Ddl { request, ..Ddl::none(tag, notices) })
+    }
+
+    pub(super) fn alterable(&mut self, name: &QualifiedName) -> SqlResult<TableRef> {
+        let relation = self.relation(name).map_err(|mut error| {
+            // PostgreSQL gives none here.
+            error.fields.position = None;
+            error
+        });
+        match relation? {
+            Relation::Table(table) => {
+                self.touches.alters.push(table.id);
+                Ok(table)
+            }
+            Relation::Virtual(table) => Err(SqlError::new(
+                SqlState::InsufficientPrivilege,
+                format!("permission denied: \"{}\" is a system catalog", table.name),
+            )),
+        }
+    }
+
+    fn alteration(
+        &mut self,
+        altering: &mut Altering,
+        operation: &AlterTableOperation,
+    ) -> SqlResult<()> {
+        let table = altering.table.clone();
+        let alteration = match operation {
+            AlterTableOperation::RenameTable {
+                table_name: RenameTableNameKind::To(to) | RenameTableNameKind::As(to),
+            } => self.rename_table(&table, &object_name(to)?)?,
+            AlterTableOperation::RenameColumn { old_column_name, new_column_name } => {
+                self.target_column(&table, old_column_name)?;
+                let to = fold(new_column_name);
+                if table.column(&to).is_some() {
+                    return Err(duplicate_column(&table, &to));
+                }
+                TableAlteration::RenameColumn { from: fold(old_column_name), to }
+            }
+            AlterTableOperation::RenameConstraint { old_name, new_name } => {
+                let (from, to) = (fold(old_name), fold(new_name));
+                TableAlteration::RenameConstraint { from, to }
+            }
+            AlterTableOperation::AddColumn {
+                if_not_exists, column_def, column_position, ..
+            } => {
+                if column_position.is_some() {
+                    return Err(SqlError::unsupported("ADD COLUMN at a position"));
+                }
+                return self.add_column(altering, column_def, *if_not_exists);
+            }
+            AlterTableOperation::DropColumn { column_names, if_exists, drop_behavior, .. } => {
+                let cascade = *drop_behavior == Some(DropBehavior::Cascade);
+                for name in column_names {
+                    self.drop_column(altering, name, *if_exists, cascade)?;
+                }
+                return Ok(());
+            }
+            AlterTableOperation::AlterColumn { column_name, op } => {
+                match self.altered_column(altering, column_name, op)? {
+                    Some(alteration) => alteration,
+                    None => return Ok(()),
+                }
+            }
+            AlterTableOperation::AddConstraint { constraint, not_valid } => {
+                return self.add_constraint(altering, constraint, *not_valid);
+            }
+            AlterTableOperation::DropConstraint { if_exists, name, drop_behavior } => {
+                TableAlteration::DropConstraint {
+                    name: fold(name),
+                    if_exists: *if_exists,
+                    cascade: *drop_behavior == Some(DropBehavior::Cascade),
+                }
+            }
+            AlterTableOperation::ValidateConstraint { name } => {
+                TableAlteration::ValidateConstraint(fold(name))
+            }
+            AlterTableOperation::OwnerTo { new_owner } => {
+                TableAlteration::OwnerTo(self.owner(new_owner)?)
+            }
+            other => {
+                return Err(SqlError::unsupported(format_args!("ALTER TABLE … {}", words(other))));
+            }
+        };
+        altering.alterations.push(alteration);
+        Ok(())
+    }
+
+    fn rename_table(&self, table: &TableRef, to: &QualifiedName) -> SqlResult<TableAlteration> {
+        if self.context.catalog.relation(&table.schema, &to.name).is_some() {
+            let message = format!("relation \"{}\" already exists", to.name);
+            return Err(SqlError::new(SqlState::DuplicateTable, message));
+        }
+        Ok(TableAlteration::RenameTo(to.name.clone()))
+    }
+
+    fn add_column(
+        &mut self,
+        altering: &mut Altering,
+        column: &ast::ColumnDef,
+        if_not_exists: bool,
+    ) -> SqlResult<()> {
+        let name = fold(&column.name);
+        if altering.draft.columns.iter().any(|known| known.name == name) {
+            let error = duplicate_column(&altering.table, &name);
+            if !if_not_exists {
+                return Err(error);
+            }
+            altering.notices.push(format!("{}, skipping", error.message));
+            return Ok(());
+        }
+        let had_key = !altering.draft.primary_key.is_empty();
+        self.table_column_def(column, &mut altering.draft)?;
+        let is_key = !had_key && !altering.draft.primary_key.is_empty();
+        self.generated_columns(std::slice::from_ref(column), &mut altering.draft)?;
+        let Some(def) = altering.draft.columns.last_mut() else { return Ok(()) };
+        def.nullable &= !is_key;
+        let def = def.clone();
+        let value = match &def.default {
+            Some(_) => Some(self.value_of_default(&def)?.to_bytes()),
+            None => None,
+        };
+        let sequence = altering.draft.sequences.pop();
+        let added = AddedColumn { column: def, value, sequence, if_not_exists };
+        altering.alterations.push(TableAlteration::AddColumn(added.into()));
+        self.check_constraints(std::slice::from_ref(column), &[], &mut altering.draft)?;
+        altering.take_constraints(had_key, true);
+        Ok(())
+    }
+
+    /// What the rows there are get of a new column's default.
+    fn value_of_default(&mut self, column: &ColumnDef) -> SqlResult<Expr> {
+        let value = self.default_of(column)?;
+        let mut counts = false;
+        value.walk(&mut |part| {
+            counts |= matches!(part, Expr::Call { function, .. } if function.name == "nextval");
+        });
+        if counts {
+            return Err(SqlError::unsupported("ADD COLUMN with values of a sequence that exists")
+                .with_hint(
+                    "Add the column without a default, fill it, and set the default then.",
+                ));
+        }
+        Ok(value)
+    }
+
+    fn drop_column(
+        &self,
+        altering: &mut Altering,
+        name: &ast::Ident,
+        if_exists: bool,
+        cascade: bool,
+    ) -> SqlResult<()> {
+        let column = fold(name);
+        let Some(at) = altering.column(&column) else {
+            let error = no_column_of(&altering.table, &column);
+            if !if_exists {
+                return Err(error);
+            }
+            altering.notices.push(format!("{}, skipping", error.message));
+            return Ok(());
+        };
+        // Nothing that follows finds it.
+        let dropped = &mut altering.draft.columns[at];
+        dropped.name.clear();
+        dropped.hidden = true;
+        if altering.draft.primary_key.iter().any(|key| usize::from(*key) == at) {
+            altering.draft.primary_key.clear();
+        }
+        altering.alterations.push(TableAlteration::DropColumn { column, if_exists, cascade });
+        Ok(())
+    }
+
+    fn add_constraint(
+        &mut self,
+        altering: &mut Altering,
+        constraint: &TableConstraint,
+        not_valid: bool,
+    ) -> SqlResult<()> {
+        let had_key = !altering.draft.primary_key.is_empty();
+        match constraint {
+            TableConstraint::PrimaryKeyUsingIndex(key) | TableConstraint::UniqueUsingIndex(key) => {
+                let index = fold(&key.index_name);
+                let request = ConstraintRequest::UsingIndex {
+                    name: key.name.as_ref().map_or_else(|| index.clone(), fold),
+                    index,
+                    is_primary: matches!(constraint, TableConstraint::PrimaryKeyUsingIndex(_)),
+                    is_deferrable: is_deferrable(key.characteristics.as_ref())?,
+                };
+                altering.alterations.push(TableAlteration::AddConstraint(request));
+                return Ok(());
+            }
+            constraint => self.constraint(constraint, &mut altering.draft)?,
+        }
+        self.check_constraints(&[], std::slice::from_ref(constraint), &mut altering.draft)?;
+        altering.take_constraints(had_key, !not_valid);
+        Ok(())
+    }
+
+    fn altered_column(
+        &mut self,
+        altering: &mut Altering,
+        name: &ast::Ident,
+        operation: &AlterColumnOperation,
+    ) -> SqlResult<Option<TableAlteration>> {
+        let column = fold(name);
+        let at = altering.column(&column);
+        let at = at.ok_or_else(|| no_column_of(&altering.table, &column))?;
+        let def = altering.draft.columns[at].clone();
+        Ok(Some(match operation {
+            AlterColumnOperation::SetDefault { value } if dropped(value).is_some() => {
+                match dropped(value) {
+                    Some(Dropped::Identity { if_exists }) => {
+                        altering.draft.columns[at].identity = None;
+                        TableAlteration::DropIdentity { column, if_exists }
+                    }
+                    _ if def.generated.is_some() => {
+                        return Err(SqlError::unsupported("DROP EXPRESSION"));
+                    }
+                    _ => {
+                        let table = &altering.table.name;
+                        altering.notices.push(format!(
+                            "column \"{column}\" of relation \"{table}\" is not a stored generated column, skipping"
+                        ));
+                        return Ok(None);
+                    }
+                }
+            }
+            AlterColumnOperation::SetDefault { value } => {
+                refuse_identity(&altering.table.name, &def)?;
+                let default = Some(self.default_text(value, &def)?);
+                TableAlteration::SetDefault { column, default }
+            }
+            AlterColumnOperation::DropDefault => {
+                refuse_identity(&altering.table.name, &def)?;
+                TableAlteration::SetDefault { column, default: None }
+            }
+            AlterColumnOperation::SetNotNull => TableAlteration::SetNotNull { column },
+            AlterColumnOperation::DropNotNull => TableAlteration::DropNotNull { column },
+            AlterColumnOperation::SetDataType { data_type, using, .. } => {
+                self.new_type(altering, at, data_type, using.as_ref())?
+            }
+            AlterColumnOperation::AddGenerated { generated_as, sequence_options } => {
+                let identity = match generated_as {
+                    Some(GeneratedAs::Always) => Identity::Always,
+                    _ => Identity::ByDefault,
+                };
+                let options = sequence_options.as_deref().unwrap_or_default();
+                let options = super::sequence::identity_options(options)?;
+                TableAlteration::AddIdentity { column, identity, sequence: None, options }
+            }
+        }))
+    }
+
+    /// `ALTER COLUMN … TYPE`: how the values are converted, and the conditions over the new type.
+    fn new_type(
+        &mut self,
+        altering: &mut Altering,
+        at: usize,
+        data_type: &ast::DataType,
+        using: Option<&ast::Expr>,
+    ) -> SqlResult<TableAlteration> {
+        let NamedType { ty, typmod, domain } = self.type_of(data_type)?;
+        check_not_computed_with(&altering.table, at)?;
+        if domain.is_some() {
+            return Err(SqlError::unsupported("to change the type of a column to a domain"));
+        }
+        let old = altering.draft.columns[at].clone();
+        let before = scope_of(&draft_of(&altering.table))?;
+        let input = match using {
+            None => Expr::Column { index: at, ty: old.ty, typmod: old.typmod },
+            Some(using) => {
+                let mut place = At::new(&before, "transform expressions");
+                let bound = self.expr(using, &mut place)?;
+                place.no_marks()?;
+                bound
+            }
+        };
+        let value = self.exprs.coerce(input, ty, typmod, CastContext::Assignment);
+        let value = value.map_err(|error| cannot_convert(error, &old.name, ty, using.is_some()))?;
+        let default = match &old.default {
+            Some(text) if old.identity.is_none() => {
+                Some(self.converted_default(text, &old, (ty, typmod))?)
+            }
+            default => default.clone(),
+        };
+        let new = &mut altering.draft.columns[at];
+        (new.ty, new.typmod) = (ty, typmod);
+        let stays = using.is_none() && keeps_values(&old, ty, typmod);
+        Ok(TableAlteration::SetType(NewType {
+            column: old.name,
+            ty,
+            typmod,
+            default,
+            value: (!stays).then(|| value.to_bytes()),
+            conditions: self.conditions_over(altering, at)?,
+        }))
+    }
+
+    /// The text of a default for its column's new type.
+    fn converted_default(
+        &mut self,
+        text: &str,
+        old: &ColumnDef,
+        (ty, typmod): (SqlType, i32),
+    ) -> SqlResult<String> {
+        let value = self.default_of(old)?;
+        let converted = self.exprs.coerce(value, ty, typmod, CastContext::Assignment);
+        if converted.is_err() {
+            let (name, ty) = (&old.name, ty.info().sql_name);
+            let message =
+                format!("default for column \"{name}\" cannot be cast automatically to type {ty}");
+            return Err(SqlError::new(SqlState::DatatypeMismatch, message));
+        }
+        let new = ColumnDef { ty, typmod, ..old.clone() };
+        let as_is = self.default_text(&parse_expression(text)?, &new);
+        // Where the text alone means something else, it says what it was.
+        let with_type = format!("({text})::{}", format_type(old.ty, old.typmod));
+        as_is.or_else(|_| self.default_text(&parse_expression(&with_type)?, &new))
+    }
+
+    /// The conditions of `CHECK` that read a column, bound anew over the draft's columns.
+    fn conditions_over(
+        &mut self,
+        altering: &Altering,
+        column: usize,
+    ) -> SqlResult<Vec<(ConstraintId, bytes::Bytes)>> {
+        let names = |at: usize| {
+            altering.draft.columns.get(at).map_or_else(String::new, |c| quote_identifier(&c.name))
+        };
+        let mut conditions = Vec::new();
+        for def in &altering.table.constraints.checks {
+            let condition = Check::condition_of(def)?;
+            let mut reads = false;
+            condition.walk(&mut |part| {
+                reads |= matches!(part, Expr::Column { index, .. } if *index == column);
+            });
+            if reads {
+                let text = Deparser { column: &names, style: Style::Definition }.text(&condition);
+                let parsed = parse_expression(&text)?;
+                conditions
+                    .push((def.id, self.check_condition(&parsed, &altering.draft)?.to_bytes()));
+            }
+        }
+        Ok(conditions)
+    }
+
+    fn owner(&self, owner: &Owner) -> SqlResult<UserId> {
+        let Owner::Ident(ident) = owner else { return Ok(self.context.user) };
+        let name = fold(ident);
+        self.context.catalog.user(&name).ok_or_else(|| {
+            let message = format!("role \"{name}\" does not exist");
+            SqlError::new(SqlState::UndefinedObject, message)
+        })
+    }
+
+    pub(super) fn alter_index(
+        &mut self,
+        name: &ast::ObjectName,
+        operation: &AlterIndexOperation,
+    ) -> SqlResult<Ddl> {
+        let AlterIndexOperation::RenameIndex { index_name } = operation;
+        let name = object_name(name)?;
+        let Some(ObjectName { schema, name }) = self.existing_index(&name, false)? else {
+            let message = format!("relation \"{}\" does not exist", name.display());
+            return Err(SqlError::new(SqlState::UndefinedTable, message));
+        };
+        let to = object_name(index_name)?.name;
+        let catalog = self.context.catalog;
+        if catalog.index(&schema, &to).is_some() || catalog.relation(&schema, &to).is_some() {
+            let message = format!("relation \"{to}\" already exists");
+            return Err(SqlError::new(SqlState::DuplicateTable, message));
+        }
+        Ok(Ddl::new("ALTER INDEX", DdlRequest::RenameIndex { schema, name, to }))
+    }
+}
+
+impl Altering {
+    /// The position of a declared column.
+    fn column(&self, name: &str) -> Option<usize> {
+        self.draft.columns.iter().position(|column| column.name == name && !column.hidden)
+    }
+
+    /// Makes actions of the constraints that the draft has got.
+    fn take_constraints(&mut self, had_key: bool, is_validated: bool) {
+        let draft = &mut self.draft;
+        let mut requests = Vec::new();
+        if !had_key && !draft.primary_key.is_empty() {
+            let (name, columns) = (draft.primary_key_name.take(), draft.primary_key.clone());
+            let is_deferrable = draft.has_deferrable_key;
+            requests.push(ConstraintRequest::PrimaryKey { name, columns, is_deferrable });
+        }
+        requests.extend(draft.uniques.drain(..).map(ConstraintRequest::Unique));
+        let check = |check| ConstraintRequest::Check { check, is_validated };
+        requests.extend(draft.checks.drain(..).map(check));
+        let key = |key| ConstraintRequest::ForeignKey { key, is_validated };
+        requests.extend(draft.foreign_keys.drain(..).map(key));
+        self.alterations.extend(requests.into_iter().map(TableAlteration::AddConstraint));
+    }
+}
+
+/// A table as if it were to be created.
+pub(super) fn draft_of(table: &TableRef) -> CreateTableRequest {
+    let has_key = table.has_primary_key();
+    CreateTableRequest {
+        columns: table.columns.clone(),
+        primary_key: if has_key { table.primary_key.clone() } else { Vec::new() },
+        distribution: DistributionRequest::Global,
+        engine: table.engine,
+        unlogged: table.unlogged,
+        ..CreateTableRequest::new(table.schema.clone(), table.name.clone(), table.owner)
+    }
+}
+
+/// When an action is made, as in PostgreSQL: what drops comes first, what adds columns before what adds constraints.
+fn pass(operation: &AlterTableOperation) -> u8 {
+    match operation {
+        AlterTableOperation::DropColumn { .. } | AlterTableOperation::DropConstraint { .. } => 0,
+        AlterTableOperation::AlterColumn { op, .. } => match op {
+            AlterColumnOperation::DropNotNull | AlterColumnOperation::DropDefault => 0,
+            AlterColumnOperation::SetDefault { value } if dropped(value).is_some() => 0,
+            AlterColumnOperation::SetDataType { .. } => 1,
+            _ => 3,
+        },
+        AlterTableOperation::AddColumn { .. } => 2,
+        AlterTableOperation::AddConstraint { .. } => 4,
+        _ => 5,
+    }
+}
+
+/// Whether an action names columns by their positions, and so needs the definition it was bound with.
+fn counts_columns(alteration: &TableAlteration) -> bool {
+    match alteration {
+        TableAlteration::AddConstraint(_) | TableAlteration::SetType(_) => true,
+        TableAlteration::AddColumn(added) => added.column.generated.is_some(),
+        _ => false,
+    }
+}
+
+/// Whether the stored values are right for another type, too: only a bound on their length goes.
+fn keeps_values(old: &ColumnDef, ty: SqlType, typmod: i32) -> bool {
+    let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar);
+    let is_wider = typmod < 0 || (old.typmod >= 0 && typmod >= old.typmod && old.ty == ty);
+    (is_text(old.ty) && is_text(ty) && is_wider) || (old.ty == ty && old.typmod == typmod)
+}
+
+/// `0A000` for a new type of a column that others are computed from, or that is computed itself.
+fn check_not_computed_with(table: &TableRef, at: usize) -> SqlResult<()> {
+    let Some(column) = table.columns.get(at) else { return Ok(()) };
+    if column.generated.is_some() {
+        return Err(SqlError::unsupported("to change the type of a generated column"));
+    }
+    let generated = generated_from(table, at as ColumnIndex);
+    let Some(other) = generated.first().map(|other| &table.columns[usize::from(*other)]) else {
+        return Ok(());
+    };
+    if other.hidden {
+        let what = "to change the type of a column that an index computes with, or is partial by";
+        return Err(
+            SqlError::unsupported(what).with_hint("Drop the index before, and create it again.")
+        );
+    }
+    let message = "cannot alter type of a column used by a generated column";
+    let detail =
+        format!("Column \"{}\" is used by generated column \"{}\".", column.name, other.name);
+    Err(SqlError::new(SqlState::FeatureNotSupported, message).with_detail(detail))
+}
+
+fn refuse_identity(table: &str, column: &ColumnDef) -> SqlResult<()> {
+    if column.generated.is_some() {
+        let message =
+            format!("column \"{}\" of relation \"{table}\" is a generated column", column.name);
+        return Err(SqlError::new(SqlState::SyntaxError, message));
+    }
+    if column.identity.is_none() {
+        return Ok(());
+    }
+    let message =
+        format!("column \"{}\" of relation \"{table}\" is an identity column", column.name);
+    let error = SqlError::new(SqlState::SyntaxError, message);
+    Err(error.with_hint("Use ALTER TABLE ... ALTER COLUMN ... DROP IDENTITY instead."))
+}
+
+/// `42804` where no assignment would convert the values.
+fn cannot_convert(error: SqlError, column: &str, ty: SqlType, has_using: bool) -> SqlError {
+    if error.state != SqlState::CannotCoerce {
+        return error;
+    }
+    let ty = ty.info().sql_name;
+    let (what, hint) = match has_using {
+        true => (
+            "result of USING clause for column",
+            "You might need to add an explicit cast.".to_owned(),
+        ),
+        false => {
+            let column = quote_identifier(column);
+            ("column", format!("You might need to specify \"USING {column}::{ty}\"."))
+        }
+    };
+    let message = format!("{what} \"{column}\" cannot be cast automatically to type {ty}");
+    SqlError::new(SqlState::DatatypeMismatch, message).with_hint(hint)
+}
+
+fn no_column_of(table: &TableRef, column: &str) -> SqlError {
+    let message = format!("column \"{column}\" of relation \"{}\" does not exist", table.name);
+    SqlError::new(SqlState::UndefinedColumn, message)
+}
+
+fn duplicate_column(table: &TableRef, column: &str) -> SqlError {
+    let message = format!("column \"{column}\" of relation \"{}\" already exists", table.name);
+    SqlError::new(SqlState::DuplicateColumn, message)
+}
+
+/// The keywords with which a clause begins.
+fn words(clause: &impl std::fmt::Display) -> String {
+    let text = clause.to_string();
+    let words =
+        text.split_whitespace().take_while(|word| word.bytes().all(|b| b.is_ascii_uppercase()));
+    let words = words.collect::<Vec<_>>().join(" ");
+    if text.get(words.len()..).is_some_and(|rest| rest.starts_with(" (")) {
+        words + " (…)"
+    } else {
+        words
+    }
+}

@@ -1,0 +1,206 @@
+//! What stands in the parentheses of a call, and arguments by name: `make_interval(days => 10)`.
+
+use std::borrow::Cow;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::Expr;
+use basalt_expr::overload::is_absent;
+use basalt_parser::fold;
+use basalt_types::{Datum, SqlType};
+use sqlparser::ast::{self, DuplicateTreatment, FunctionArg, FunctionArgExpr, FunctionArguments};
+
+/// Names of the parameters of the functions that have some, as in PostgreSQL's `pg_proc.proargnames`.
+const PARAMETERS: &[(&str, &[&str])] = &[
+    ("make_date", &["year", "month", "day"]),
+    ("make_interval", &["years", "months", "weeks", "days", "hours", "mins", "secs"]),
+    ("make_time", &["hour", "min", "sec"]),
+    ("make_timestamp", &["year", "month", "mday", "hour", "min", "sec"]),
+    ("make_timestamptz", &["year", "month", "mday", "hour", "min", "sec", "timezone"]),
+    ("jsonb_path_exists", OF_PATH),
+    ("jsonb_path_match", OF_PATH),
+    ("jsonb_path_query", OF_PATH),
+    ("jsonb_path_query_array", OF_PATH),
+    ("jsonb_path_query_first", OF_PATH),
+];
+
+const OF_PATH: &[&str] = &["target", "path", "vars", "silent"];
+
+/// The parts of a call's parentheses.
+#[derive(Default)]
+pub(super) struct Arguments<'q> {
+    pub exprs: Vec<Cow<'q, ast::Expr>>,
+    /// Names of the last arguments: `b` and `c` of `f(1, b => 2, c => 3)`.
+    pub names: Vec<String>,
+    pub star: bool,
+    /// Whether the last one is an array of arguments: `f(1, VARIADIC ARRAY[2, 3])`.
+    pub variadic: bool,
+    pub distinct: bool,
+    pub order: &'q [ast::OrderByExpr],
+}
+
+impl<'q> Arguments<'q> {
+    pub fn of(args: &'q FunctionArguments) -> SqlResult<Arguments<'q>> {
+        let list = match args {
+            FunctionArguments::None => return Ok(Arguments::default()),
+            FunctionArguments::Subquery(_) => {
+                return Err(SqlError::unsupported("a subquery in place of arguments"));
+            }
+            FunctionArguments::List(list) => list,
+        };
+        let mut result = Arguments {
+            distinct: list.duplicate_treatment == Some(DuplicateTreatment::Distinct),
+            ..Arguments::default()
+        };
+        for arg in &list.args {
+            result.add(arg)?;
+        }
+        for clause in &list.clauses {
+            match clause {
+                ast::FunctionArgumentClause::OrderBy(order) => result.order = order,
+                _ => return Err(SqlError::unsupported("this clause of a call")),
+            }
+        }
+        Ok(result)
+    }
+
+    /// Takes the arguments of a function in FROM.
+    pub fn of_list(args: &'q [FunctionArg]) -> SqlResult<Arguments<'q>> {
+        let mut result = Arguments::default();
+        args.iter().try_for_each(|arg| result.add(arg))?;
+        Ok(result)
+    }
+
+    fn add(&mut self, arg: &'q FunctionArg) -> SqlResult<()> {
+        let (name, value) = match arg {
+            FunctionArg::Unnamed(value) => (None, value),
+            FunctionArg::Named { name, arg, .. } => (Some(name), arg),
+            FunctionArg::ExprNamed { name: ast::Expr::Identifier(name), arg, .. } => {
+                (Some(name), arg)
+            }
+            FunctionArg::ExprNamed { .. } => {
+                return Err(SqlError::new(SqlState::SyntaxError, "an argument's name is a word"));
+            }
+        };
+        match (value, name) {
+            (FunctionArgExpr::Expr(expr), None) if self.names.is_empty() => {
+                self.exprs.push(Cow::Borrowed(expr));
+            }
+            // As an argument, `t.*` is the row `t`.
+            (FunctionArgExpr::QualifiedWildcard(name), None) if self.names.is_empty() => {
+                let parts: Vec<ast::Ident> =
+                    name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
+                self.exprs.push(Cow::Owned(match <[ast::Ident; 1]>::try_from(parts) {
+                    Ok([table]) => ast::Expr::Identifier(table),
+                    Err(parts) => ast::Expr::CompoundIdentifier(parts),
+                }));
+            }
+            (FunctionArgExpr::Expr(expr), Some(name)) if fold(name) == "variadic" => {
+                self.exprs.push(Cow::Borrowed(expr));
+                self.variadic = true;
+            }
+            (FunctionArgExpr::Expr(expr), Some(name)) => {
+                self.exprs.push(Cow::Borrowed(expr));
+                self.names.push(fold(name));
+            }
+            (FunctionArgExpr::Wildcard, None) => self.star = true,
+            (_, None) if !self.names.is_empty() => {
+                let message = "positional argument cannot follow named argument";
+                return Err(SqlError::new(SqlState::SyntaxError, message));
+            }
+            _ => return Err(SqlError::unsupported("such an argument")),
+        }
+        Ok(())
+    }
+
+    /// The arguments without parameters of the type `void`. For `{? = call f(?)}` JDBC's driver writes `f($1, $2)`,
+    /// and by this type of `$1` it says that it stands for the result.
+    pub fn without_result(mut args: Vec<Expr>) -> Vec<Expr> {
+        args.retain(|arg| !matches!(arg, Expr::Param { ty: SqlType::Void, .. }));
+        args
+    }
+
+    /// The arguments with the elements of the last one in its place; `None` if that is NULL.
+    ///
+    /// Errors: 0A000 for an array that is not known before the statement runs.
+    pub fn spread(mut args: Vec<Expr>) -> SqlResult<Option<Vec<Expr>>> {
+        let last = args.pop().map(Expr::fold);
+        let ty = last.as_ref().map_or(SqlType::Unknown, Expr::ty);
+        match last {
+            Some(Expr::Array { elements, .. })
+                if elements.iter().all(|element| element.ty().element().is_none()) =>
+            {
+                args.extend(elements);
+            }
+            Some(Expr::Constant { value: Datum::Null, .. }) => return Ok(None),
+            Some(Expr::Constant { value: Datum::Array(elements), .. }) => {
+                let ty = ty.element().unwrap_or(SqlType::Unknown);
+                args.extend(elements.iter().map(|value| Expr::constant(value.clone(), ty)));
+            }
+            Some(_) if ty.element().is_some() => {
+                return Err(SqlError::unsupported("VARIADIC of an array that is not constant"));
+            }
+            _ => {
+                let message = "VARIADIC argument must be an array";
+                return Err(SqlError::new(SqlState::DatatypeMismatch, message));
+            }
+        }
+        Ok(Some(args))
+    }
+
+    /// The bound arguments at the places of the parameters that they name.
+    ///
+    /// Errors: 42883 for a name that the function's parameters have not.
+    pub fn in_order(&self, function: &str, args: Vec<Expr>) -> SqlResult<Vec<Expr>> {
+        let has_defaults = function == "make_interval";
+        if self.names.is_empty() && !has_defaults {
+            return Ok(args);
+        }
+        let parameters = PARAMETERS.iter().find(|(name, _)| *name == function);
+        let parameters = parameters.map_or(&[][..], |(_, parameters)| parameters);
+        let mut placed: Vec<Option<Expr>> = vec![None; parameters.len()];
+        let positional = args.len() - self.names.len();
+        for (at, arg) in args.iter().enumerate() {
+            let place = match at.checked_sub(positional).map(|named| &self.names[named]) {
+                Some(name) => parameters.iter().position(|parameter| parameter == name),
+                None => Some(at),
+            };
+            match place.and_then(|place| placed.get_mut(place)) {
+                Some(slot @ None) => *slot = Some(arg.clone()),
+                _ => return Err(self.no_function(function, &args)),
+            }
+        }
+        while !has_defaults && placed.last() == Some(&None) {
+            placed.pop();
+        }
+        let zero = |at: usize| match at {
+            6 => Expr::constant(Datum::Float8(0.0), SqlType::Float8),
+            _ => Expr::constant(Datum::Int4(0), SqlType::Int4),
+        };
+        let filled = placed.into_iter().enumerate().map(|(at, arg)| match arg {
+            None if has_defaults => Some(zero(at)),
+            None if OF_PATH.get(at) == Some(&"vars") && parameters == OF_PATH => {
+                Some(Expr::literal("{}"))
+            }
+            arg => arg,
+        });
+        filled.collect::<Option<Vec<Expr>>>().ok_or_else(|| self.no_function(function, &args))
+    }
+
+    fn no_function(&self, function: &str, args: &[Expr]) -> SqlError {
+        if is_absent(function) {
+            return SqlError::unsupported(format_args!("function {function}()"));
+        }
+        let positional = args.len() - self.names.len();
+        let names = std::iter::repeat_n(None, positional).chain(self.names.iter().map(Some));
+        let types = args.iter().map(|arg| arg.ty().info().sql_name);
+        let shown: Vec<String> = names
+            .zip(types)
+            .map(|(name, ty)| name.map_or_else(|| ty.to_owned(), |name| format!("{name} => {ty}")))
+            .collect();
+        let message = format!("function {function}({}) does not exist", shown.join(", "));
+        SqlError::new(SqlState::UndefinedFunction, message).with_hint(
+            "No function matches the given name and argument types. You might need to add \
+             explicit type casts.",
+        )
+    }
+}

@@ -1,0 +1,326 @@
+//! What the expressions of a clause need below them.
+//!
+//! While a clause is bound, subqueries, window functions and functions that return sets are columns that no row has
+//! yet. Here the nodes that make them are put over the input, and the expressions get the columns' places:
+//!
+//! ```text
+//!   Expand                       functions that return sets
+//!   └── Mark                     subqueries about a window function's value
+//!       └── Window               one for each PARTITION BY and ORDER BY
+//!           └── Project          sort keys that are no columns, so that they are computed once
+//!               └── Filter       HAVING
+//!                   └── Mark     the other subqueries
+//!                       └── input
+//! ```
+
+use std::collections::BTreeSet;
+
+use basalt_base::{SqlError, SqlResult};
+use basalt_expr::Expr;
+use basalt_plan::Logical;
+use basalt_plan::logical::{AggregateCall, Expand, Mark};
+use basalt_plan::window::{FrameBound, Windows};
+
+use super::subquery::PendingMark;
+use super::window::PendingWindow;
+use super::{AGGREGATE_COLUMN, At, MARK_COLUMN, SET_COLUMN, WINDOW_COLUMN};
+
+/// Where the columns are in the end.
+struct Places {
+    marks: Vec<usize>,
+    windows: Vec<usize>,
+    first_set: usize,
+}
+
+impl Places {
+    fn apply(&self, expr: &mut Expr) {
+        expr.rewrite(&mut |part| {
+            if let Expr::Column { index, .. } = part {
+                *index = match *index {
+                    at @ SET_COLUMN..AGGREGATE_COLUMN => at - SET_COLUMN + self.first_set,
+                    at @ WINDOW_COLUMN..SET_COLUMN => self.windows[at - WINDOW_COLUMN],
+                    at @ MARK_COLUMN..WINDOW_COLUMN => self.marks[at - MARK_COLUMN],
+                    at => at,
+                };
+            }
+        });
+    }
+}
+
+impl At<'_> {
+    /// Puts the subqueries and sets that groups are made by, or aggregates computed from, over `input`, whose rows
+    /// `keys` and `calls` are over. `others` are the expressions that may have parts in common with the keys.
+    pub(super) fn settle_groups<'e>(
+        &mut self,
+        input: Logical,
+        keys: &mut [Expr],
+        calls: &mut [AggregateCall],
+        others: impl IntoIterator<Item = &'e mut Expr>,
+    ) -> Logical {
+        let in_calls = calls.iter_mut().flat_map(AggregateCall::exprs_mut);
+        let own: Vec<&mut Expr> = keys.iter_mut().chain(in_calls).collect();
+        let mut below: BTreeSet<usize> = own.iter().flat_map(|expr| expr.columns()).collect();
+        for (at, set) in self.sets.iter().enumerate() {
+            if below.contains(&(SET_COLUMN + at)) {
+                below.extend(set.array.columns());
+            }
+        }
+        // Subqueries may be about the answers of those before them.
+        for (at, mark) in self.marks.iter_mut().enumerate().rev() {
+            if below.contains(&(MARK_COLUMN + at)) {
+                below.extend(mark.exprs_mut().iter().flat_map(|expr| expr.columns()));
+            }
+        }
+        if below.range(MARK_COLUMN..AGGREGATE_COLUMN).next().is_none() {
+            return input;
+        }
+        let is_below = |column: usize| below.contains(&column);
+        let (mut under, places) = divide(&mut self.marks, MARK_COLUMN, input.width(), is_below);
+        let first_set = input.width() + under.len();
+        let (mut rows, set_places) = divide(&mut self.sets, SET_COLUMN, first_set, is_below);
+        let apply = |expr: &mut Expr| {
+            expr.rewrite(&mut |part| {
+                if let Expr::Column { index, .. } = part {
+                    *index = match *index {
+                        at @ SET_COLUMN..AGGREGATE_COLUMN => set_places[at - SET_COLUMN],
+                        at @ MARK_COLUMN..WINDOW_COLUMN => places[at - MARK_COLUMN],
+                        at => at,
+                    };
+                }
+            });
+        };
+        own.into_iter().for_each(apply);
+        others.into_iter().for_each(apply);
+        let marks = self.marks.iter_mut().chain(&mut under);
+        marks.flat_map(PendingMark::exprs_mut).for_each(apply);
+        self.windows.iter_mut().flat_map(PendingWindow::exprs_mut).for_each(apply);
+        self.sets.iter_mut().chain(&mut rows).map(|rows| &mut rows.array).for_each(apply);
+        let input = under.into_iter().fold(input, mark);
+        if rows.is_empty() {
+            return input;
+        }
+        let input = Box::new(input);
+        Logical::Expand(Expand { input, rows, with_ordinality: false, keeps_empty: false })
+    }
+
+    /// Puts the subqueries in the ON of an outer join over the side whose rows each is about, and makes `on` use their
+    /// columns. Gives the sides, and how many columns came before those of the right one.
+    ///
+    /// Errors: 0A000 for a subquery about rows of both.
+    pub(super) fn settle_sides(
+        &mut self,
+        left: Logical,
+        right: Logical,
+        on: &mut Expr,
+    ) -> SqlResult<((Logical, Logical), usize)> {
+        let split = left.width();
+        // A row of one side has its answer before it meets those of the other.
+        self.marks.iter_mut().for_each(|mark| mark.guard = None);
+        let is_left = |mark: &mut PendingMark| {
+            mark.exprs_mut().iter().flat_map(|expr| expr.columns()).all(|at| at < split)
+        };
+        let is_left: Vec<bool> = self.marks.iter_mut().map(is_left).collect();
+        let moved = is_left.iter().filter(|is_left| **is_left).count();
+        let (mut before, mut behind) = (split, split + moved + right.width());
+        let mut places = Vec::with_capacity(is_left.len());
+        for is_left in &is_left {
+            let place = if *is_left { &mut before } else { &mut behind };
+            places.push(*place);
+            *place += 1;
+        }
+        let mut sides = (left, right);
+        for (pending, _) in self.marks.iter_mut().zip(&is_left).filter(|(_, is_left)| !**is_left) {
+            for expr in pending.exprs_mut() {
+                if expr.columns().any(|at| !(split..MARK_COLUMN).contains(&at)) {
+                    return Err(SqlError::unsupported(
+                        "a subquery about both sides in the condition of an outer join",
+                    ));
+                }
+                expr.rewrite(&mut |part| {
+                    if let Expr::Column { index, .. } = part {
+                        *index -= split;
+                    }
+                });
+            }
+        }
+        for (pending, is_left) in std::mem::take(&mut self.marks).into_iter().zip(is_left) {
+            match is_left {
+                true => sides.0 = mark(sides.0, pending),
+                false => sides.1 = mark(sides.1, pending),
+            }
+        }
+        on.rewrite(&mut |part| {
+            if let Expr::Column { index, .. } = part {
+                *index = match *index {
+                    at if at < split => at,
+                    at if at < MARK_COLUMN => at + moved,
+                    at => places[at - MARK_COLUMN],
+                };
+            }
+        });
+        Ok((sides, moved))
+    }
+
+    /// Puts what was met so far over `input`, and makes `exprs`, which are over its rows, use its columns.
+    pub(super) fn settle<'e>(
+        &mut self,
+        input: Logical,
+        exprs: impl IntoIterator<Item = &'e mut Expr>,
+    ) -> Logical {
+        self.settle_select(input, None, exprs)
+    }
+
+    /// As [`At::settle`]; the rows for which `having` does not hold are left out before window functions see them.
+    pub(super) fn settle_select<'e>(
+        &mut self,
+        mut input: Logical,
+        having: Option<Expr>,
+        exprs: impl IntoIterator<Item = &'e mut Expr>,
+    ) -> Logical {
+        let (mut marks, mut windows) =
+            (std::mem::take(&mut self.marks), std::mem::take(&mut self.windows));
+        let mut is_late: Vec<bool> = Vec::with_capacity(marks.len());
+        for mark in &mut marks {
+            is_late.push(depends_on_late(mark, &is_late));
+        }
+        let late = is_late.iter().filter(|late| **late).count();
+        let first_key = input.width() + marks.len() - late;
+        let keys = keys_as_columns(&mut windows, first_key);
+        let first_window = first_key + keys.len();
+        let count = windows.len();
+        let (mut nodes, positions) = by_order(windows);
+        let first_late = first_window + count;
+        let (mut early_place, mut late_place) = (input.width(), first_late);
+        let mut next = |late: bool| {
+            let place = if late { &mut late_place } else { &mut early_place };
+            *place += 1;
+            *place - 1
+        };
+        let places = Places {
+            marks: is_late.iter().map(|late| next(*late)).collect(),
+            windows: positions.into_iter().map(|position| first_window + position).collect(),
+            first_set: first_late + late,
+        };
+        exprs.into_iter().for_each(|expr| places.apply(expr));
+        marks.iter_mut().flat_map(PendingMark::exprs_mut).for_each(|expr| places.apply(expr));
+        nodes.iter_mut().flat_map(Windows::exprs_mut).for_each(|expr| places.apply(expr));
+
+        let (mut before, mut behind) = (Vec::new(), Vec::new());
+        for (mark, late) in marks.into_iter().zip(is_late) {
+            if late { behind.push(mark) } else { before.push(mark) }
+        }
+        input = before.into_iter().fold(input, mark);
+        if let Some(mut having) = having {
+            places.apply(&mut having);
+            input = Logical::Filter { input: Box::new(input), conditions: having.conjuncts() };
+        }
+        input = with_keys(input, keys, &places);
+        for windows in nodes {
+            input = Logical::Window { input: Box::new(input), windows };
+        }
+        input = behind.into_iter().fold(input, mark);
+        if self.sets.is_empty() {
+            return input;
+        }
+        let (input, mut rows) = (Box::new(input), std::mem::take(&mut self.sets));
+        rows.iter_mut().for_each(|rows| places.apply(&mut rows.array));
+        Logical::Expand(Expand { input, rows, with_ordinality: false, keeps_empty: false })
+    }
+}
+
+/// Takes those out of `pending` whose columns are below the groups. Returns them, and the new column of each element: they
+/// are numbered from `first_below` on, and those that stay from `first` on, as all were before.
+fn divide<T>(
+    pending: &mut Vec<T>,
+    first: usize,
+    first_below: usize,
+    is_below: impl Fn(usize) -> bool,
+) -> (Vec<T>, Vec<usize>) {
+    let (mut below, mut columns) = (Vec::new(), Vec::with_capacity(pending.len()));
+    for (at, element) in std::mem::take(pending).into_iter().enumerate() {
+        let (side, start) =
+            if is_below(first + at) { (&mut below, first_below) } else { (&mut *pending, first) };
+        columns.push(start + side.len());
+        side.push(element);
+    }
+    (below, columns)
+}
+
+fn mark(input: Logical, mark: PendingMark) -> Logical {
+    let PendingMark { subquery, kind, arguments, guard, ty, .. } = mark;
+    let (input, subquery) = (Box::new(input), Box::new(subquery));
+    Logical::Mark(Mark { input, subquery, kind, arguments, guard, ty })
+}
+
+/// Whether a mark is about a window function's value, if only by way of a mark that is.
+fn depends_on_late(mark: &mut PendingMark, is_late: &[bool]) -> bool {
+    let is_behind = |at: usize| match at {
+        WINDOW_COLUMN..SET_COLUMN => true,
+        at => at.checked_sub(MARK_COLUMN).and_then(|at| is_late.get(at)) == Some(&true),
+    };
+    mark.exprs_mut().iter().any(|expr| expr.columns().any(is_behind))
+}
+
+/// Makes columns of the sort keys that are none; gives what these columns are, the first of them at `first`.
+fn keys_as_columns(windows: &mut [PendingWindow], first: usize) -> Vec<Expr> {
+    let mut computed: Vec<Expr> = Vec::new();
+    for window in windows {
+        let order = window.order.iter_mut().map(|key| &mut key.expr);
+        for key in window.partition.iter_mut().chain(order) {
+            if matches!(key, Expr::Column { .. }) {
+                continue;
+            }
+            let known = computed.iter().position(|known| known == key);
+            let index = known.unwrap_or(computed.len());
+            let column = Expr::Column { index: first + index, ty: key.ty(), typmod: key.typmod() };
+            let key = std::mem::replace(key, column.clone());
+            // Frames by values are computed from the key.
+            for bound in [&mut window.call.frame.start, &mut window.call.frame.end] {
+                if let FrameBound::Offset(offset) = bound
+                    && let Some(limit) = &mut offset.limit
+                {
+                    limit.rewrite(&mut |part| {
+                        if *part == key {
+                            *part = column.clone();
+                        }
+                    });
+                }
+            }
+            if known.is_none() {
+                computed.push(key);
+            }
+        }
+    }
+    computed
+}
+
+/// The input with further columns.
+fn with_keys(input: Logical, mut keys: Vec<Expr>, places: &Places) -> Logical {
+    if keys.is_empty() {
+        return input;
+    }
+    keys.iter_mut().for_each(|key| places.apply(key));
+    let columns = input.types().into_iter().enumerate().map(|(at, ty)| Expr::column(at, ty));
+    let exprs = columns.chain(keys).collect();
+    Logical::Project { input: Box::new(input), exprs }
+}
+
+/// A node for all calls with the same partitions and order, and the place of each call's column among those of all
+/// nodes.
+fn by_order(windows: Vec<PendingWindow>) -> (Vec<Windows>, Vec<usize>) {
+    let mut nodes: Vec<Windows> = Vec::new();
+    let mut positions = Vec::with_capacity(windows.len());
+    for PendingWindow { partition, order, call } in windows {
+        let node = nodes.iter().position(|w| w.partition == partition && w.order == order);
+        let node = node.unwrap_or_else(|| {
+            nodes.push(Windows { partition, order, calls: Vec::new() });
+            nodes.len() - 1
+        });
+        positions.push((node, nodes[node].calls.len()));
+        nodes[node].calls.push(call);
+    }
+    let before =
+        |node: usize| nodes[..node].iter().map(|windows| windows.calls.len()).sum::<usize>();
+    let positions = positions.into_iter().map(|(node, call)| before(node) + call).collect();
+    (nodes, positions)
+}

@@ -1,0 +1,77 @@
+//! `COMMENT ON`: the objects that the names stand for.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::{
+    CommentRequest, Commented, DdlRequest, ObjectName, PG_AUTHID, PG_DATABASE, PG_EXTENSION,
+    PG_PROC,
+};
+use basalt_parser::names::QualifiedName;
+use basalt_parser::{CommentOn, CommentStmt, RoleName};
+use basalt_plan::Ddl;
+use basalt_plan::catalog::Relation;
+use basalt_sysviews::pg_catalog::DATABASE_OID;
+use basalt_sysviews::virtual_table::extension_oid;
+use basalt_types::object_kind::ObjectKind;
+
+use super::Binder;
+
+impl Binder<'_> {
+    pub(super) fn comment(&mut self, stmt: &CommentStmt) -> SqlResult<Ddl> {
+        let on = match &stmt.on {
+            CommentOn::Object(kind, name) => {
+                Commented::Object { kind: *kind, name: self.commented(*kind, name)? }
+            }
+            CommentOn::Column(column) => {
+                let mut name = QualifiedName::plain(&column.table);
+                name.schema.clone_from(&column.schema);
+                Commented::Column {
+                    table: self.commented(ObjectKind::Table, &name)?,
+                    column: column.column.clone(),
+                }
+            }
+            CommentOn::Constraint { constraint, table } => Commented::Constraint {
+                table: self.commented(ObjectKind::Table, table)?,
+                constraint: constraint.clone(),
+            },
+            CommentOn::Function(function) => {
+                let (oids, _) = self.functions_named(std::slice::from_ref(function), false)?;
+                Commented::Oid { class: PG_PROC, oid: oids.first().copied().unwrap_or(0) }
+            }
+            CommentOn::Role(name) => {
+                let role = self.role(&RoleName::Named(name.clone()))?;
+                Commented::Oid { class: PG_AUTHID, oid: role.0 }
+            }
+            CommentOn::Extension(name) => {
+                let Some(oid) = extension_oid(name) else {
+                    let message = format!("extension \"{name}\" does not exist");
+                    return Err(SqlError::new(SqlState::UndefinedObject, message));
+                };
+                Commented::Oid { class: PG_EXTENSION, oid }
+            }
+            CommentOn::Database => Commented::Oid { class: PG_DATABASE, oid: DATABASE_OID },
+        };
+        let request = CommentRequest { on, text: stmt.text.clone() };
+        Ok(Ddl::new("COMMENT", DdlRequest::Comment(request)))
+    }
+
+    fn commented(&mut self, kind: ObjectKind, name: &QualifiedName) -> SqlResult<ObjectName> {
+        match kind {
+            ObjectKind::Schema => Ok(ObjectName { schema: String::new(), name: name.name.clone() }),
+            ObjectKind::Type => self.existing_type(name),
+            ObjectKind::Index => self.existing_index(name, false)?.ok_or_else(|| {
+                let message = format!("relation \"{}\" does not exist", name.display());
+                SqlError::new(SqlState::UndefinedTable, message)
+            }),
+            _ => match self.relation(name)? {
+                Relation::Table(table) => {
+                    Ok(ObjectName { schema: table.schema.clone(), name: table.name.clone() })
+                }
+                Relation::Virtual(table) => {
+                    let message =
+                        format!("permission denied: \"{}\" is a system catalog", table.name);
+                    Err(SqlError::new(SqlState::InsufficientPrivilege, message))
+                }
+            },
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Constants as the catalog shows them: `'red'::text`, as PostgreSQL's `pg_get_expr` does.
+
+use basalt_expr::Expr;
+use basalt_types::{Datum, SqlType, text_format, typmod};
+use sqlparser::ast::{self, UnaryOperator, Value};
+
+use super::types;
+
+/// The text of a literal that was converted to `value`; `None` for another expression.
+pub(super) fn literal(expr: &ast::Expr, value: &Expr) -> Option<String> {
+    match expr {
+        ast::Expr::Nested(inner) => literal(inner, value),
+        ast::Expr::Value(written) => match &written.value {
+            // A number keeps the type it has by itself: it is converted when it is used.
+            Value::Number(digits, _) => Some(digits.clone()),
+            Value::Boolean(value) => Some(value.to_string()),
+            Value::SingleQuotedString(_) | Value::EscapedStringLiteral(_) => constant(value),
+            _ => None,
+        },
+        // As dumps write it. The name of an object is kept as its oid.
+        ast::Expr::Cast { expr, data_type, .. }
+            if matches!(&**expr, ast::Expr::Value(written) if matches!(written.value, Value::SingleQuotedString(_)))
+                && value.ty() != SqlType::Regclass
+                && types::resolve(data_type)
+                    .is_ok_and(|cast| cast == (value.ty(), types::NO_TYPMOD)) =>
+        {
+            constant(value)
+        }
+        // `CURRENT_DATE` and its like.
+        ast::Expr::Function(call) if call.args == ast::FunctionArguments::None => {
+            Some(call.name.to_string().to_ascii_uppercase())
+        }
+        ast::Expr::UnaryOp { op: UnaryOperator::Minus, expr } => match &**expr {
+            ast::Expr::Value(written) => match &written.value {
+                Value::Number(digits, _) => Some(negative(digits)),
+                _ => None,
+            },
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+fn negative(digits: &str) -> String {
+    let number = format!("-{digits}");
+    let ty = match number.parse::<i64>() {
+        Ok(value) if i32::try_from(value).is_ok() => SqlType::Int4,
+        Ok(_) => SqlType::Int8,
+        Err(_) => SqlType::Numeric,
+    };
+    format!("'{number}'::{}", ty.info().sql_name)
+}
+
+fn constant(expr: &Expr) -> Option<String> {
+    let (value, ty) = match expr {
+        Expr::Constant { value, ty } => (value, *ty),
+        // A length or precision is applied when the value is used.
+        Expr::Cast { input, ty, .. } if input.ty() == *ty => return constant(input),
+        _ => return None,
+    };
+    let text = text_format::to_string(ty, value);
+    let is_plain = match ty {
+        SqlType::Bool => return Some((*value == Datum::Bool(true)).to_string()),
+        SqlType::Int4 => !text.starts_with('-'),
+        SqlType::Numeric => text.starts_with(|c: char| c.is_ascii_digit()) && text.contains('.'),
+        _ => false,
+    };
+    if is_plain {
+        return Some(text);
+    }
+    // Backslashes need no care where strings conform to the standard.
+    Some(format!("'{}'::{}", text.replace('\'', "''"), typmod::format_type(ty, -1)))
+}

@@ -1,0 +1,219 @@
+//! Constraints that tables are declared with: keys, and the conditions of `CHECK`.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::{CheckRequest, CreateTableRequest, UniqueRequest};
+use basalt_expr::Expr;
+use basalt_parser::fold;
+use basalt_types::schema::{ColumnIndex, Deferral};
+use sqlparser::ast::{
+    self, ColumnOption, ConstraintCharacteristics, NullsDistinctOption, Spanned, TableConstraint,
+};
+
+use super::Binder;
+use super::foreign_key::deferral;
+use super::scope::{Scope, ScopeColumn, ScopeTable};
+use super::select::is_descending;
+
+impl Binder<'_> {
+    /// Adds a key that the table, not one of its columns, is declared with.
+    pub(super) fn constraint(
+        &mut self,
+        constraint: &TableConstraint,
+        table: &mut CreateTableRequest,
+    ) -> SqlResult<()> {
+        match constraint {
+            TableConstraint::PrimaryKey(key) => {
+                let columns = self.key_columns(&key.columns, "primary key", table)?;
+                set_primary_key(table, key, columns, key.name.as_ref().map(fold))
+            }
+            TableConstraint::Unique(unique) => {
+                let columns = self.key_columns(&unique.columns, "unique", table)?;
+                add_unique(table, unique, columns, unique.name.as_ref().map(fold))
+            }
+            TableConstraint::ForeignKey(key) => {
+                let columns = self.referencing_columns(&key.columns, table)?;
+                self.foreign_key(key, columns, key.name.as_ref().map(fold), table)
+            }
+            TableConstraint::Check(_) => Ok(()),
+            TableConstraint::Exclude(_) => Err(SqlError::unsupported("EXCLUDE")),
+            other => Err(SqlError::unsupported(format_args!("the table constraint {other}"))),
+        }
+    }
+
+    fn referencing_columns(
+        &self,
+        idents: &[ast::Ident],
+        table: &CreateTableRequest,
+    ) -> SqlResult<Vec<ColumnIndex>> {
+        let position = |ident: &ast::Ident| {
+            let name = fold(ident);
+            let at = table.columns.iter().position(|column| column.name == name);
+            at.map(|at| at as ColumnIndex).ok_or_else(|| {
+                let message = format!(
+                    "column \"{name}\" referenced in foreign key constraint does not exist"
+                );
+                SqlError::new(SqlState::UndefinedColumn, message)
+            })
+        };
+        idents.iter().map(position).collect()
+    }
+
+    fn key_columns(
+        &self,
+        columns: &[ast::IndexColumn],
+        what: &str,
+        table: &CreateTableRequest,
+    ) -> SqlResult<Vec<ColumnIndex>> {
+        let mut keys = Vec::with_capacity(columns.len());
+        for column in columns {
+            let ast::Expr::Identifier(ident) = &column.column.expr else {
+                return Err(SqlError::unsupported("an expression in a key"));
+            };
+            if is_descending(&column.column.options)? {
+                return Err(SqlError::unsupported("a descending key"));
+            }
+            let index = self.table_column(ident, table)?;
+            if keys.contains(&index) {
+                let message =
+                    format!("column \"{}\" appears twice in {what} constraint", fold(ident));
+                return Err(self.error_at(SqlState::DuplicateColumn, message, ident.span));
+            }
+            keys.push(index);
+        }
+        Ok(keys)
+    }
+
+    /// Adds the `CHECK` constraints of a table and of its columns, once all columns are known.
+    pub(super) fn check_constraints(
+        &mut self,
+        columns: &[ast::ColumnDef],
+        constraints: &[TableConstraint],
+        table: &mut CreateTableRequest,
+    ) -> SqlResult<()> {
+        let options = columns.iter().flat_map(|column| &column.options);
+        let of_columns = options.filter_map(|option| match &option.option {
+            ColumnOption::Check(check) => Some((check, option.name.as_ref())),
+            _ => None,
+        });
+        let of_table = constraints.iter().filter_map(|constraint| match constraint {
+            TableConstraint::Check(check) => Some((check, None)),
+            _ => None,
+        });
+        for (check, name) in of_columns.chain(of_table) {
+            if check.enforced == Some(false) {
+                return Err(SqlError::unsupported("NOT ENFORCED"));
+            }
+            let condition = |binder: &mut Self| binder.check_condition(&check.expr, table);
+            let (condition, calls) = self.with_calls(condition)?;
+            let name = name.or(check.name.as_ref()).map(fold);
+            if name.is_some() && table.checks.iter().any(|other| other.name == name) {
+                let name = name.unwrap_or_default();
+                let message = format!("check constraint \"{name}\" already exists");
+                return Err(SqlError::new(SqlState::DuplicateObject, message));
+            }
+            table.checks.push(CheckRequest { name, condition: condition.to_bytes(), calls });
+        }
+        Ok(())
+    }
+
+    /// The condition of a `CHECK` over the columns of a new table.
+    pub(super) fn check_condition(
+        &mut self,
+        expr: &ast::Expr,
+        table: &CreateTableRequest,
+    ) -> SqlResult<Expr> {
+        let what = ("check constraint", "check constraints");
+        let bound = self.row_expression(expr, table, what)?;
+        self.exprs.condition("CHECK", bound).map_err(|error| self.at(error, expr.span()))
+    }
+}
+
+/// The columns of a new table, under its name.
+pub(super) fn scope_of(table: &CreateTableRequest) -> SqlResult<Scope> {
+    let column = |column: &basalt_types::schema::ColumnDef| ScopeColumn {
+        name: column.name.clone(),
+        ty: column.ty,
+        typmod: column.typmod,
+        origin: None,
+        shy: column.hidden,
+    };
+    let mut scope = Scope::default();
+    let entry = ScopeTable { name: table.name.clone(), ..ScopeTable::default() };
+    scope.add(entry, table.columns.iter().map(column).collect())?;
+    Ok(scope)
+}
+
+pub(super) fn set_primary_key(
+    table: &mut CreateTableRequest,
+    key: &ast::PrimaryKeyConstraint,
+    columns: Vec<ColumnIndex>,
+    name: Option<String>,
+) -> SqlResult<()> {
+    if !table.primary_key.is_empty() {
+        return Err(multiple_keys(&table.name));
+    }
+    refuse_include(&key.include)?;
+    table.has_deferrable_key = is_deferrable(key.characteristics.as_ref())?;
+    table.primary_key = columns;
+    table.primary_key_name = name;
+    Ok(())
+}
+
+pub(super) fn multiple_keys(table: &str) -> SqlError {
+    let message = format!("multiple primary keys for table \"{table}\" are not allowed");
+    SqlError::new(SqlState::InvalidTableDefinition, message)
+}
+
+/// Adds a `UNIQUE` constraint.
+pub(super) fn add_unique(
+    table: &mut CreateTableRequest,
+    unique: &ast::UniqueConstraint,
+    columns: Vec<ColumnIndex>,
+    name: Option<String>,
+) -> SqlResult<()> {
+    let is_deferrable = is_deferrable(unique.characteristics.as_ref())?;
+    refuse_include(&unique.include)?;
+    if unique.nulls_distinct == NullsDistinctOption::NotDistinct {
+        return Err(SqlError::unsupported("NULLS NOT DISTINCT"));
+    }
+    table.uniques.push(UniqueRequest { name, columns, is_deferrable });
+    Ok(())
+}
+
+/// Leaves out `UNIQUE` constraints that say what the primary key or another one says already, as PostgreSQL does.
+pub(super) fn merge_keys(table: &mut CreateTableRequest) {
+    let mut kept: Vec<UniqueRequest> = Vec::with_capacity(table.uniques.len());
+    for unique in std::mem::take(&mut table.uniques) {
+        let same = kept.iter_mut().find(|other| other.columns == unique.columns);
+        let known_name = if unique.columns == table.primary_key {
+            &mut table.primary_key_name
+        } else if let Some(other) = same {
+            &mut other.name
+        } else {
+            kept.push(unique);
+            continue;
+        };
+        if known_name.is_none() {
+            *known_name = unique.name;
+        }
+    }
+    table.uniques = kept;
+}
+
+/// Whether a key is `DEFERRABLE`. No two rows have the same one at the end of a statement.
+pub(super) fn is_deferrable(
+    characteristics: Option<&ConstraintCharacteristics>,
+) -> SqlResult<bool> {
+    match deferral(characteristics)? {
+        Deferral::NotDeferrable => Ok(false),
+        Deferral::InitiallyImmediate => Ok(true),
+        Deferral::InitiallyDeferred => {
+            Err(SqlError::unsupported("a key that is INITIALLY DEFERRED")
+                .with_hint("One that is only DEFERRABLE is judged at the end of each statement."))
+        }
+    }
+}
+
+fn refuse_include(columns: &[ast::Ident]) -> SqlResult<()> {
+    if columns.is_empty() { Ok(()) } else { Err(SqlError::unsupported("INCLUDE")) }
+}

@@ -1,0 +1,471 @@
+//! `COPY`: its options, and the statements that it stands for.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_parser::names::QualifiedName;
+use basalt_parser::{Copied, CopyOption, CopyPlace, CopyStmt, CopyValue};
+use basalt_pgwire::Encoding;
+use basalt_plan::catalog::Relation;
+use basalt_plan::copy::{
+    Copy, CopyColumn, CopyFormat, CopyHeader, CopyIn, CopyKind, CopyOut, CopyPages, ForceQuote,
+};
+use basalt_types::quote_identifier;
+use basalt_types::schema::TableRef;
+
+use super::insert::target_scope;
+use super::{At, Binder};
+
+/// Characters that mean something behind a backslash: none of them can part fields of text.
+const NO_DELIMITERS: &str = "\\.abcdefghijklmnopqrstuvwxyz0123456789";
+
+impl Binder<'_> {
+    pub fn copy(&mut self, stmt: &CopyStmt) -> SqlResult<Copy> {
+        refuse_place(stmt.place, stmt.is_from)?;
+        let options = self.copy_options(stmt)?;
+        match &stmt.what {
+            Copied::Query(text) => Ok(Copy::Out(CopyOut {
+                table: None,
+                pages: None,
+                query: self.source.text().get(text.clone()).unwrap_or_default().to_owned(),
+                force_quote: options.force_quote.clone(),
+                format: options.format(),
+            })),
+            Copied::Table { name, columns } if stmt.is_from => {
+                self.copy_in(name, columns, options, stmt).map(Copy::In)
+            }
+            Copied::Table { name, columns } => self.copy_out(name, columns, options).map(Copy::Out),
+        }
+    }
+
+    fn copy_out(
+        &mut self,
+        name: &QualifiedName,
+        listed: &[String],
+        options: Options,
+    ) -> SqlResult<CopyOut> {
+        let (table, schema, name, known, key) = match self.copied_relation(name)? {
+            Relation::Table(table) => {
+                refuse_kind(&table, "from")?;
+                let known = given_columns(&table, listed)?;
+                let key = table.primary_key.iter().map(|at| &table.columns[usize::from(*at)].name);
+                let key = key.map(|column| format!("t.{}", quote_identifier(column))).collect();
+                (Some(table.id), table.schema.clone(), table.name.clone(), known, key)
+            }
+            Relation::Virtual(table) => {
+                let known = table.columns.iter().map(|column| column.name.clone()).collect();
+                (None, table.schema.clone(), table.name.clone(), known, Vec::new())
+            }
+        };
+        let columns = copied_columns(&name, &known, listed)?;
+        if let ForceQuote::Columns(forced) = &options.force_quote {
+            check_forced("FORCE_QUOTE", forced, &name, &known, &columns)?;
+        }
+        let listed: Vec<String> = columns.iter().map(|column| quote_identifier(column)).collect();
+        let listed = listed.join(", ");
+        let (schema, name) = (quote_identifier(&schema), quote_identifier(&name));
+        let pages = |key: Vec<String>| CopyPages {
+            select: format!("SELECT {listed}, {} FROM {schema}.{name} AS t", key.join(", ")),
+            key,
+        };
+        Ok(CopyOut {
+            table,
+            pages: (!key.is_empty()).then(|| pages(key)),
+            query: format!("SELECT {listed} FROM {schema}.{name}"),
+            force_quote: options.force_quote.clone(),
+            format: options.format(),
+        })
+    }
+
+    fn copy_in(
+        &mut self,
+        name: &QualifiedName,
+        listed: &[String],
+        options: Options,
+        stmt: &CopyStmt,
+    ) -> SqlResult<CopyIn> {
+        let table = match self.copied_relation(name)? {
+            Relation::Table(table) => table,
+            Relation::Virtual(table) => {
+                let message = format!("permission denied: \"{}\" is a system catalog", table.name);
+                return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
+            }
+        };
+        refuse_kind(&table, "to")?;
+        self.touches.write(table.id);
+        let known = given_columns(&table, listed)?;
+        let names = copied_columns(&table.name, &known, listed)?;
+        let forced =
+            [("FORCE_NOT_NULL", &options.force_not_null), ("FORCE_NULL", &options.force_null)];
+        for (option, forced) in forced {
+            let forced = forced.as_deref().unwrap_or_default();
+            check_forced(option, forced, &table.name, &known, &names)?;
+        }
+        let is_forced = |forced: &Option<Vec<String>>, name: &String| {
+            forced.as_ref().is_some_and(|forced| forced.contains(name))
+        };
+        let columns =
+            table.columns.iter().filter(|column| !column.hidden).map(|column| CopyColumn {
+                name: column.name.clone(),
+                ty: column.ty,
+                typmod: column.typmod,
+                force_not_null: is_forced(&options.force_not_null, &column.name),
+                force_null: is_forced(&options.force_null, &column.name),
+            });
+        let columns: Vec<CopyColumn> = columns.collect();
+        let column = |name: &String| columns.iter().find(|column| column.name == *name).cloned();
+        let columns: Vec<CopyColumn> = names.iter().filter_map(column).collect();
+        let condition = self.copy_condition(&table, &names, stmt)?;
+        let target =
+            format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
+        let relation = table.name.clone();
+        Ok(CopyIn {
+            table: table.id,
+            relation,
+            target,
+            columns,
+            condition,
+            format: options.format(),
+        })
+    }
+
+    fn copied_relation(&mut self, name: &QualifiedName) -> SqlResult<Relation> {
+        self.relation(name).map_err(without_position)
+    }
+
+    /// The text of the condition, once it is known to be one over the columns that get values.
+    fn copy_condition(
+        &mut self,
+        table: &TableRef,
+        names: &[String],
+        stmt: &CopyStmt,
+    ) -> SqlResult<Option<String>> {
+        let Some((condition, text)) = &stmt.condition else { return Ok(None) };
+        let scope = target_scope(table, &table.name)?;
+        let mut at = At::new(&scope, "COPY FROM WHERE conditions");
+        let before = self.subqueries.len();
+        let bound = self.condition(condition, &mut at)?;
+        let is_marked = at.no_marks().is_err();
+        if is_marked || self.subqueries.len() > before {
+            let message = "cannot use subquery in COPY FROM WHERE condition";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        }
+        if bound.columns().any(|column| !names.contains(&table.columns[column].name)) {
+            return Err(SqlError::unsupported(
+                "a condition of COPY on a column that it leaves out",
+            ));
+        }
+        Ok(self.source.text().get(text.clone()).map(str::to_owned))
+    }
+
+    fn copy_options(&mut self, stmt: &CopyStmt) -> SqlResult<Options> {
+        let mut options = Options { is_from: stmt.is_from, ..Options::default() };
+        for (at, option) in stmt.options.iter().enumerate() {
+            if stmt.options[..at].iter().any(|other| other.name == option.name) {
+                let message = "conflicting or redundant options";
+                return Err(self.error_at(SqlState::SyntaxError, message, option.span));
+            }
+            options.take(option).map_err(|(error, has_place)| match has_place {
+                true => self.at(error, option.span),
+                false => error,
+            })?;
+        }
+        options.check()?;
+        Ok(options)
+    }
+}
+
+fn without_position(mut error: SqlError) -> SqlError {
+    error.fields.position = None;
+    error
+}
+
+fn refuse_place(place: CopyPlace, is_from: bool) -> SqlResult<()> {
+    let message = match (place, is_from) {
+        (CopyPlace::Client, _) => return Ok(()),
+        (CopyPlace::File, true) => {
+            "must be superuser or have privileges of the pg_read_server_files role to COPY from a file"
+        }
+        (CopyPlace::File, false) => {
+            "must be superuser or have privileges of the pg_write_server_files role to COPY to a file"
+        }
+        (CopyPlace::Program, _) => {
+            "must be superuser or have privileges of the pg_execute_server_program role to COPY to or from an external program"
+        }
+    };
+    Err(SqlError::new(SqlState::InsufficientPrivilege, message).with_hint(
+        "Anyone can COPY to stdout or from stdin. psql's \\copy command also works for anyone.",
+    ))
+}
+
+/// `42809` for what has no rows of its own; `way` is `from` or `to`.
+fn refuse_kind(table: &TableRef, way: &str) -> SqlResult<()> {
+    let name = &table.name;
+    let refuse = |what: &str| {
+        let message = format!("cannot copy {way} {what} \"{name}\"");
+        SqlError::new(SqlState::WrongObjectType, message)
+    };
+    if table.sequence().is_some() {
+        return Err(refuse("sequence"));
+    }
+    if table.view().is_some() {
+        return Err(refuse("view").with_hint(match way {
+            "from" => "Try the COPY (SELECT ...) TO variant.",
+            _ => "To enable copying to a view, provide an INSTEAD OF INSERT trigger.",
+        }));
+    }
+    Ok(())
+}
+
+/// The names of the columns that can be copied. Refuses others that the statement lists.
+fn given_columns(table: &TableRef, listed: &[String]) -> SqlResult<Vec<String>> {
+    let declared = || table.columns.iter().filter(|column| !column.hidden);
+    let generated = declared().find(|c| c.generated.is_some() && listed.contains(&c.name));
+    if let Some(column) = generated {
+        let message = format!("column \"{}\" is a generated column", column.name);
+        return Err(SqlError::new(SqlState::InvalidColumnReference, message)
+            .with_detail("Generated columns cannot be used in COPY."));
+    }
+    let known = declared().filter(|column| column.generated.is_none());
+    Ok(known.map(|column| column.name.clone()).collect())
+}
+
+/// The names of the columns that are copied: those listed, else all.
+fn copied_columns(relation: &str, known: &[String], listed: &[String]) -> SqlResult<Vec<String>> {
+    for (at, name) in listed.iter().enumerate() {
+        if !known.contains(name) {
+            return Err(no_column(name, relation));
+        }
+        if listed[..at].contains(name) {
+            let message = format!("column \"{name}\" specified more than once");
+            return Err(SqlError::new(SqlState::DuplicateColumn, message));
+        }
+    }
+    let columns = if listed.is_empty() { known } else { listed };
+    if columns.is_empty() {
+        return Err(SqlError::unsupported("COPY of a table without columns"));
+    }
+    Ok(columns.to_vec())
+}
+
+fn check_forced(
+    option: &str,
+    forced: &[String],
+    relation: &str,
+    known: &[String],
+    copied: &[String],
+) -> SqlResult<()> {
+    for name in forced {
+        if !known.contains(name) {
+            return Err(no_column(name, relation));
+        }
+        if !copied.contains(name) {
+            let message = format!("{option} column \"{name}\" not referenced by COPY");
+            return Err(SqlError::new(SqlState::InvalidColumnReference, message));
+        }
+    }
+    Ok(())
+}
+
+fn no_column(name: &str, relation: &str) -> SqlError {
+    let message = format!("column \"{name}\" of relation \"{relation}\" does not exist");
+    SqlError::new(SqlState::UndefinedColumn, message)
+}
+
+/// What the options of a statement say.
+#[derive(Default)]
+struct Options {
+    is_from: bool,
+    kind: Option<CopyKind>,
+    delimiter: Option<String>,
+    null: Option<String>,
+    header: Option<CopyHeader>,
+    quote: Option<String>,
+    escape: Option<String>,
+    encoding: Option<String>,
+    force_quote: ForceQuote,
+    force_not_null: Option<Vec<String>>,
+    force_null: Option<Vec<String>>,
+}
+
+fn syntax(message: impl Into<String>) -> SqlError {
+    SqlError::new(SqlState::SyntaxError, message)
+}
+
+fn unsupported(message: impl Into<String>) -> SqlError {
+    SqlError::new(SqlState::FeatureNotSupported, message)
+}
+
+fn invalid(message: impl Into<String>) -> SqlError {
+    SqlError::new(SqlState::InvalidParameterValue, message)
+}
+
+impl Options {
+    /// Error: with whether PostgreSQL says where the option stands.
+    fn take(&mut self, option: &CopyOption) -> Result<(), (SqlError, bool)> {
+        let name = option.name.as_str();
+        let text = || match &option.value {
+            CopyValue::Text(text) => Ok(Some(text.clone())),
+            CopyValue::All => Ok(Some("*".into())),
+            _ => Err((syntax(format!("{name} requires a parameter")), false)),
+        };
+        let columns = || match &option.value {
+            CopyValue::Columns(columns) => Ok(Some(columns.clone())),
+            _ => {
+                let message =
+                    format!("argument to option \"{name}\" must be a list of column names");
+                Err((invalid(message), true))
+            }
+        };
+        match name {
+            "format" => {
+                let format = text()?.unwrap_or_default();
+                self.kind = Some(match format.as_str() {
+                    "text" => CopyKind::Text,
+                    "csv" => CopyKind::Csv,
+                    "binary" => CopyKind::Binary,
+                    _ => {
+                        let message = format!("COPY format \"{format}\" not recognized");
+                        return Err((invalid(message), true));
+                    }
+                });
+            }
+            // Rows are never frozen here: versions take care of themselves.
+            "freeze" => {}
+            "delimiter" => self.delimiter = text()?,
+            "null" => self.null = text()?,
+            "header" => self.header = Some(self.header_choice(option).map_err(|e| (e, false))?),
+            "quote" => self.quote = text()?,
+            "escape" => self.escape = text()?,
+            "force_quote" if option.value == CopyValue::All => self.force_quote = ForceQuote::All,
+            "force_quote" => {
+                self.force_quote = ForceQuote::Columns(columns()?.unwrap_or_default());
+            }
+            "force_not_null" => self.force_not_null = columns()?,
+            "force_null" => self.force_null = columns()?,
+            "encoding" => {
+                let encoding = text()?.unwrap_or_default();
+                let Some(encoding) = Encoding::named(&encoding) else {
+                    let message = "argument to option \"encoding\" must be a valid encoding name";
+                    return Err((invalid(message), true));
+                };
+                self.encoding = Some(encoding.name().to_owned());
+            }
+            _ => return Err((syntax(format!("option \"{name}\" not recognized")), true)),
+        }
+        Ok(())
+    }
+
+    fn header_choice(&self, option: &CopyOption) -> SqlResult<CopyHeader> {
+        let value = match &option.value {
+            CopyValue::None => return Ok(CopyHeader::Names),
+            CopyValue::Text(text) => text.to_lowercase(),
+            _ => String::new(),
+        };
+        match value.as_str() {
+            "true" | "on" | "1" => Ok(CopyHeader::Names),
+            "false" | "off" | "0" => Ok(CopyHeader::None),
+            "match" if self.is_from => Ok(CopyHeader::Match),
+            "match" => Err(unsupported("cannot use \"match\" with HEADER in COPY TO")),
+            _ => Err(syntax("header requires a Boolean value or \"match\"")),
+        }
+    }
+
+    /// What the options may say beside each other, in the order in which PostgreSQL looks.
+    fn check(&self) -> SqlResult<()> {
+        let kind = self.kind.unwrap_or(CopyKind::Text);
+        if kind == CopyKind::Binary {
+            let set = [(self.delimiter.is_some(), "DELIMITER"), (self.null.is_some(), "NULL")];
+            if let Some((_, what)) = set.iter().find(|(is_set, _)| *is_set) {
+                return Err(syntax(format!("cannot specify {what} in BINARY mode")));
+            }
+        }
+        self.check_delimiter(kind)?;
+        if kind == CopyKind::Binary && !matches!(self.header, None | Some(CopyHeader::None)) {
+            return Err(unsupported("cannot specify HEADER in BINARY mode"));
+        }
+        self.check_quotes(kind)?;
+        let forced = [
+            (self.force_quote != ForceQuote::None, "quote", "TO", !self.is_from),
+            (self.force_not_null.is_some(), "not null", "FROM", self.is_from),
+            (self.force_null.is_some(), "null", "FROM", self.is_from),
+        ];
+        for (is_set, what, way, is_that_way) in forced {
+            if is_set && kind != CopyKind::Csv {
+                return Err(unsupported(format!("COPY force {what} available only in CSV mode")));
+            }
+            if is_set && !is_that_way {
+                return Err(unsupported(format!(
+                    "COPY force {what} only available using COPY {way}"
+                )));
+            }
+        }
+        let format = self.format();
+        if format.null.bytes().any(|byte| byte == format.delimiter) && kind != CopyKind::Binary {
+            return Err(unsupported("COPY delimiter must not appear in the NULL specification"));
+        }
+        if kind == CopyKind::Csv && format.null.bytes().any(|byte| byte == format.quote) {
+            let message = "CSV quote character must not appear in the NULL specification";
+            return Err(unsupported(message));
+        }
+        Ok(())
+    }
+
+    fn check_delimiter(&self, kind: CopyKind) -> SqlResult<()> {
+        let has_newline = |text: &str| text.contains(['\n', '\r']);
+        if let Some(delimiter) = &self.delimiter {
+            if delimiter.len() != 1 {
+                return Err(unsupported("COPY delimiter must be a single one-byte character"));
+            }
+            if has_newline(delimiter) {
+                return Err(invalid("COPY delimiter cannot be newline or carriage return"));
+            }
+        }
+        if self.null.as_deref().is_some_and(has_newline) {
+            let message = "COPY null representation cannot use newline or carriage return";
+            return Err(invalid(message));
+        }
+        match &self.delimiter {
+            Some(delimiter) if kind != CopyKind::Csv && NO_DELIMITERS.contains(delimiter) => {
+                Err(invalid(format!("COPY delimiter cannot be \"{delimiter}\"")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_quotes(&self, kind: CopyKind) -> SqlResult<()> {
+        for (value, what) in [(&self.quote, "quote"), (&self.escape, "escape")] {
+            let Some(value) = value else { continue };
+            if kind != CopyKind::Csv {
+                return Err(unsupported(format!("COPY {what} available only in CSV mode")));
+            }
+            if value.len() != 1 {
+                let message = format!("COPY {what} must be a single one-byte character");
+                return Err(unsupported(message));
+            }
+            if what == "quote" && *value == self.delimiter.as_deref().unwrap_or(",") {
+                return Err(invalid("COPY delimiter and quote must be different"));
+            }
+        }
+        Ok(())
+    }
+
+    fn format(&self) -> CopyFormat {
+        let kind = self.kind.unwrap_or(CopyKind::Text);
+        let (delimiter, null) = match kind {
+            CopyKind::Csv => (b',', ""),
+            _ => (b'\t', "\\N"),
+        };
+        let byte = |text: &Option<String>, usual: u8| {
+            text.as_ref().and_then(|text| text.bytes().next()).unwrap_or(usual)
+        };
+        let quote = byte(&self.quote, b'"');
+        CopyFormat {
+            kind,
+            delimiter: byte(&self.delimiter, delimiter),
+            null: self.null.clone().unwrap_or_else(|| null.into()),
+            header: self.header.unwrap_or(CopyHeader::None),
+            quote,
+            escape: byte(&self.escape, quote),
+            encoding: self.encoding.clone(),
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! `LIKE` in a `CREATE TABLE`: the columns of another relation, and what `INCLUDING` names.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::sequences::named_in;
+use basalt_catalog::ddl::{
+    CheckRequest, ColumnSequence, CreateIndexRequest, CreateTableRequest, IndexExpression,
+    IndexKeyRequest, UniqueRequest, condition_of, generation_of, with_columns,
+};
+use basalt_catalog::index_deparse;
+use basalt_parser::LikeClause;
+use basalt_plan::catalog::Relation;
+use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
+use basalt_types::sequence::{SequenceDef, SequenceOptions};
+
+use super::Binder;
+use super::constraint::multiple_keys;
+
+impl Binder<'_> {
+    /// Adds what the clause stands for to a new table.
+    pub(super) fn copy_like(
+        &mut self,
+        like: &LikeClause,
+        table: &mut CreateTableRequest,
+    ) -> SqlResult<()> {
+        let Relation::Table(source) = self.relation(&like.name)? else {
+            return Err(SqlError::unsupported("LIKE with a system catalog"));
+        };
+        self.touches.read(source.id);
+        let first = table.columns.len() as ColumnIndex;
+        for column in source.columns.iter().filter(|column| !column.hidden) {
+            if table.columns.iter().any(|known| known.name == column.name) {
+                let message = format!("column \"{}\" specified more than once", column.name);
+                return Err(SqlError::new(SqlState::DuplicateColumn, message));
+            }
+            self.copy_column(column, like, table)?;
+        }
+        // Hidden columns stay behind.
+        let moved = |column: ColumnIndex| {
+            let before = &source.columns[..usize::from(column)];
+            first + before.iter().filter(|column| !column.hidden).count() as ColumnIndex
+        };
+        if like.including.generated {
+            for (at, column) in source.columns.iter().enumerate().filter(|(_, c)| !c.hidden) {
+                if let Some(value) = generation_of(column)? {
+                    let value = with_columns(value, |at| usize::from(moved(at as ColumnIndex)));
+                    let new = usize::from(moved(at as ColumnIndex));
+                    table.columns[new].generated = Some(value.to_bytes());
+                    table.columns[new].calls.clone_from(&column.calls);
+                }
+            }
+        }
+        if like.including.constraints {
+            for check in &source.constraints.checks {
+                let condition =
+                    with_columns(condition_of(check)?, |at| usize::from(moved(at as ColumnIndex)));
+                let (name, calls) = (Some(check.name.clone()), check.calls.clone());
+                table.checks.push(CheckRequest { name, condition: condition.to_bytes(), calls });
+            }
+        }
+        if like.including.indexes {
+            if source.has_primary_key() {
+                let columns = source.primary_key.iter().copied().map(moved).collect();
+                if !table.primary_key.is_empty() {
+                    return Err(multiple_keys(&table.name));
+                }
+                table.primary_key = columns;
+                let key = source.primary_key_id;
+                table.has_deferrable_key = source.constraints.deferrable.contains(&key);
+            }
+            copy_indexes(&source, moved, table)?;
+        }
+        Ok(())
+    }
+
+    fn copy_column(
+        &self,
+        column: &ColumnDef,
+        like: &LikeClause,
+        table: &mut CreateTableRequest,
+    ) -> SqlResult<()> {
+        let at = table.columns.len() as ColumnIndex;
+        let is_identity = column.identity.is_some();
+        let has_default = like.including.defaults && !is_identity;
+        let identity = column.identity.filter(|_| like.including.identity);
+        if identity.is_some() {
+            let sequence = named_in(column.default.as_deref().unwrap_or_default()).next();
+            let sequence = sequence.and_then(|id| self.context.catalog.table(id));
+            let options = match sequence.as_ref().and_then(|sequence| sequence.sequence()) {
+                Some(sequence) => options_of(sequence),
+                None => SequenceOptions { ty: Some(column.ty), ..SequenceOptions::default() },
+            };
+            table.sequences.push(ColumnSequence { column: at, name: None, options });
+        }
+        let default = column.default.clone().filter(|_| has_default);
+        // Bound to the new table's columns once these are there.
+        let (generated, calls) = (None, Vec::new());
+        table.columns.push(ColumnDef { default, identity, generated, calls, ..column.clone() });
+        Ok(())
+    }
+}
+
+/// What makes a sequence that counts as this one does.
+fn options_of(sequence: &SequenceDef) -> SequenceOptions {
+    SequenceOptions {
+        ty: Some(sequence.ty),
+        increment: Some(sequence.increment),
+        min: Some(Some(sequence.min)),
+        max: Some(Some(sequence.max)),
+        start: Some(sequence.start),
+        restart: None,
+        cache: Some(sequence.cache),
+        cycle: Some(sequence.cycle),
+    }
+}
+
+fn copy_indexes(
+    source: &TableDef,
+    moved: impl Fn(ColumnIndex) -> ColumnIndex,
+    table: &mut CreateTableRequest,
+) -> SqlResult<()> {
+    let expression = |column: ColumnIndex| {
+        let def = &source.columns[usize::from(column)];
+        let value = generation_of(def)?.filter(|_| source.is_expression(column));
+        SqlResult::Ok(value.map(|value| IndexExpression {
+            value: with_columns(value, |at| usize::from(moved(at as ColumnIndex))).to_bytes(),
+            ty: def.ty,
+            typmod: def.typmod,
+            calls: def.calls.clone(),
+        }))
+    };
+    let name = |column: &ColumnIndex| source.columns[usize::from(*column)].name.clone();
+    for index in &source.indexes {
+        if index.is_constraint {
+            let columns = index.columns.iter().map(|key| moved(key.column)).collect();
+            let is_deferrable = source.constraints.deferrable.contains(&index.id);
+            table.uniques.push(UniqueRequest { name: None, columns, is_deferrable });
+            continue;
+        }
+        let keys = index.declared_columns();
+        let names = index_deparse::names(source, keys.iter().map(|key| key.column));
+        let mut columns = Vec::with_capacity(keys.len());
+        for (key, column) in keys.iter().zip(names) {
+            let expression = expression(key.column)?;
+            let (descending, nulls_first) = (key.descending, key.nulls_first);
+            columns.push(IndexKeyRequest { column, expression, descending, nulls_first });
+        }
+        let predicate = index.predicate().map(&expression).transpose()?.flatten();
+        table.indexes.push(CreateIndexRequest {
+            schema: table.schema.clone(),
+            table: table.name.clone(),
+            name: None,
+            if_not_exists: false,
+            columns,
+            unique: index.unique,
+            predicate,
+            include: index.include.iter().map(name).collect(),
+            method: index.method,
+            planned_with: None,
+        });
+    }
+    Ok(())
+}

@@ -1,0 +1,102 @@
+//! Changes of the schema in the words of our own grammar: `CREATE SCHEMA`, `ALTER SCHEMA`, `ALTER … SET SCHEMA`.
+
+use basalt_base::{SqlError, SqlResult, SqlState, UserId};
+use basalt_catalog::ddl::{DdlRequest, NamespaceAlteration, TableAlteration};
+use basalt_parser::names::QualifiedName;
+use basalt_parser::{Definition, RoleName, SchemaDefinition};
+use basalt_plan::Ddl;
+
+use super::Binder;
+
+impl Binder<'_> {
+    pub fn definition(&mut self, definition: &Definition) -> SqlResult<Ddl> {
+        match definition {
+            Definition::Schema(definition) => self.schema_definition(definition),
+            Definition::SetSchema { name, if_exists, to } => {
+                self.altered(name, *if_exists, TableAlteration::SetSchema(to.clone()))
+            }
+            Definition::AddIdentity { name, if_exists, column, identity, sequence, stmt } => {
+                let (column, identity) = (column.clone(), *identity);
+                let (sequence, options) = (Some(sequence.name.clone()), stmt.options.clone());
+                let alteration =
+                    TableAlteration::AddIdentity { column, identity, sequence, options };
+                self.altered(name, *if_exists, alteration)
+            }
+            Definition::AlterIdentity { name, if_exists, column, identity, options } => {
+                let (column, identity, options) = (column.clone(), *identity, options.clone());
+                self.altered(
+                    name,
+                    *if_exists,
+                    TableAlteration::AlterIdentity { column, identity, options },
+                )
+            }
+            Definition::CreateView(stmt) => self.create_view(stmt),
+            Definition::CreateTableAs(stmt) => self.create_table_as(stmt),
+            Definition::RefreshMaterializedView { name, with_data } => {
+                self.refresh_view(name, *with_data)
+            }
+            Definition::Comment(stmt) => self.comment(stmt),
+            Definition::CreateSequence { name, if_not_exists, stmt } => {
+                self.create_sequence(name, *if_not_exists, stmt)
+            }
+            Definition::Type(stmt) => self.type_statement(stmt),
+            Definition::Function(stmt) => self.function_statement(stmt),
+            Definition::AlterView { name, if_exists, is_materialized, change } => {
+                self.alter_view(name, *if_exists, *is_materialized, change)
+            }
+            Definition::AlterSequence { name, if_exists, change } => {
+                self.alter_sequence(name, *if_exists, change)
+            }
+        }
+    }
+
+    /// `ALTER TABLE` with one action.
+    fn altered(
+        &mut self,
+        name: &QualifiedName,
+        if_exists: bool,
+        alteration: TableAlteration,
+    ) -> SqlResult<Ddl> {
+        let tag = "ALTER TABLE";
+        if if_exists && self.find_relation(name).is_none() {
+            let notice = format!("relation \"{}\" does not exist, skipping", name.display());
+            return Ok(Ddl::nothing(tag, notice));
+        }
+        let table = self.alterable(name)?;
+        let request = self.alter_request(&table, if_exists, vec![alteration]);
+        Ok(Ddl::new(tag, DdlRequest::AlterTable(request)))
+    }
+
+    fn schema_definition(&self, definition: &SchemaDefinition) -> SqlResult<Ddl> {
+        Ok(match definition {
+            SchemaDefinition::Create { name, owner, if_not_exists } => {
+                let owner = match owner {
+                    Some(owner) => self.role(owner)?,
+                    None => self.context.user,
+                };
+                let (name, if_not_exists) = (name.clone(), *if_not_exists);
+                let request = DdlRequest::CreateNamespace { name, owner, if_not_exists };
+                Ddl::new("CREATE SCHEMA", request)
+            }
+            SchemaDefinition::Rename { name, to } => {
+                let alteration = NamespaceAlteration::RenameTo(to.clone());
+                let request = DdlRequest::AlterNamespace { name: name.clone(), alteration };
+                Ddl::new("ALTER SCHEMA", request)
+            }
+            SchemaDefinition::OwnerTo { name, owner } => {
+                let alteration = NamespaceAlteration::OwnerTo(self.role(owner)?);
+                let request = DdlRequest::AlterNamespace { name: name.clone(), alteration };
+                Ddl::new("ALTER SCHEMA", request)
+            }
+        })
+    }
+
+    /// The role of this name, or 42704.
+    pub(super) fn role(&self, role: &RoleName) -> SqlResult<UserId> {
+        let RoleName::Named(name) = role else { return Ok(self.context.user) };
+        self.context.catalog.user(name).ok_or_else(|| {
+            let message = format!("role \"{name}\" does not exist");
+            SqlError::new(SqlState::UndefinedObject, message)
+        })
+    }
+}

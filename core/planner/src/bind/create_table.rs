@@ -1,0 +1,525 @@
+//! CREATE TABLE, CREATE INDEX. `ALTER` is in [`super::alter`], `DROP` in [`super::drop`].
+//!
+//! The primary key of a sharded table contains its distribution columns: two rows with the same key are then in the
+//! same bucket, where one look decides.
+
+use basalt_base::limits::TABLE_COLUMNS_MAX;
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::{
+    CreateIndexRequest, CreateTableRequest, DdlRequest, DistributionRequest, IndexKeyRequest,
+    ObjectName, needed_by_constraint,
+};
+use basalt_expr::CastContext;
+use basalt_parser::names::QualifiedName;
+use basalt_parser::{DdlStmt, DistributedClause, fold, object_name};
+use basalt_plan::Ddl;
+use basalt_plan::catalog::Relation;
+use basalt_types::SqlType;
+use basalt_types::schema::{ColumnDef, ColumnIndex, Engine, Identity, TableRef};
+use sqlparser::ast::{
+    self, ColumnOption, CreateIndex, CreateTableOptions, GeneratedAs, IndexType, OnCommit,
+    Statement,
+};
+
+use super::alter::draft_of;
+use super::constraint::{add_unique, merge_keys, set_primary_key};
+use super::row_expression::{check_generated, not_of_type};
+use super::scope::Scope;
+use super::select::{column_name, is_descending};
+use super::sequence::serial_type;
+use super::user_type::NamedType;
+use super::{At, Binder, constant, gin, types};
+
+impl Binder<'_> {
+    /// Binds a schema change.
+    pub fn schema_change(&mut self, stmt: &DdlStmt) -> SqlResult<Ddl> {
+        match &stmt.base {
+            Statement::CreateTable(create) => self.create_table(create, stmt),
+            Statement::CreateIndex(create) => self.create_index(create),
+            Statement::Drop { object_type, if_exists, names, cascade, .. } => {
+                self.drop_objects(*object_type, *if_exists, names, *cascade)
+            }
+            Statement::Truncate(truncate) => self.truncate(truncate),
+            Statement::AlterTable(alter) => self.alter_table(alter),
+            Statement::AlterIndex { name, operation } => self.alter_index(name, operation),
+            other => Err(SqlError::unsupported(super::statement::statement_name(other))),
+        }
+    }
+
+    fn create_table(&mut self, create: &ast::CreateTable, stmt: &DdlStmt) -> SqlResult<Ddl> {
+        refuse_table_extras(create)?;
+        let name = object_name(&create.name)?;
+        let on_commit = create.on_commit.unwrap_or(OnCommit::PreserveRows);
+        let (schema, temporary) =
+            self.place_of_table(&name, create.temporary.then_some(on_commit))?;
+        if self.context.catalog.relation(&schema, &name.name).is_some() {
+            return already_exists(&name.name, create.if_not_exists, "CREATE TABLE");
+        }
+        check_column_count(create.columns.len())?;
+        let mut table = CreateTableRequest {
+            if_not_exists: create.if_not_exists,
+            engine: stmt.engine.unwrap_or(Engine::Memtx),
+            unlogged: create.unlogged,
+            ..CreateTableRequest::new(schema, name.name, self.context.user)
+        };
+        let mut likes = stmt.likes.iter().peekable();
+        for (at, column) in create.columns.iter().enumerate() {
+            while let Some(like) = likes.next_if(|like| like.position == at) {
+                self.copy_like(like, &mut table)?;
+            }
+            self.table_column_def(column, &mut table)?;
+        }
+        for like in likes {
+            self.copy_like(like, &mut table)?;
+        }
+        check_column_count(table.columns.len())?;
+        for constraint in &create.constraints {
+            self.constraint(constraint, &mut table)?;
+        }
+        merge_keys(&mut table);
+        self.generated_columns(&create.columns, &mut table)?;
+        self.check_constraints(&create.columns, &create.constraints, &mut table)?;
+        for key in &table.primary_key {
+            table.columns[usize::from(*key)].nullable = false;
+        }
+        self.place(stmt.distribution.as_ref(), &mut table)?;
+        check_orderable(&table)?;
+        check_distribution(&table)?;
+        Ok(Ddl { temporary, ..Ddl::new("CREATE TABLE", DdlRequest::CreateTable(table)) })
+    }
+
+    pub(super) fn table_column_def(
+        &mut self,
+        column: &ast::ColumnDef,
+        table: &mut CreateTableRequest,
+    ) -> SqlResult<()> {
+        let name = fold(&column.name);
+        if table.columns.iter().any(|known| known.name == name) {
+            let message = format!("column \"{name}\" specified more than once");
+            return Err(self.error_at(SqlState::DuplicateColumn, message, column.name.span));
+        }
+        let serial = serial_type(&column.data_type);
+        let NamedType { ty, typmod, domain } = match serial {
+            Some(ty) => NamedType { ty, typmod: types::NO_TYPMOD, domain: None },
+            None => {
+                self.type_of(&column.data_type).map_err(|error| self.at(error, column.name.span))?
+            }
+        };
+        let index = table.columns.len() as ColumnIndex;
+        table.columns.push(ColumnDef { domain, ..ColumnDef::plain(name, ty, typmod) });
+        if let Some(ty) = serial {
+            self.add_serial(table, index, ty);
+        }
+        for option in &column.options {
+            self.column_option(option, index, table)?;
+        }
+        Ok(())
+    }
+
+    fn column_option(
+        &mut self,
+        option: &ast::ColumnOptionDef,
+        index: ColumnIndex,
+        table: &mut CreateTableRequest,
+    ) -> SqlResult<()> {
+        let name = option.name.as_ref().map(fold);
+        let column = &mut table.columns[usize::from(index)];
+        match &option.option {
+            ColumnOption::Null => {}
+            ColumnOption::NotNull => column.nullable = false,
+            ColumnOption::Default(_)
+                if column.default.is_some()
+                    || table.sequences.iter().any(|s| s.column == index) =>
+            {
+                let (column, table) = (&column.name, &table.name);
+                let message = format!(
+                    "multiple default values specified for column \"{column}\" of table \"{table}\""
+                );
+                return Err(SqlError::new(SqlState::SyntaxError, message));
+            }
+            ColumnOption::Default(expr) => {
+                column.default = Some(self.default_text(expr, column)?);
+            }
+            ColumnOption::PrimaryKey(key) => set_primary_key(table, key, vec![index], name)?,
+            ColumnOption::Unique(unique) => add_unique(table, unique, vec![index], name)?,
+            ColumnOption::Collation(collation) => {
+                let collation = object_name(collation)?.name;
+                if !matches!(collation.as_str(), "default" | "C" | "POSIX") {
+                    let what = format!("collation \"{collation}\"");
+                    return Err(SqlError::unsupported(what));
+                }
+            }
+            ColumnOption::ForeignKey(key) => self.foreign_key(key, vec![index], name, table)?,
+            // Its condition may name columns that follow.
+            ColumnOption::Check(_) => {}
+            ColumnOption::Generated {
+                generated_as: generated_as @ (GeneratedAs::Always | GeneratedAs::ByDefault),
+                sequence_options,
+                generation_expr: None,
+                ..
+            } => {
+                let identity = match generated_as {
+                    GeneratedAs::Always => Identity::Always,
+                    _ => Identity::ByDefault,
+                };
+                let options = sequence_options.as_deref().unwrap_or_default();
+                self.add_identity(table, index, identity, options)?;
+            }
+            // Its expression may name columns that follow.
+            ColumnOption::Generated {
+                generated_as,
+                generation_expr: Some(_),
+                generation_expr_mode,
+                ..
+            } => check_generated(table, index, (generated_as, generation_expr_mode.as_ref()))?,
+            ColumnOption::Generated { .. } | ColumnOption::Identity(_) => {
+                return Err(SqlError::unsupported("a generated column of this kind"));
+            }
+            other => return Err(SqlError::unsupported(format_args!("column option {other}"))),
+        }
+        Ok(())
+    }
+
+    /// Checks a default and gives its text.
+    pub(super) fn default_text(
+        &mut self,
+        expr: &ast::Expr,
+        column: &ColumnDef,
+    ) -> SqlResult<String> {
+        let scope = Scope::default();
+        let mut at = At::new(&scope, "DEFAULT expressions");
+        let subqueries = self.subqueries.len();
+        let bound = self.expr(expr, &mut at).map_err(|error| {
+            let names_column = error.state == SqlState::UndefinedColumn;
+            if !names_column {
+                return error;
+            }
+            let message = "cannot use column reference in DEFAULT expression";
+            SqlError { message: message.into(), state: SqlState::FeatureNotSupported, ..error }
+        })?;
+        at.no_marks()?;
+        if self.subqueries.len() > subqueries {
+            let message = "cannot use subquery in DEFAULT expression";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        }
+        let from = bound.ty();
+        let converted = self.exprs.coerce(bound, column.ty, column.typmod, CastContext::Assignment);
+        match converted {
+            Ok(value) => {
+                return match constant::literal(expr, &value) {
+                    Some(literal) => Ok(literal),
+                    None => self.kept_default(expr),
+                };
+            }
+            Err(error) if error.state != SqlState::CannotCoerce => return Err(error),
+            Err(_) => {}
+        }
+        Err(not_of_type(column, "default expression", from))
+    }
+
+    pub(super) fn table_column(
+        &self,
+        ident: &ast::Ident,
+        table: &CreateTableRequest,
+    ) -> SqlResult<ColumnIndex> {
+        let name = fold(ident);
+        match table.columns.iter().position(|column| column.name == name) {
+            Some(index) => Ok(index as ColumnIndex),
+            None => {
+                let message = format!("column \"{name}\" named in key does not exist");
+                Err(self.error_at(SqlState::UndefinedColumn, message, ident.span))
+            }
+        }
+    }
+
+    fn place(
+        &self,
+        clause: Option<&DistributedClause>,
+        table: &mut CreateTableRequest,
+    ) -> SqlResult<()> {
+        table.distribution = match clause {
+            None => return Ok(()),
+            Some(DistributedClause::Globally) => DistributionRequest::Global,
+            Some(DistributedClause::By { columns: idents, tier }) => {
+                let mut columns = Vec::with_capacity(idents.len());
+                for ident in idents {
+                    let index = self.table_column(ident, table)?;
+                    if columns.contains(&index) {
+                        let message =
+                            format!("column \"{}\" specified more than once", fold(ident));
+                        return Err(self.error_at(SqlState::DuplicateColumn, message, ident.span));
+                    }
+                    columns.push(index);
+                }
+                if let Some(tier) = tier
+                    && !self.context.catalog.has_tier(tier)
+                {
+                    let message = format!("tier \"{tier}\" does not exist");
+                    return Err(SqlError::new(SqlState::UndefinedObject, message));
+                }
+                DistributionRequest::Sharded { columns, tier: tier.clone() }
+            }
+        };
+        Ok(())
+    }
+
+    fn create_index(&mut self, create: &CreateIndex) -> SqlResult<Ddl> {
+        let is_gin = check_index_options(create)?;
+        let (schema, table) = self.index_table(create)?;
+        let name = match &create.name {
+            Some(name) => Some(object_name(name)?.name),
+            None => None,
+        };
+        // A unique one may be about to go again, as the rows violate it: the ring knows.
+        if let Some(name) = name.as_ref().filter(|_| !create.unique) {
+            let taken = self.context.catalog.index(&schema, name).is_some()
+                || self.context.catalog.relation(&schema, name).is_some();
+            if taken {
+                return already_exists(name, create.if_not_exists, "CREATE INDEX");
+            }
+        }
+        let draft = draft_of(&table);
+        let mut columns = Vec::with_capacity(create.columns.len());
+        let mut methods = Vec::new();
+        for column in &create.columns {
+            let key = &column.column.expr;
+            let (name, expression) = match unwrapped(key) {
+                ast::Expr::Identifier(ident) => (fold(ident), None),
+                expr => {
+                    let expression =
+                        self.index_part(|binder| binder.index_expression(expr, &draft))?;
+                    let name = match column_name(expr) {
+                        name if name == "?column?" => "expr".to_owned(),
+                        name => name,
+                    };
+                    (name, Some(expression))
+                }
+            };
+            let ty = match (&expression, unwrapped(key)) {
+                (Some(expression), _) => expression.ty,
+                (None, ast::Expr::Identifier(ident)) => self.indexed(&table, ident)?,
+                (None, _) => return Err(SqlError::internal("an index on nothing")),
+            };
+            let class = column.operator_class.as_ref().map(object_name).transpose()?;
+            let class = class.as_ref().map(|class| class.name.as_str());
+            let options = &column.column.options;
+            if is_gin {
+                methods.push(gin::method(ty, class, options)?);
+            } else {
+                orderable(ty)?;
+                class.map_or(Ok(()), |class| check_operator_class(class, ty))?;
+            }
+            let descending = is_descending(options)?;
+            let nulls_first = options.nulls_first.unwrap_or(descending);
+            columns.push(IndexKeyRequest { column: name, expression, descending, nulls_first });
+        }
+        let predicate = match &create.predicate {
+            Some(predicate) => {
+                Some(self.index_part(|binder| binder.index_predicate(predicate, &draft))?)
+            }
+            None => None,
+        };
+        let counts = predicate.is_some() || columns.iter().any(|key| key.expression.is_some());
+        for column in &create.include {
+            self.indexed(&table, column)?;
+        }
+        let request = CreateIndexRequest {
+            schema,
+            table: table.name.clone(),
+            name,
+            if_not_exists: create.if_not_exists,
+            columns,
+            unique: create.unique,
+            predicate,
+            include: create.include.iter().map(fold).collect(),
+            method: gin::common_method(&methods)?,
+            planned_with: counts.then_some(table.version),
+        };
+        let mut ddl = Ddl::new("CREATE INDEX", DdlRequest::CreateIndex(request));
+        if is_gin {
+            ddl.notices.push(gin::UNUSED.to_owned());
+        }
+        Ok(ddl)
+    }
+
+    fn index_table(&mut self, create: &CreateIndex) -> SqlResult<(String, TableRef)> {
+        let name = object_name(&create.table_name)?;
+        match self.relation(&name)? {
+            Relation::Table(table) => {
+                self.touches.alters.push(table.id);
+                Ok((table.schema.clone(), table))
+            }
+            Relation::Virtual(table) => Err(SqlError::new(
+                SqlState::InsufficientPrivilege,
+                format!("permission denied: \"{}\" is a system catalog", table.name),
+            )),
+        }
+    }
+
+    /// The type of an indexed column.
+    fn indexed(&self, table: &TableRef, ident: &ast::Ident) -> SqlResult<SqlType> {
+        let name = fold(ident);
+        let Some(index) = table.column(&name) else {
+            let message = format!("column \"{name}\" does not exist");
+            return Err(self.error_at(SqlState::UndefinedColumn, message, ident.span));
+        };
+        Ok(table.columns[usize::from(index)].ty)
+    }
+
+    pub(super) fn existing_index(
+        &mut self,
+        name: &QualifiedName,
+        to_drop: bool,
+    ) -> SqlResult<Option<ObjectName>> {
+        let catalog = self.context.catalog;
+        let found = match &name.schema {
+            Some(schema) => catalog.index(schema, &name.name),
+            None => self.schemas().find_map(|schema| catalog.index(schema, &name.name)),
+        };
+        let Some((table, id)) = found else { return Ok(None) };
+        if to_drop && table.is_constraint(id) {
+            return Err(needed_by_constraint(&name.name, &table.name));
+        }
+        self.touches.alters.push(table.id);
+        Ok(Some(ObjectName { schema: table.schema.clone(), name: name.name.clone() }))
+    }
+}
+
+/// `54011` for more columns than a table may have.
+pub(super) fn check_column_count(count: usize) -> SqlResult<()> {
+    if count <= TABLE_COLUMNS_MAX {
+        return Ok(());
+    }
+    let message = format!("tables can have at most {TABLE_COLUMNS_MAX} columns");
+    Err(SqlError::new(SqlState::TooManyColumns, message))
+}
+
+pub(super) fn already_exists(name: &str, if_not_exists: bool, tag: &'static str) -> SqlResult<Ddl> {
+    let message = format!("relation \"{name}\" already exists");
+    if if_not_exists {
+        return Ok(Ddl::nothing(tag, format!("{message}, skipping")));
+    }
+    Err(SqlError::new(SqlState::DuplicateTable, message))
+}
+
+/// Whether an index may have this operator class for a column of the type. All texts are in the order of their bytes: the
+/// classes for patterns, which stand for that in PostgreSQL, are the default here.
+fn check_operator_class(name: &str, ty: SqlType) -> SqlResult<()> {
+    let of_text = matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Bpchar | SqlType::Name);
+    let default = format!("{}_ops", if ty.element().is_some() { "array" } else { ty.info().name });
+    let is_default = name == default || (name == "text_ops" && ty == SqlType::Varchar);
+    if is_default || (of_text && name.ends_with("_pattern_ops")) {
+        return Ok(());
+    }
+    if name.ends_with("_ops") {
+        return Err(SqlError::unsupported(format_args!("operator class \"{name}\" here")));
+    }
+    let message = format!("operator class \"{name}\" does not exist for access method \"btree\"");
+    Err(SqlError::new(SqlState::UndefinedObject, message))
+}
+
+/// Refuses a type without an order.
+fn orderable(ty: SqlType) -> SqlResult<SqlType> {
+    if basalt_types::memcomparable::is_orderable(ty) { Ok(ty) } else { Err(no_order(ty)) }
+}
+
+/// An expression without the parentheses around it.
+pub(super) fn unwrapped(expr: &ast::Expr) -> &ast::Expr {
+    match expr {
+        ast::Expr::Nested(inner) => unwrapped(inner),
+        expr => expr,
+    }
+}
+
+fn no_order(ty: SqlType) -> SqlError {
+    if ty.is_row() {
+        return SqlError::unsupported("an index on rows as values");
+    }
+    let name = ty.info().name;
+    SqlError::new(
+        SqlState::UndefinedObject,
+        format!("data type {name} has no default operator class for access method \"btree\""),
+    )
+    .with_hint(
+        "You must specify an operator class for the index or define a default operator class for the data type.",
+    )
+}
+
+fn check_orderable(table: &CreateTableRequest) -> SqlResult<()> {
+    let uniques = table.uniques.iter().flat_map(|unique| &unique.columns);
+    for key in table.primary_key.iter().chain(uniques) {
+        let ty = table.columns[usize::from(*key)].ty;
+        if !basalt_types::memcomparable::is_orderable(ty) {
+            return Err(no_order(ty));
+        }
+    }
+    Ok(())
+}
+
+/// The columns that decide the bucket must be in the primary key.
+fn check_distribution(table: &CreateTableRequest) -> SqlResult<()> {
+    let name = |at: ColumnIndex| table.columns[usize::from(at)].name.clone();
+    let DistributionRequest::Sharded { columns, .. } = &table.distribution else {
+        if table.engine == Engine::Vinyl {
+            return Err(SqlError::unsupported("a global table with the vinyl engine"));
+        }
+        if table.unlogged {
+            return Err(SqlError::unsupported("an unlogged global table"));
+        }
+        return Ok(());
+    };
+    if let Some(missing) = columns.iter().find(|column| !table.primary_key.contains(column)) {
+        if table.primary_key.is_empty() {
+            return Err(SqlError::new(
+                SqlState::InvalidTableDefinition,
+                "a table that is distributed by columns needs a primary key that contains them",
+            ));
+        }
+        let message = format!(
+            "primary key of table \"{}\" must contain distribution column \"{}\"",
+            table.name,
+            name(*missing)
+        );
+        return Err(SqlError::new(SqlState::InvalidTableDefinition, message).with_detail(
+            "Rows with the same primary key must be in the same bucket to be kept unique.",
+        ));
+    }
+    Ok(())
+}
+
+fn refuse_table_extras(create: &ast::CreateTable) -> SqlResult<()> {
+    let refused = [
+        (create.query.is_some(), "CREATE TABLE AS"),
+        (create.or_replace, "CREATE OR REPLACE TABLE"),
+        (create.like.is_some(), "CREATE TABLE LIKE"),
+        (create.partition_by.is_some(), "PARTITION BY"),
+        (create.partition_of.is_some(), "PARTITION OF"),
+        (create.inherits.is_some(), "INHERITS"),
+        (create.external, "an external table"),
+    ];
+    if let Some((_, what)) = refused.iter().find(|(present, _)| *present) {
+        return Err(SqlError::unsupported(what));
+    }
+    if create.on_commit.is_some() && !create.temporary {
+        let message = "ON COMMIT can only be used on temporary tables";
+        return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
+    }
+    match &create.table_options {
+        CreateTableOptions::None | CreateTableOptions::With(_) => Ok(()),
+        other => Err(SqlError::unsupported(format_args!("CREATE TABLE … {other}"))),
+    }
+}
+
+/// Refuses options that are not supported. Returns whether it is a GIN index; otherwise it is a tree.
+fn check_index_options(create: &CreateIndex) -> SqlResult<bool> {
+    if create.nulls_distinct == Some(false) {
+        return Err(SqlError::unsupported("NULLS NOT DISTINCT"));
+    }
+    match &create.using {
+        // A tree finds what these find.
+        None | Some(IndexType::BTree | IndexType::Hash | IndexType::BRIN) => Ok(false),
+        Some(IndexType::Custom(name)) if name.value.eq_ignore_ascii_case("tree") => Ok(false),
+        Some(IndexType::GIN) => gin::refuse_extras(create).map(|()| true),
+        Some(other) => Err(SqlError::unsupported(format_args!("index method {other}"))),
+    }
+}

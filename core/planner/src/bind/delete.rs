@@ -1,0 +1,49 @@
+//! DELETE.
+
+use basalt_base::{SqlError, SqlResult};
+use basalt_plan::Logical;
+use basalt_plan::logical::{Join, JoinKind};
+use sqlparser::ast::{Delete, FromTable};
+
+use super::Binder;
+use super::foreign_key::Change;
+use super::statement::BoundDelete;
+use super::updatable_view::Target;
+
+impl Binder<'_> {
+    pub(super) fn delete(&mut self, delete: &Delete) -> SqlResult<BoundDelete> {
+        let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &delete.from;
+        let [target] = from.as_slice() else {
+            return Err(SqlError::unsupported("DELETE from several tables"));
+        };
+        if !delete.tables.is_empty()
+            || delete.output.is_some()
+            || !delete.order_by.is_empty()
+            || delete.limit.is_some()
+            || !target.joins.is_empty()
+        {
+            return Err(SqlError::unsupported("this clause of DELETE"));
+        }
+        let (target, alias) = self.target_factor(&target.relation, "delete from")?;
+        let (mut source, mut scope) = self.target_rows(&target, alias)?;
+        let Target { table, seen, .. } = target;
+        if let Some(using) = &delete.using {
+            let (right, right_scope) = self.table_list(using)?;
+            source = Logical::Join(Join::new(JoinKind::Inner, source, right, Vec::new()));
+            scope.append(right_scope)?;
+        }
+        if let Some(condition) = &delete.selection {
+            self.touches.read(seen.id);
+            source = self.filter(source, &scope, condition, "WHERE")?;
+        }
+        let returning = match &delete.returning {
+            Some(items) => {
+                self.touches.show(seen.id);
+                Some(self.returning(items, &scope)?)
+            }
+            None => None,
+        };
+        self.changes.push((table.clone(), Change::Delete));
+        Ok(BoundDelete { table, source, returning })
+    }
+}

@@ -1,0 +1,232 @@
+//! What INSERT, UPDATE and DELETE share: their target, assignments, defaults.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::Expr;
+use basalt_parser::{fold, object_name, parse_expression};
+use basalt_plan::catalog::Relation;
+use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
+use sqlparser::ast::{
+    self, Assignment, AssignmentTarget, Ident, ObjectName, ObjectNamePart, Spanned, TableFactor,
+};
+
+use super::field_assign::column_of_row;
+use super::scope::Scope;
+use super::sequence::check_changeable;
+use super::updatable_view::Target;
+use super::{At, Binder};
+
+/// What a new row has in the hidden key of a table without a primary key.
+const HIDDEN_KEY: &str = "gen_random_uuid()";
+
+impl Binder<'_> {
+    /// The table a statement changes.
+    pub(super) fn target(&mut self, name: &ObjectName) -> SqlResult<TableRef> {
+        let relation = self.relation(&object_name(name)?)?;
+        self.changed_table(relation)
+    }
+
+    pub(super) fn changed_table(&mut self, relation: Relation) -> SqlResult<TableRef> {
+        match relation {
+            Relation::Table(table) => {
+                check_changeable(&table)?;
+                if table.query().is_some() {
+                    self.touches.changes_view = Some(table.name.clone());
+                }
+                self.touches.write(table.id);
+                Ok(table)
+            }
+            Relation::Virtual(table) => Err(SqlError::new(
+                SqlState::InsufficientPrivilege,
+                format!("permission denied: \"{}\" is a system catalog", table.name),
+            )),
+        }
+    }
+
+    /// The target of UPDATE or DELETE, see [`Binder::changed`], and its alias.
+    pub(super) fn target_factor<'q>(
+        &mut self,
+        factor: &'q TableFactor,
+        what: &str,
+    ) -> SqlResult<(Target, Option<&'q ast::TableAlias>)> {
+        let TableFactor::Table { name, alias, args: None, .. } = factor else {
+            return Err(SqlError::unsupported("a change of anything but a table"));
+        };
+        Ok((self.changed(name, what)?, alias.as_ref()))
+    }
+
+    /// The column of a table that a statement assigns to.
+    pub(super) fn target_column(&self, table: &TableRef, ident: &Ident) -> SqlResult<ColumnIndex> {
+        let name = fold(ident);
+        match table.column(&name) {
+            Some(index) if !table.columns[usize::from(index)].hidden => Ok(index),
+            _ => Err(self.error_at(
+                SqlState::UndefinedColumn,
+                format!("column \"{name}\" of relation \"{}\" does not exist", table.name),
+                ident.span,
+            )),
+        }
+    }
+
+    /// The assignments of SET, each column at most once, or in parts.
+    pub(super) fn assignments(
+        &mut self,
+        table: &TableRef,
+        list: &[Assignment],
+        at: &mut At<'_>,
+    ) -> SqlResult<Vec<(ColumnIndex, Expr)>> {
+        let mut bound: Vec<(ColumnIndex, Expr)> = Vec::with_capacity(list.len());
+        let mut in_parts = Vec::new();
+        for assignment in list {
+            for (target, value) in self.pairs(assignment, at)? {
+                let (ident, part) = match target.0.as_slice() {
+                    [ObjectNamePart::Identifier(ident)] => (ident, None),
+                    [ObjectNamePart::Identifier(ident), ObjectNamePart::Identifier(part)] => {
+                        (ident, Some(part))
+                    }
+                    _ => return Err(SqlError::unsupported("an assignment to such a part")),
+                };
+                let index = self.target_column(table, ident)?;
+                let before = bound.iter().position(|(other, _)| *other == index);
+                if before.is_some() && !(part.is_some() && in_parts.contains(&index)) {
+                    let message =
+                        format!("multiple assignments to same column \"{}\"", fold(ident));
+                    return Err(SqlError::new(SqlState::SyntaxError, message));
+                }
+                let column = &table.columns[usize::from(index)];
+                if !matches!(value, Given::Written(value) if is_default(value)) {
+                    check_updatable(column)?;
+                }
+                let Some(part) = part else {
+                    let value = match value {
+                        Given::Written(value) => self.assigned(value, column, at)?,
+                        Given::Bound(value) => self.assign(value, column)?,
+                    };
+                    bound.push((index, value));
+                    continue;
+                };
+                let Given::Written(value) = value else {
+                    return Err(SqlError::unsupported(
+                        "an assignment of a subquery to such a part",
+                    ));
+                };
+                // Several parts of a column are assigned one after the other.
+                let whole = match before {
+                    Some(before) => bound.remove(before).1,
+                    None => column_of_row(table, index, at, part.span)?,
+                };
+                in_parts.push(index);
+                bound.push((index, self.with_part(whole, (ident, part, value), column, at)?));
+            }
+        }
+        Ok(bound)
+    }
+
+    /// The columns and their values, of `a = 1`, `(a, b) = (1, 2)` or `(a, b) = (SELECT …)`.
+    fn pairs<'q>(
+        &mut self,
+        assignment: &'q Assignment,
+        at: &mut At<'_>,
+    ) -> SqlResult<Vec<(&'q ObjectName, Given<'q>)>> {
+        let names = match &assignment.target {
+            AssignmentTarget::ColumnName(name) => {
+                return Ok(vec![(name, Given::Written(&assignment.value))]);
+            }
+            AssignmentTarget::Tuple(names) => names,
+        };
+        let values: Vec<Given<'q>> = match &assignment.value {
+            ast::Expr::Tuple(values) => values.iter().map(Given::Written).collect(),
+            ast::Expr::Nested(value) if names.len() == 1 => vec![Given::Written(value)],
+            ast::Expr::Subquery(query) => {
+                self.row_of_query(query, at)?.into_iter().map(Given::Bound).collect()
+            }
+            value => {
+                if let Some(fields) = self.constructed(value, at)? {
+                    let fields = fields.into_iter().map(Given::Bound).collect();
+                    return matched(names, fields);
+                }
+                let message = "source for a multiple-column UPDATE item must be a sub-SELECT or ROW() expression";
+                let span = assignment.value.span();
+                return Err(self.error_at(SqlState::FeatureNotSupported, message, span));
+            }
+        };
+        matched(names, values)
+    }
+
+    /// The value of a column: an expression, or DEFAULT.
+    pub(super) fn assigned(
+        &mut self,
+        value: &ast::Expr,
+        column: &ColumnDef,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        if is_default(value) {
+            return self.default_of(column);
+        }
+        let bound = self.expr(value, at)?;
+        self.assign(bound, column).map_err(|error| self.at(error, value.span()))
+    }
+
+    /// The default of a column; NULL when it has none.
+    pub(super) fn default_of(&mut self, column: &ColumnDef) -> SqlResult<Expr> {
+        let of_domain = column.domain.as_ref().and_then(|domain| domain.default.as_ref());
+        let text = match column.default.as_ref().or(of_domain) {
+            Some(text) => text,
+            None if column.hidden && !column.nullable => HIDDEN_KEY,
+            None => return Ok(Expr::null(column.ty)),
+        };
+        let parsed = match parse_expression(text)? {
+            // The type is the column's, and its name may not be found by the search path.
+            ast::Expr::Cast { expr, .. }
+                if column.ty.is_enum() && matches!(*expr, ast::Expr::Value(_)) =>
+            {
+                *expr
+            }
+            other => other,
+        };
+        let scope = Scope::default();
+        let mut at = At::new(&scope, "DEFAULT");
+        let bound = self.expr(&parsed, &mut at)?;
+        at.no_marks()?;
+        self.assign(bound, column)
+    }
+}
+
+/// Each of several columns with its value.
+fn matched<'q>(
+    names: &'q [ObjectName],
+    values: Vec<Given<'q>>,
+) -> SqlResult<Vec<(&'q ObjectName, Given<'q>)>> {
+    if values.len() != names.len() {
+        let message = "number of columns does not match number of values";
+        return Err(SqlError::new(SqlState::SyntaxError, message));
+    }
+    Ok(names.iter().zip(values).collect())
+}
+
+/// What a column is assigned.
+enum Given<'q> {
+    Written(&'q ast::Expr),
+    /// A value of a subquery.
+    Bound(Expr),
+}
+
+/// `428C9` for a column whose values the table makes itself.
+fn check_updatable(column: &ColumnDef) -> SqlResult<()> {
+    let name = &column.name;
+    let why = if column.generated.is_some() {
+        "a generated column"
+    } else if column.identity == Some(Identity::Always) {
+        "an identity column defined as GENERATED ALWAYS"
+    } else {
+        return Ok(());
+    };
+    let message = format!("column \"{name}\" can only be updated to DEFAULT");
+    Err(SqlError::new(SqlState::GeneratedAlways, message)
+        .with_detail(format!("Column \"{name}\" is {why}.")))
+}
+
+/// The word DEFAULT in place of a value.
+pub(super) fn is_default(expr: &ast::Expr) -> bool {
+    matches!(expr, ast::Expr::Identifier(ident)
+        if ident.quote_style.is_none() && ident.value.eq_ignore_ascii_case("default"))
+}

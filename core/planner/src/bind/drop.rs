@@ -1,0 +1,112 @@
+//! DROP: the objects that the names stand for. What depends on them is for the ring to find.
+
+use std::collections::BTreeSet;
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_catalog::ddl::{DdlRequest, DropRequest, ObjectName};
+use basalt_parser::names::QualifiedName;
+use basalt_parser::object_name;
+use basalt_plan::Ddl;
+use basalt_plan::catalog::Relation;
+use basalt_types::object_kind::ObjectKind;
+use sqlparser::ast::{self, ObjectType};
+
+use super::Binder;
+
+impl Binder<'_> {
+    pub(super) fn drop_objects(
+        &mut self,
+        object_type: ObjectType,
+        if_exists: bool,
+        names: &[ast::ObjectName],
+        cascade: bool,
+    ) -> SqlResult<Ddl> {
+        let (tag, kind) = match object_type {
+            ObjectType::Table => ("DROP TABLE", ObjectKind::Table),
+            ObjectType::Index => ("DROP INDEX", ObjectKind::Index),
+            ObjectType::Schema => ("DROP SCHEMA", ObjectKind::Schema),
+            ObjectType::Sequence => ("DROP SEQUENCE", ObjectKind::Sequence),
+            ObjectType::View => ("DROP VIEW", ObjectKind::View),
+            ObjectType::MaterializedView => {
+                ("DROP MATERIALIZED VIEW", ObjectKind::MaterializedView)
+            }
+            other => return Err(SqlError::unsupported(format_args!("DROP {other}"))),
+        };
+        let mut request = DropRequest { kind, names: Vec::new(), if_exists, cascade };
+        let mut notices = Vec::new();
+        for name in names {
+            let name = object_name(name)?;
+            let found = match kind {
+                ObjectKind::Table
+                | ObjectKind::Sequence
+                | ObjectKind::View
+                | ObjectKind::MaterializedView => self.relation_to_drop(&name)?,
+                ObjectKind::Index => self.existing_index(&name, true)?,
+                ObjectKind::Schema => self.schema_to_drop(&name)?,
+                ObjectKind::Type => None,
+            };
+            match found {
+                Some(found) if !request.names.contains(&found) => request.names.push(found),
+                Some(_) => {}
+                None => {
+                    let error = self.missing(kind, &name);
+                    if !if_exists {
+                        return Err(error);
+                    }
+                    notices.push(format!("{}, skipping", error.message));
+                }
+            }
+        }
+        if cascade && kind != ObjectKind::Index {
+            self.alter_views_along();
+        }
+        let request = (!request.names.is_empty()).then_some(DdlRequest::Drop(request));
+        Ok(Ddl { request, ..Ddl::none(tag, notices) })
+    }
+
+    /// Counts the views that go with the dropped relations among those that the statement alters.
+    fn alter_views_along(&mut self) {
+        let mut known: BTreeSet<TableId> = self.touches.alters.iter().copied().collect();
+        let mut open = self.touches.alters.clone();
+        while let Some(relation) = open.pop() {
+            for view in self.context.catalog.views_of(relation) {
+                if known.insert(view.id) {
+                    self.touches.alters.push(view.id);
+                    open.push(view.id);
+                }
+            }
+        }
+    }
+
+    fn missing(&self, kind: ObjectKind, name: &QualifiedName) -> SqlError {
+        if let Some(schema) = &name.schema
+            && !self.context.catalog.has_schema(schema)
+        {
+            let message = format!("schema \"{schema}\" does not exist");
+            return SqlError::new(SqlState::InvalidSchemaName, message);
+        }
+        SqlError::new(
+            kind.undefined(),
+            format!("{} \"{}\" does not exist", kind.word(), name.display()),
+        )
+    }
+
+    fn relation_to_drop(&mut self, name: &QualifiedName) -> SqlResult<Option<ObjectName>> {
+        match self.find_relation(name) {
+            Some(Relation::Table(table)) => {
+                self.touches.alters.push(table.id);
+                Ok(Some(ObjectName { schema: table.schema.clone(), name: table.name.clone() }))
+            }
+            Some(Relation::Virtual(table)) => Err(SqlError::new(
+                SqlState::InsufficientPrivilege,
+                format!("permission denied: \"{}\" is a system catalog", table.name),
+            )),
+            None => Ok(None),
+        }
+    }
+
+    fn schema_to_drop(&self, name: &QualifiedName) -> SqlResult<Option<ObjectName>> {
+        let exists = self.context.catalog.has_schema(&name.name);
+        Ok(exists.then(|| ObjectName { schema: String::new(), name: name.name.clone() }))
+    }
+}

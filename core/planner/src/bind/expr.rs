@@ -1,0 +1,918 @@
+//! Scalar expressions.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::cast::CastContext;
+use basalt_expr::tree::{CaseArm, Truth};
+use basalt_expr::typecheck::{LikeForm, SLICE};
+use basalt_expr::{CompareOp, Expr};
+use basalt_parser::{elements_of_list, fold, object_name};
+use basalt_sysviews::pg_catalog;
+use basalt_types::{Datum, SqlType};
+use sqlparser::ast::{
+    self, AccessExpr, BinaryOperator, CaseWhen, Ident, Spanned, Subscript, UnaryOperator, Value,
+};
+use sqlparser::tokenizer::Span;
+
+use super::record::fields_of_record;
+use super::row_expression::not_of_type;
+use super::scope::{Found, Scope, ScopeTable, ambiguous, no_column};
+use super::user_type::NamedType;
+use super::{At, Binder, set_returning, types};
+
+impl Binder<'_> {
+    /// A typed expression over the rows of `at`. Untyped literals and parameters stay untyped.
+    pub fn expr(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
+        self.deeper(|binder| binder.expr_here(expr, at))
+    }
+
+    /// An expression that is true, false or NULL; `clause` is how errors name its place.
+    pub fn condition(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
+        let bound = self.expr(expr, at)?;
+        self.exprs.condition(at.clause, bound).map_err(|error| self.at(error, expr.span()))
+    }
+
+    fn expr_here(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
+        use ast::Expr as E;
+        match expr {
+            E::Identifier(ident) => self.column(std::slice::from_ref(ident), at),
+            E::CompoundIdentifier(parts) => self.column(parts, at),
+            E::Value(value) => self.value(&value.value, value.span),
+            E::Nested(inner) => self.expr(inner, at),
+            E::BinaryOp { .. } => self.chain(expr, at),
+            E::UnaryOp { op, expr } => self.unary(*op, expr, at),
+            E::Cast { kind, expr, data_type, format } => {
+                if !matches!(kind, ast::CastKind::Cast | ast::CastKind::DoubleColon)
+                    || format.is_some()
+                {
+                    return Err(SqlError::unsupported("this form of CAST"));
+                }
+                // Only the cast tells what an empty array is of.
+                let input =
+                    match is_empty_array(expr) && matches!(data_type, ast::DataType::Array(_)) {
+                        true => Expr::literal("{}"),
+                        false => self.expr(expr, at)?,
+                    };
+                self.cast(input, data_type).map_err(|error| self.at(error, expr.span()))
+            }
+            E::TypedString(typed) => {
+                let text = self.value(&typed.value.value, typed.value.span)?;
+                self.cast(text, &typed.data_type)
+            }
+            E::Function(call) => self.function(call, at),
+            E::Case { operand, conditions, else_result, .. } => {
+                self.case(operand.as_deref(), conditions, else_result.as_deref(), at)
+            }
+            E::Subquery(query) => self.scalar_subquery(query, at),
+            E::Exists { subquery, negated } => self.exists(subquery, *negated, at),
+            E::InSubquery { expr, subquery, negated } => {
+                self.in_subquery(expr, subquery, *negated, at)
+            }
+            _ => self.predicate(expr, at),
+        }
+    }
+
+    fn predicate(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
+        use ast::Expr as E;
+        match expr {
+            E::IsNull(e) => self.is_null(e, false, at),
+            E::IsNotNull(e) => self.is_null(e, true, at),
+            E::IsTrue(e) => self.is_truth(e, Truth::True, false, at),
+            E::IsNotTrue(e) => self.is_truth(e, Truth::True, true, at),
+            E::IsFalse(e) => self.is_truth(e, Truth::False, false, at),
+            E::IsNotFalse(e) => self.is_truth(e, Truth::False, true, at),
+            E::IsUnknown(e) => self.is_truth(e, Truth::Unknown, false, at),
+            E::IsNotUnknown(e) => self.is_truth(e, Truth::Unknown, true, at),
+            E::IsDistinctFrom(a, b) => self.is_distinct(a, b, false, at),
+            E::IsNotDistinctFrom(a, b) => self.is_distinct(a, b, true, at),
+            E::InList { expr, list, negated } => {
+                self.in_list(expr, elements_of_list(list), *negated, at)
+            }
+            E::Between { expr, negated, low, high } => self.between(expr, low, high, *negated, at),
+            // Before ANY they are operators.
+            E::Like { negated, expr, pattern, escape_char, .. } => {
+                let form = LikeForm { negated: *negated, case_insensitive: false };
+                self.like(expr, pattern, escape_char.as_deref(), form, at)
+            }
+            E::ILike { negated, expr, pattern, escape_char, .. } => {
+                let form = LikeForm { negated: *negated, case_insensitive: true };
+                self.like(expr, pattern, escape_char.as_deref(), form, at)
+            }
+            E::AnyOp { left, compare_op, right, .. } => {
+                self.quantified(left, compare_op, right, false, at)
+            }
+            E::AllOp { left, compare_op, right } => {
+                self.quantified(left, compare_op, right, true, at)
+            }
+            E::Array(array) => {
+                let elements = self.exprs(&array.elem, at)?;
+                self.exprs.array(elements)
+            }
+            E::CompoundFieldAccess { root, access_chain } => {
+                self.subscripts(root, access_chain, at)
+            }
+            E::Collate { expr, collation } => {
+                let name = object_name(collation)?;
+                match name.name.as_str() {
+                    "default" | "C" | "POSIX" | "ucs_basic" => self.expr(expr, at),
+                    other => Err(SqlError::unsupported(format_args!("collation \"{other}\""))),
+                }
+            }
+            _ => self.special_function(expr, at),
+        }
+    }
+
+    pub(super) fn exprs(&mut self, list: &[ast::Expr], at: &mut At<'_>) -> SqlResult<Vec<Expr>> {
+        list.iter().map(|e| self.expr(e, at)).collect()
+    }
+
+    /// `column`, `table.column` or `schema.table.column`.
+    fn column(&mut self, parts: &[Ident], at: &mut At<'_>) -> SqlResult<Expr> {
+        let found = match parts {
+            [name] => match at.scope.column(&fold(name)) {
+                Found::Column(index) => Ok(index),
+                Found::Ambiguous => Err(ambiguous(name)),
+                Found::Nothing => Err(no_column(None, name)),
+            },
+            [_, _] => return self.qualified(None, parts, at),
+            [schema, _, _] | [_, schema, _, _] => {
+                return self.qualified(Some(fold(schema)), parts, at);
+            }
+            _ => return Err(SqlError::new(SqlState::SyntaxError, "improper qualified name")),
+        };
+        match found {
+            Ok(index) => {
+                self.name_column_in_full(parts, at.scope, index);
+                Ok(column_at(at, index, parts[0].span))
+            }
+            Err((error, span)) => {
+                if error.state == SqlState::UndefinedColumn {
+                    let name = fold(&parts[0]);
+                    if let Some(outer) =
+                        self.outer_column(parts, at, |scope| scope.column(&name))?
+                    {
+                        return Ok(outer);
+                    }
+                    // A row of a function that returns values is its value.
+                    if let Some(table) = at.scope.table(None, &name).filter(|t| t.is_value) {
+                        let first = table.first;
+                        return Ok(column_at(at, first, parts[0].span));
+                    }
+                    if let Some(table) = at.scope.table(None, &name).cloned() {
+                        return self.record_of_table(&table, parts[0].span, at);
+                    }
+                    if let [only] = at.scope.tables.as_slice()
+                        && only.count > 0
+                        && let first = only.first
+                        && let Some(value) = same_in_all_rows(at, &name, first, parts[0].span)
+                    {
+                        return value;
+                    }
+                    if let Some(error) = missing_feature(&name, at.scope) {
+                        return Err(self.at(error, span));
+                    }
+                }
+                Err(self.at(error, span))
+            }
+        }
+    }
+
+    fn qualified(
+        &mut self,
+        schema: Option<String>,
+        parts: &[Ident],
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let [.., table, name] = parts else { return Err(SqlError::internal("a name in parts")) };
+        let table_name = fold(table);
+        let Some(entry) = at.scope.table(schema.as_deref(), &table_name) else {
+            let look = |scope: &Scope| match scope.table(schema.as_deref(), &table_name) {
+                Some(entry) => scope.column_of(entry, &fold(name)),
+                None => Found::Nothing,
+            };
+            if let Some(outer) = self.outer_column(parts, at, look)? {
+                return Ok(outer);
+            }
+            let [row @ .., _] = parts else { return Err(SqlError::internal("a name in parts")) };
+            if let Ok(row) = self.column(row, at)
+                && matches!(row.ty(), SqlType::Composite(_))
+            {
+                let field = self.exprs.field(&row, &fold(name));
+                return field.map_err(|error| self.at(error, table.span));
+            }
+            return Err(self.no_table(schema.as_deref(), &table_name, table.span));
+        };
+        match at.scope.column_of(entry, &fold(name)) {
+            Found::Column(index) => {
+                self.name_column_in_full(parts, at.scope, index);
+                Ok(column_at(at, index, table.span))
+            }
+            Found::Ambiguous => {
+                let (error, span) = ambiguous(name);
+                Err(self.at(error, span))
+            }
+            Found::Nothing => {
+                if entry.count > 0
+                    && let first = entry.first
+                    && let Some(value) = same_in_all_rows(at, &fold(name), first, table.span)
+                {
+                    return value;
+                }
+                let error = match is_system_column(&fold(name)) && is_stored(entry, at.scope) {
+                    true => system_column(&fold(name)),
+                    false => no_column(Some(&table_name), name).0,
+                };
+                Err(self.at(error, table.span))
+            }
+        }
+    }
+
+    /// 42P01 for a qualifier that is no table here.
+    pub(super) fn no_table(&self, schema: Option<&str>, name: &str, span: Span) -> SqlError {
+        if !self.siblings.iter().any(|sibling| sibling.has_table(schema, name)) {
+            let message = format!("missing FROM-clause entry for table \"{name}\"");
+            return self.error_at(SqlState::UndefinedTable, message, span);
+        }
+        let message = format!("invalid reference to FROM-clause entry for table \"{name}\"");
+        self.error_at(SqlState::UndefinedTable, message, span).with_hint(format!(
+            "There is an entry for table \"{name}\", but it cannot be referenced from this part of the query."
+        ))
+    }
+
+    fn value(&mut self, value: &Value, span: Span) -> SqlResult<Expr> {
+        match value {
+            Value::Number(digits, _) => self.number(digits, span),
+            Value::SingleQuotedString(text)
+            | Value::EscapedStringLiteral(text)
+            | Value::UnicodeStringLiteral(text)
+            | Value::NationalStringLiteral(text) => self.text(text, span),
+            Value::DollarQuotedString(text) => self.text(&text.value, span),
+            Value::Boolean(value) => Ok(Expr::bool(*value)),
+            Value::Null => Ok(Expr::null(SqlType::Unknown)),
+            Value::Placeholder(name) => self.param(name, span),
+            _ => Err(self.at(SqlError::unsupported("a bit string literal"), span)),
+        }
+    }
+
+    fn text(&self, text: &str, span: Span) -> SqlResult<Expr> {
+        if text.contains('\0') {
+            let message = "invalid byte sequence for encoding \"UTF8\": 0x00";
+            return Err(self.error_at(SqlState::CharacterNotInRepertoire, message, span));
+        }
+        Ok(Expr::literal(text))
+    }
+
+    /// int4, int8 or numeric: the first that holds it, as PostgreSQL.
+    pub(super) fn number(&mut self, digits: &str, span: Span) -> SqlResult<Expr> {
+        if let Ok(value) = digits.parse::<i32>() {
+            return Ok(Expr::constant(Datum::Int4(value), SqlType::Int4));
+        }
+        if let Ok(value) = digits.parse::<i64>() {
+            return Ok(Expr::constant(Datum::Int8(value), SqlType::Int8));
+        }
+        let literal = Expr::literal(digits);
+        let number =
+            self.exprs.coerce(literal, SqlType::Numeric, types::NO_TYPMOD, CastContext::Explicit);
+        number.map_err(|e| self.at(e, span))
+    }
+
+    fn param(&mut self, name: &str, span: Span) -> SqlResult<Expr> {
+        let number = name.strip_prefix('$').and_then(|digits| digits.parse::<usize>().ok());
+        let Some(number) = number.filter(|n| (1..=basalt_base::limits::PARAMS_MAX).contains(n))
+        else {
+            let message = format!("there is no parameter {name}");
+            return Err(self.error_at(SqlState::UndefinedParameter, message, span));
+        };
+        if !self.calls.is_empty() {
+            let message = format!("there is no parameter {name}");
+            let undefined = || SqlError::new(SqlState::UndefinedParameter, message);
+            return self.function_parameter(number).ok_or_else(undefined);
+        }
+        self.exprs.param(number).map_err(|e| self.at(e, span))
+    }
+
+    /// A chain of binary operators, which the parser nests to the left: read without recursion.
+    fn chain(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
+        let mut steps = Vec::new();
+        let mut first = expr;
+        while let ast::Expr::BinaryOp { left, op, right } = first {
+            steps.push((left.as_ref(), op, right.as_ref()));
+            first = left;
+        }
+        let is_logical =
+            |op: &BinaryOperator| matches!(op, BinaryOperator::And | BinaryOperator::Or);
+        let nesting = steps.iter().filter(|(_, op, _)| !is_logical(op)).count();
+        if nesting + self.depth > basalt_base::limits::EXPR_DEPTH_MAX {
+            return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
+        }
+        let (left, op, right) = steps.pop().expect("a chain has an operator");
+        let mut result = self.first_binary(left, op, right, at)?;
+        while let Some((left, op, right)) = steps.pop() {
+            result = self.binary(result, left.span(), op, right, at)?;
+        }
+        Ok(result)
+    }
+
+    fn first_binary(
+        &mut self,
+        left: &ast::Expr,
+        op: &BinaryOperator,
+        right: &ast::Expr,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        if row_parts(left).is_some() && matches!(right, ast::Expr::Subquery(_)) {
+            return Err(SqlError::unsupported("a row compared with a subquery"));
+        }
+        if let (Some(left), Some(right)) = (row_parts(left), row_parts(right)) {
+            return self.compare_rows(left, op, right, at);
+        }
+        let span = left.span();
+        let left = self.expr(left, at)?;
+        self.binary(left, span, op, right, at)
+    }
+
+    /// `left op right`; `span` is where `left` stands.
+    fn binary(
+        &mut self,
+        left: Expr,
+        span: Span,
+        op: &BinaryOperator,
+        right: &ast::Expr,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let right_span = right.span();
+        let marks = at.marks.len();
+        let right = self.expr(right, at)?;
+        let construct = match op {
+            BinaryOperator::And => "AND",
+            BinaryOperator::Or => "OR",
+            op => {
+                let name = operator_name(op)?;
+                let right_is_text = matches!(right, Expr::Constant { ty: SqlType::Unknown, .. });
+                return self.exprs.binary(&name, left, right).map_err(|error| match error.state {
+                    SqlState::UndefinedFunction | SqlState::AmbiguousFunction => {
+                        self.at_operator(error, span, right_span)
+                    }
+                    _ if right_is_text => self.at(error, right_span),
+                    _ => self.at(error, span),
+                });
+            }
+        };
+        let left = self.exprs.condition(construct, left).map_err(|error| self.at(error, span))?;
+        let right =
+            self.exprs.condition(construct, right).map_err(|error| self.at(error, right_span))?;
+        at.guard_marks(marks, || match op {
+            BinaryOperator::And => left.clone(),
+            _ => Expr::Not(Box::new(left.clone())),
+        });
+        match op {
+            BinaryOperator::And => self.exprs.and(left, right),
+            _ => self.exprs.or(left, right),
+        }
+    }
+
+    /// The error at the operator between two operands: the first sign behind the left one.
+    fn at_operator(&self, error: SqlError, left: Span, right: Span) -> SqlError {
+        let between = self.source.slice(Span { start: left.end, end: right.start });
+        let skipped =
+            between.chars().take_while(|c| c.is_whitespace() || *c == ')' || *c == '(').count();
+        let position = self.source.position(left.end).and_then(|p| p.checked_add(skipped as u32));
+        match position {
+            Some(position) if error.fields.position.is_none() => error.at(position),
+            _ => error,
+        }
+    }
+
+    /// `(a, b) = (c, d)` and `<>`.
+    fn compare_rows(
+        &mut self,
+        left: &[ast::Expr],
+        op: &BinaryOperator,
+        right: &[ast::Expr],
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        check_same_width(left, right)?;
+        let negated = match op {
+            BinaryOperator::Eq => false,
+            BinaryOperator::NotEq => true,
+            BinaryOperator::Overlaps if left.len() == 2 => {
+                let mut args = self.exprs(left, at)?;
+                args.extend(self.exprs(right, at)?);
+                return self.exprs.call("overlaps", args);
+            }
+            op => return self.order_rows(left, comparison(op)?, right, at),
+        };
+        let mut equal = Vec::with_capacity(left.len());
+        for (l, r) in left.iter().zip(right) {
+            let (l, r) = (self.expr(l, at)?, self.expr(r, at)?);
+            equal.push(self.exprs.binary("=", l, r)?);
+        }
+        let all = Expr::and(equal);
+        if negated { self.exprs.not(all) } else { Ok(all) }
+    }
+
+    /// `(a, b) < (c, d)`: the first pair that differs decides. Written so that the first columns bound an index.
+    fn order_rows(
+        &mut self,
+        left: &[ast::Expr],
+        op: CompareOp,
+        right: &[ast::Expr],
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let (strict, or_equal) = match op {
+            CompareOp::Lt | CompareOp::Le => ("<", "<="),
+            _ => (">", ">="),
+        };
+        let mut pairs = Vec::with_capacity(left.len());
+        for (l, r) in left.iter().zip(right) {
+            pairs.push((self.expr(l, at)?, self.expr(r, at)?));
+        }
+        let (l, r) = pairs.pop().ok_or_else(|| SqlError::internal("a row without columns"))?;
+        let mut result = self.exprs.binary(op.name(), l, r)?;
+        for (l, r) in pairs.into_iter().rev() {
+            let bound = self.exprs.binary(or_equal, l.clone(), r.clone())?;
+            let differs = self.exprs.binary(strict, l, r)?;
+            result = Expr::and([bound, Expr::or([differs, result])]);
+        }
+        Ok(result)
+    }
+
+    fn unary(
+        &mut self,
+        op: UnaryOperator,
+        operand: &ast::Expr,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        if let (UnaryOperator::Minus, ast::Expr::Value(v)) = (op, operand)
+            && let Value::Number(digits, _) = &v.value
+        {
+            return self.number(&format!("-{digits}"), v.span);
+        }
+        let operand = self.expr(operand, at)?;
+        let name = match op {
+            UnaryOperator::Not => {
+                let operand = self.exprs.condition("NOT", operand)?;
+                return self.exprs.not(operand);
+            }
+            UnaryOperator::Minus => "-",
+            UnaryOperator::Plus => "+",
+            UnaryOperator::BitwiseNot => "~",
+            UnaryOperator::PGAbs => "@",
+            UnaryOperator::PGSquareRoot => "|/",
+            UnaryOperator::PGCubeRoot => "||/",
+            other => return Err(SqlError::unsupported(format_args!("operator {other}"))),
+        };
+        self.exprs.unary(name, operand)
+    }
+
+    pub(super) fn cast(&mut self, input: Expr, ty: &ast::DataType) -> SqlResult<Expr> {
+        let NamedType { ty, typmod, domain } = self.type_of(ty)?;
+        let mut value = self.exprs.coerce(input, ty, typmod, CastContext::Explicit)?;
+        // `c::varchar` has no length, even if `c` is a `varchar(5)`.
+        if typmod != value.typmod() {
+            value = Expr::Cast { input: Box::new(value), ty, typmod, explicit: true };
+        }
+        match domain {
+            Some(domain) => self.value_of_domain(value, &domain),
+            None => Ok(value),
+        }
+    }
+
+    fn case(
+        &mut self,
+        operand: Option<&ast::Expr>,
+        arms: &[CaseWhen],
+        otherwise: Option<&ast::Expr>,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let operand = operand.map(|e| self.expr(e, at)).transpose()?;
+        let mut bound: Vec<(Expr, Expr)> = Vec::with_capacity(arms.len());
+        for arm in arms {
+            let marks = at.marks.len();
+            let mut when = match bound.is_empty() {
+                true => self.expr(&arm.condition, at)?,
+                false => self.branch(&arm.condition, at)?,
+            };
+            if operand.is_none() {
+                when = self
+                    .exprs
+                    .condition("CASE/WHEN", when)
+                    .map_err(|error| self.at(error, arm.condition.span()))?;
+            }
+            at.guard_marks(marks, || self.reach_condition(operand.as_ref(), &bound, None));
+            let marks = at.marks.len();
+            let result = self.branch(&arm.result, at)?;
+            at.guard_marks(marks, || self.reach_condition(operand.as_ref(), &bound, Some(&when)));
+            bound.push((when, result));
+        }
+        let marks = at.marks.len();
+        let otherwise = otherwise.map(|e| self.branch(e, at)).transpose()?;
+        at.guard_marks(marks, || self.reach_condition(operand.as_ref(), &bound, None));
+        self.exprs.case(operand, bound, otherwise)
+    }
+
+    /// The condition under which CASE evaluates what follows: no condition of `arms` was true, and `last`, if given, was.
+    fn reach_condition(
+        &mut self,
+        operand: Option<&Expr>,
+        arms: &[(Expr, Expr)],
+        last: Option<&Expr>,
+    ) -> Expr {
+        let before = arms.iter().map(|(when, _)| (when, true));
+        let conditions = before.chain(last.map(|when| (when, false)));
+        Expr::and(conditions.filter_map(|(when, negated)| {
+            let condition = match operand {
+                Some(operand) => self.exprs.binary("=", operand.clone(), when.clone()).ok()?,
+                None => when.clone(),
+            };
+            Some(Expr::IsTruth { input: Box::new(condition), truth: Truth::True, negated })
+        }))
+    }
+
+    fn is_null(&mut self, input: &ast::Expr, negated: bool, at: &mut At<'_>) -> SqlResult<Expr> {
+        let input = self.expr(input, at)?;
+        if let Some(fields) = fields_of_record(&input) {
+            // All of them are NULL, or none is.
+            let is_null = |field: &Expr| Expr::IsNull { input: Box::new(field.clone()), negated };
+            return Ok(Expr::and(fields.iter().map(is_null)));
+        }
+        if matches!(input.ty(), SqlType::Composite(_)) {
+            let fields = self.exprs.fields(&input)?.into_iter();
+            let is_null = |(_, field)| Expr::IsNull { input: Box::new(field), negated };
+            return Ok(Expr::and(fields.map(is_null)));
+        }
+        Ok(Expr::IsNull { input: Box::new(input), negated })
+    }
+
+    fn is_truth(
+        &mut self,
+        input: &ast::Expr,
+        truth: Truth,
+        negated: bool,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let construct = match (truth, negated) {
+            (Truth::True, false) => "IS TRUE",
+            (Truth::True, true) => "IS NOT TRUE",
+            (Truth::False, false) => "IS FALSE",
+            (Truth::False, true) => "IS NOT FALSE",
+            (Truth::Unknown, false) => "IS UNKNOWN",
+            (Truth::Unknown, true) => "IS NOT UNKNOWN",
+        };
+        let input = self.expr(input, at)?;
+        let input = Box::new(self.exprs.condition(construct, input)?);
+        Ok(Expr::IsTruth { input, truth, negated })
+    }
+
+    fn is_distinct(
+        &mut self,
+        left: &ast::Expr,
+        right: &ast::Expr,
+        negated: bool,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let (Some(left), Some(right)) = (row_parts(left), row_parts(right)) else {
+            let (left, right) = (self.expr(left, at)?, self.expr(right, at)?);
+            return self.exprs.is_distinct(left, right, negated);
+        };
+        check_same_width(left, right)?;
+        let mut pairs = Vec::with_capacity(left.len());
+        for (left, right) in left.iter().zip(right) {
+            let (left, right) = (self.expr(left, at)?, self.expr(right, at)?);
+            pairs.push(self.exprs.is_distinct(left, right, negated)?);
+        }
+        Ok(if negated { Expr::and(pairs) } else { Expr::or(pairs) })
+    }
+
+    fn in_list(
+        &mut self,
+        input: &ast::Expr,
+        list: &[ast::Expr],
+        negated: bool,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        if let Some(parts) = row_parts(input) {
+            let mut any = Vec::with_capacity(list.len());
+            for element in list {
+                let Some(element) = row_parts(element) else {
+                    return Err(SqlError::unsupported("IN of a row and a scalar"));
+                };
+                any.push(self.compare_rows(parts, &BinaryOperator::Eq, element, at)?);
+            }
+            let any = Expr::or(any);
+            return if negated { self.exprs.not(any) } else { Ok(any) };
+        }
+        let input = self.expr(input, at)?;
+        let list = self.exprs(list, at)?;
+        self.exprs.in_list(input, list, negated)
+    }
+
+    fn between(
+        &mut self,
+        input: &ast::Expr,
+        low: &ast::Expr,
+        high: &ast::Expr,
+        negated: bool,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let input = self.expr(input, at)?;
+        let low = self.expr(low, at)?;
+        let high = self.expr(high, at)?;
+        let (above, below) = if negated { ("<", ">") } else { (">=", "<=") };
+        let above = self.exprs.binary(above, input.clone(), low)?;
+        let below = self.exprs.binary(below, input, high)?;
+        if negated { self.exprs.or(above, below) } else { self.exprs.and(above, below) }
+    }
+
+    fn like(
+        &mut self,
+        input: &ast::Expr,
+        pattern: &ast::Expr,
+        escape: Option<&ast::Expr>,
+        form: LikeForm,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let input = self.expr(input, at)?;
+        let pattern = self.expr(pattern, at)?;
+        let escape = escape.map(|e| self.expr(e, at)).transpose()?;
+        self.exprs.like(input, pattern, escape, form)
+    }
+
+    fn subscripts(
+        &mut self,
+        root: &ast::Expr,
+        chain: &[AccessExpr],
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        if let (ast::Expr::Nested(inner), [AccessExpr::Dot(ast::Expr::Identifier(field))]) =
+            (root, chain)
+            && let ast::Expr::Function(call) = &**inner
+            && let Ok(name) = object_name(&call.name)
+            && set_returning::returns_records(&name.name)
+        {
+            return self.field_of_set(&name.name, call, &fold(field), at);
+        }
+        // `t.a[1]`: the column comes first.
+        let names = chain.iter().map_while(|access| match access {
+            AccessExpr::Dot(ast::Expr::Identifier(name)) => Some(name.clone()),
+            _ => None,
+        });
+        let names: Vec<Ident> = match root {
+            ast::Expr::Identifier(first) => std::iter::once(first.clone()).chain(names).collect(),
+            _ => Vec::new(),
+        };
+        let (value, chain) = match names.len() {
+            0 | 1 => (self.expr(root, at)?, chain),
+            count => (self.column(&names, at)?, &chain[count - 1..]),
+        };
+        let (mut value, mut chain) = (value, chain);
+        while let ([AccessExpr::Dot(ast::Expr::Identifier(field)), rest @ ..], true) =
+            (chain, matches!(value.ty(), SqlType::Composite(_)))
+        {
+            (value, chain) = (self.exprs.field(&value, &fold(field))?, rest);
+        }
+        if chain.is_empty() {
+            return Ok(value);
+        }
+        let is_index =
+            |access: &&AccessExpr| matches!(access, AccessExpr::Subscript(Subscript::Index { .. }));
+        if chain.iter().all(|access| is_index(&access)) {
+            let mut subscripts = Vec::with_capacity(chain.len());
+            for access in chain {
+                if let AccessExpr::Subscript(Subscript::Index { index }) = access {
+                    subscripts.push(self.expr(index, at)?);
+                }
+            }
+            return self.exprs.subscripts(value, subscripts);
+        }
+        self.slice(value, chain, at)
+    }
+
+    /// `array[1:2][3]`: where one of the subscripts is a slice, another one is the end of one that begins at 1.
+    fn slice(&mut self, array: Expr, chain: &[AccessExpr], at: &mut At<'_>) -> SqlResult<Expr> {
+        let (mut first, mut last) = (Vec::new(), Vec::new());
+        let open = |bound: i32| Expr::constant(Datum::Int4(bound), SqlType::Int4);
+        for access in chain {
+            let (lower, upper) = match access {
+                AccessExpr::Subscript(Subscript::Index { index }) => (None, Some(index)),
+                AccessExpr::Subscript(Subscript::Slice {
+                    lower_bound,
+                    upper_bound,
+                    stride: None,
+                }) if array.ty().element().is_some() => {
+                    (lower_bound.as_ref(), upper_bound.as_ref())
+                }
+                _ => return Err(SqlError::unsupported("a field of a value")),
+            };
+            let mut bound = |bound: Option<&ast::Expr>, unbounded| match bound {
+                Some(bound) => {
+                    let bound = self.expr(bound, at)?;
+                    self.exprs.coerce(bound, SqlType::Int4, -1, CastContext::Assignment)
+                }
+                None => Ok(open(unbounded)),
+            };
+            first.push(bound(lower, 1)?);
+            last.push(bound(upper, i32::MAX)?);
+        }
+        let bounds = [first, last].map(|elements| Expr::Array { elements, ty: SqlType::Int4Array });
+        let [first, last] = bounds;
+        self.exprs.call(SLICE, vec![array, first, last])
+    }
+
+    /// `left op ANY (right)` or ALL, over an array or a subquery.
+    fn quantified(
+        &mut self,
+        left: &ast::Expr,
+        op: &BinaryOperator,
+        right: &ast::Expr,
+        all: bool,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let bound = match right {
+            ast::Expr::Subquery(query) => match (op, all) {
+                (BinaryOperator::Eq, false) => return self.in_subquery(left, query, false, at),
+                (BinaryOperator::NotEq, true) => return self.in_subquery(left, query, true, at),
+                _ if row_parts(left).is_some_and(|parts| parts.len() > 1) => {
+                    return Err(SqlError::unsupported(
+                        "a row compared with ANY or ALL of a subquery",
+                    ));
+                }
+                _ => (self.expr(left, at)?, self.compared_rows(query, at)?),
+            },
+            _ => (self.expr(left, at)?, self.expr(right, at)?),
+        };
+        let condition = self.exprs.any_array(bound.0, &operator_name(op)?, bound.1, all);
+        condition.map_err(|error| match error.state {
+            SqlState::UndefinedFunction
+            | SqlState::AmbiguousFunction
+            | SqlState::WrongObjectType => self.at_operator(error, left.span(), right.span()),
+            _ => self.at(error, right.span()),
+        })
+    }
+
+    /// `expr` as the value of a column, or 42804.
+    pub(super) fn assign(
+        &mut self,
+        expr: Expr,
+        column: &basalt_types::schema::ColumnDef,
+    ) -> SqlResult<Expr> {
+        let from = expr.ty();
+        let result = self.exprs.coerce(expr, column.ty, column.typmod, CastContext::Assignment);
+        result.map_err(|error| match error.state {
+            // It says more by itself.
+            SqlState::CannotCoerce if error.fields.detail.is_none() => {
+                not_of_type(column, "expression", from)
+            }
+            _ => error,
+        })
+    }
+}
+
+/// The comparison that an operator between rows is.
+fn comparison(op: &BinaryOperator) -> SqlResult<CompareOp> {
+    Ok(match op {
+        BinaryOperator::Eq => CompareOp::Eq,
+        BinaryOperator::NotEq => CompareOp::Ne,
+        BinaryOperator::Lt => CompareOp::Lt,
+        BinaryOperator::LtEq => CompareOp::Le,
+        BinaryOperator::Gt => CompareOp::Gt,
+        BinaryOperator::GtEq => CompareOp::Ge,
+        other => return Err(SqlError::unsupported(format_args!("operator {other} of rows"))),
+    })
+}
+
+pub(super) fn column_at(at: &mut At<'_>, index: usize, span: Span) -> Expr {
+    if !at.in_aggregate {
+        at.columns.push((index, span));
+    }
+    let column = &at.scope.columns[index];
+    Expr::Column { index, ty: column.ty, typmod: column.typmod }
+}
+
+/// What PostgreSQL has for a name that is no column: a system column, or a table's whole row.
+fn missing_feature(name: &str, scope: &Scope) -> Option<SqlError> {
+    if is_system_column(name) && scope.tables.iter().any(|table| is_stored(table, scope)) {
+        return Some(system_column(name));
+    }
+    scope.table(None, name).map(|_| SqlError::unsupported("a whole row as a value"))
+}
+
+fn is_stored(table: &ScopeTable, scope: &Scope) -> bool {
+    !table.key.is_empty() && scope.columns[table.first].origin.is_some()
+}
+
+/// Where and by which transactions PostgreSQL has written a row.
+fn is_system_column(name: &str) -> bool {
+    matches!(name, "ctid" | "xmin" | "xmax" | "cmin" | "cmax")
+}
+
+fn system_column(name: &str) -> SqlError {
+    SqlError::unsupported(format_args!("the system column {name}"))
+}
+
+/// A system column of the table whose first column this is, if all rows have the same value: `tableoid`, and `xmin` of
+/// tables that are computed. In a row that an outer join has filled up it is NULL, as all of the table's columns are.
+fn same_in_all_rows(
+    at: &mut At<'_>,
+    name: &str,
+    first: usize,
+    span: Span,
+) -> Option<SqlResult<Expr>> {
+    let (value, ty) = match (name, at.scope.columns[first].origin) {
+        ("tableoid", Some((table, _))) => (table.0, SqlType::Oid),
+        ("tableoid", None) => {
+            let message = "column \"tableoid\" does not exist";
+            return Some(Err(SqlError::new(SqlState::UndefinedColumn, message)));
+        }
+        ("xmin", Some((table, _))) if pg_catalog::is_table(table.0) => (1, SqlType::Xid),
+        _ => return None,
+    };
+    let key = at.scope.tables.iter().find(|entry| entry.first == first);
+    let never_null = key.and_then(|entry| entry.key.first().copied()).unwrap_or(first);
+    let input = Box::new(column_at(at, never_null, span));
+    let arm = CaseArm {
+        when: Expr::IsNull { input, negated: true },
+        then: Expr::constant(Datum::Oid(value), ty),
+    };
+    Some(Ok(Expr::Case { operand: None, arms: vec![arm], otherwise: None, ty }))
+}
+
+fn is_empty_array(mut expr: &ast::Expr) -> bool {
+    while let ast::Expr::Nested(inner) = expr {
+        expr = inner;
+    }
+    matches!(expr, ast::Expr::Array(array) if array.elem.is_empty())
+}
+
+/// The parts of a row constructor of several columns.
+pub(super) fn row_parts(expr: &ast::Expr) -> Option<&[ast::Expr]> {
+    match expr {
+        ast::Expr::Tuple(parts) if parts.len() > 1 => Some(parts),
+        _ => None,
+    }
+}
+
+/// The name an operator has in `pg_operator`.
+fn operator_name(op: &BinaryOperator) -> SqlResult<String> {
+    use BinaryOperator as B;
+    let name = match op {
+        B::Plus => "+",
+        B::Minus => "-",
+        B::Multiply => "*",
+        B::Divide => "/",
+        B::Modulo => "%",
+        B::StringConcat => "||",
+        B::Gt => ">",
+        B::Lt => "<",
+        B::GtEq => ">=",
+        B::LtEq => "<=",
+        B::Eq => "=",
+        B::NotEq => "<>",
+        B::BitwiseOr => "|",
+        B::BitwiseAnd => "&",
+        B::PGBitwiseXor => "#",
+        B::PGBitwiseShiftLeft => "<<",
+        B::PGBitwiseShiftRight => ">>",
+        B::PGExp => "^",
+        B::BitwiseXor => "^",
+        B::PGRegexMatch => "~",
+        B::PGRegexIMatch => "~*",
+        B::PGRegexNotMatch => "!~",
+        B::PGRegexNotIMatch => "!~*",
+        B::PGLikeMatch => "~~",
+        B::PGILikeMatch => "~~*",
+        B::PGNotLikeMatch => "!~~",
+        B::PGNotILikeMatch => "!~~*",
+        B::PGStartsWith => "^@",
+        B::Arrow => "->",
+        B::LongArrow => "->>",
+        B::HashArrow => "#>",
+        B::HashLongArrow => "#>>",
+        B::AtArrow => "@>",
+        B::ArrowAt => "<@",
+        B::PGOverlap => "&&",
+        B::HashMinus => "#-",
+        B::Question => "?",
+        B::QuestionAnd => "?&",
+        B::QuestionPipe => "?|",
+        B::AtQuestion => "@?",
+        B::AtAt => "@@",
+        B::AndLt => "&<",
+        B::AndGt => "&>",
+        B::Custom(name) => name,
+        B::PGCustomBinaryOperator(parts) => {
+            return match parts.as_slice() {
+                [.., name] => Ok(name.clone()),
+                [] => Err(SqlError::unsupported("an operator without a name")),
+            };
+        }
+        other => return Err(SqlError::unsupported(format_args!("operator {other}"))),
+    };
+    Ok(name.to_owned())
+}
+
+fn check_same_width(left: &[ast::Expr], right: &[ast::Expr]) -> SqlResult<()> {
+    if left.len() == right.len() {
+        return Ok(());
+    }
+    Err(SqlError::new(SqlState::SyntaxError, "unequal number of entries in row expressions"))
+}

@@ -1,0 +1,243 @@
+//! Parts of columns that a statement assigns to: `SET a[2] = 7`, `SET j['x'] = '1'`, `SET address.city = 'Riga'`.
+//!
+//! The column gets the value it has had, with the part in it.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::typecheck::{BOUND_OMITTED, SET_ELEMENT, SET_SLICE};
+use basalt_expr::{CastContext, Expr};
+use basalt_parser::{fold, subscripts};
+use basalt_types::schema::{ColumnDef, ColumnIndex, TableRef};
+use basalt_types::{Datum, SqlType};
+use sqlparser::ast::{self, AccessExpr, Ident, Spanned, Subscript};
+use sqlparser::tokenizer::Span;
+
+use super::dml::is_default;
+use super::expr::column_at;
+use super::{At, Binder};
+
+/// The value that a column of the changed row has had.
+pub(super) fn column_of_row(
+    table: &TableRef,
+    column: ColumnIndex,
+    at: &mut At<'_>,
+    span: Span,
+) -> SqlResult<Expr> {
+    let number = i16::try_from(usize::from(column) + 1).unwrap_or(i16::MAX);
+    let columns = &at.scope.columns;
+    let is_it = |place: &usize| columns[*place].origin == Some((table.id, number));
+    let mut places = (0..columns.len()).filter(is_it);
+    // MERGE has the rows of its source before it; elsewhere the table comes first.
+    let place = if at.clause.starts_with("MERGE") { places.next_back() } else { places.next() };
+    match place {
+        Some(place) => Ok(column_at(at, place, span)),
+        None => Err(SqlError::internal("a changed table that is not in scope")),
+    }
+}
+
+fn mismatch(message: String) -> SqlError {
+    SqlError::new(SqlState::DatatypeMismatch, message)
+}
+
+/// Subscripts of a dimension; the first is absent where there is only one.
+struct Subscripts {
+    first: Option<Expr>,
+    last: Expr,
+    /// Where the last one stands in the statement's text.
+    position: Option<u32>,
+}
+
+impl Subscripts {
+    fn blame(&self, error: SqlError) -> SqlError {
+        match self.position {
+            Some(position) if error.fields.position.is_none() => error.at(position),
+            _ => error,
+        }
+    }
+}
+
+impl Binder<'_> {
+    /// `whole`, the value of a column, with another one in a part of it. `target` is the column's name, that of the part, and
+    /// its value.
+    pub(super) fn with_part(
+        &mut self,
+        whole: Expr,
+        target: (&Ident, &Ident, &ast::Expr),
+        column: &ColumnDef,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let (name, part, value) = target;
+        let subscripts = subscripts::of_target(part)?;
+        if is_default(value) {
+            let what = if subscripts.is_some() { "an array element" } else { "a subfield" };
+            let message = format!("cannot set {what} to DEFAULT");
+            return Err(self.error_at(SqlState::FeatureNotSupported, message, name.span));
+        }
+        let given = self.expr(value, at)?;
+        let changed = match &subscripts {
+            None => self.with_field(whole, &fold(part), given, column),
+            Some(chain) => {
+                let chain = self.assigned_subscripts(chain, part.span, at)?;
+                match whole.ty() {
+                    SqlType::Jsonb => self.with_json(whole, chain, given, column),
+                    _ => self.with_elements(whole, chain, given, column),
+                }
+            }
+        };
+        let changed = changed.map_err(|error| match error.state {
+            SqlState::DatatypeMismatch | SqlState::UndefinedColumn => self.at(error, name.span),
+            _ => self.at(error, value.span()),
+        })?;
+        self.assign(changed, column)
+    }
+
+    fn assigned_subscripts(
+        &mut self,
+        chain: &[AccessExpr],
+        span: Span,
+        at: &mut At<'_>,
+    ) -> SqlResult<Vec<Subscripts>> {
+        let omitted = |bound: i32| Expr::constant(Datum::Int4(bound), SqlType::Int4);
+        let begin = self.source.position(span.start);
+        // They were read behind a letter of their own.
+        let position = |subscript: &ast::Expr| {
+            let column = u32::try_from(subscript.span().start.column).ok()?;
+            begin?.checked_add(column.checked_sub(2)?)
+        };
+        let mut bound = |subscript: &ast::Expr| {
+            self.expr(subscript, at).map_err(|mut error| {
+                error.fields.position = position(subscript);
+                error
+            })
+        };
+        let mut subscripts = Vec::with_capacity(chain.len());
+        for access in chain {
+            subscripts.push(match access {
+                AccessExpr::Subscript(Subscript::Index { index }) => {
+                    Subscripts { first: None, last: bound(index)?, position: position(index) }
+                }
+                AccessExpr::Subscript(Subscript::Slice {
+                    lower_bound,
+                    upper_bound,
+                    stride: None,
+                }) => {
+                    let lower = lower_bound.as_ref().map(&mut bound).transpose()?;
+                    let upper = upper_bound.as_ref().map(&mut bound).transpose()?;
+                    Subscripts {
+                        first: Some(lower.unwrap_or_else(|| omitted(BOUND_OMITTED.0))),
+                        last: upper.unwrap_or_else(|| omitted(BOUND_OMITTED.1)),
+                        position: upper_bound.as_ref().or(lower_bound.as_ref()).and_then(position),
+                    }
+                }
+                _ => return Err(SqlError::unsupported("an assignment to a field of an element")),
+            });
+        }
+        Ok(subscripts)
+    }
+
+    fn with_elements(
+        &mut self,
+        whole: Expr,
+        chain: Vec<Subscripts>,
+        given: Expr,
+        column: &ColumnDef,
+    ) -> SqlResult<Expr> {
+        let Some(element) = whole.ty().element().filter(|_| !whole.ty().is_vector()) else {
+            let ty = whole.ty().info().sql_name;
+            let message =
+                format!("cannot subscript type {ty} because it does not support subscripting");
+            return Err(mismatch(message));
+        };
+        let is_slice = chain.iter().any(|subscripts| subscripts.first.is_some());
+        let (wanted, typmod) = if is_slice { (whole.ty(), -1) } else { (element, column.typmod) };
+        let value = self.value_of_part(given, wanted, typmod, |ty| {
+            format!("subscripted assignment to \"{}\" requires type {ty}", column.name)
+        })?;
+        let (mut first, mut last) = (Vec::new(), Vec::new());
+        for subscripts in chain {
+            let one = || Expr::constant(Datum::Int4(1), SqlType::Int4);
+            let lower = subscripts.first.clone().unwrap_or_else(one);
+            for (bounds, bound) in [(&mut first, lower), (&mut last, subscripts.last.clone())] {
+                let bound = self.exprs.coerce(bound, SqlType::Int4, -1, CastContext::Assignment);
+                bounds.push(bound.map_err(|error| subscripts.blame(error))?);
+            }
+        }
+        let numbers = |elements| Expr::Array { elements, ty: SqlType::Int4Array };
+        if is_slice {
+            return self.exprs.call(SET_SLICE, vec![whole, numbers(first), numbers(last), value]);
+        }
+        self.exprs.call(SET_ELEMENT, vec![whole, numbers(last), value])
+    }
+
+    fn with_json(
+        &mut self,
+        whole: Expr,
+        chain: Vec<Subscripts>,
+        given: Expr,
+        column: &ColumnDef,
+    ) -> SqlResult<Expr> {
+        let value = self.value_of_part(given, SqlType::Jsonb, -1, |ty| {
+            format!("subscripted assignment to \"{}\" requires type {ty}", column.name)
+        })?;
+        let mut path = Vec::with_capacity(chain.len());
+        // NULL becomes an array or an object, as the first subscript wants it.
+        let mut of_array = false;
+        for subscripts in chain {
+            if subscripts.first.is_some() {
+                let message = "jsonb subscript does not support slices";
+                return Err(subscripts.blame(mismatch(message.to_owned())));
+            }
+            let step = subscripts.last.clone();
+            of_array |= path.is_empty() && step.ty().info().category == 'N';
+            path.push(self.exprs.jsonb_step(step).map_err(|error| subscripts.blame(error))?);
+        }
+        let path = self.exprs.array(path)?;
+        self.exprs.call("jsonb_set_element", vec![whole, path, value, Expr::bool(of_array)])
+    }
+
+    fn with_field(
+        &mut self,
+        whole: Expr,
+        name: &str,
+        given: Expr,
+        column: &ColumnDef,
+    ) -> SqlResult<Expr> {
+        let ty = whole.ty();
+        let refused = format!("cannot assign to field \"{name}\" of column \"{}\"", column.name);
+        let shown = ty.info().sql_name;
+        if !matches!(ty, SqlType::Composite(_)) {
+            let why = format!("because its type {shown} is not a composite type");
+            return Err(mismatch(format!("{refused} {why}")));
+        }
+        let mut fields = self.exprs.fields(&whole)?;
+        let Some(at) = fields.iter().position(|(known, _)| known == name) else {
+            let message = format!("{refused} because there is no such column in data type {shown}");
+            return Err(SqlError::new(SqlState::UndefinedColumn, message));
+        };
+        let (wanted, typmod) = (fields[at].1.ty(), fields[at].1.typmod());
+        fields[at].1 = self.value_of_part(given, wanted, typmod, |ty| {
+            format!("subfield \"{name}\" is of type {ty}")
+        })?;
+        let row = self.exprs.record(fields.into_iter().map(|(_, value)| value).collect())?;
+        self.exprs.coerce(row, ty, -1, CastContext::Explicit)
+    }
+
+    /// The assigned value in the type of the part. `wants` says which that is, for `42804`.
+    fn value_of_part(
+        &mut self,
+        given: Expr,
+        ty: SqlType,
+        typmod: i32,
+        wants: impl Fn(&str) -> String,
+    ) -> SqlResult<Expr> {
+        let from = given.ty().info().sql_name;
+        let value = self.exprs.coerce(given, ty, typmod, CastContext::Assignment);
+        value.map_err(|error| match error.state {
+            SqlState::CannotCoerce => {
+                let wanted = wants(ty.info().sql_name);
+                mismatch(format!("{wanted} but expression is of type {from}"))
+                    .with_hint("You will need to rewrite or cast the expression.")
+            }
+            _ => error,
+        })
+    }
+}

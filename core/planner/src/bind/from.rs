@@ -1,0 +1,817 @@
+//! FROM: tables, subqueries and joins.
+//!
+//! Functions, and subqueries behind LATERAL, may name the tables before them. These are scopes around them, as for a
+//! subquery in an expression, and the join has what they take from its left row:
+//!
+//! ```text
+//!   FROM t, LATERAL (SELECT u.b FROM u WHERE u.a = t.a LIMIT 1) AS x
+//!
+//!   Join, sets $outer = t.a
+//!   ├── Scan t
+//!   └── Limit 1
+//!       └── Scan u  a = $outer
+//! ```
+
+use basalt_base::limits::RELATIONS_MAX;
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::{CastContext, Expr, overload};
+use basalt_parser::names::QualifiedName;
+use basalt_parser::{Stmt, fold, object_name, parse_once};
+use basalt_plan::catalog::Relation;
+use basalt_plan::logical::{Join, JoinKind, MarkArgument, Scan, Series};
+use basalt_plan::{Logical, ResultColumn};
+use basalt_types::{Datum, SqlType};
+use sqlparser::ast::{
+    self, Ident, Join as AstJoin, JoinConstraint, JoinOperator, Query, TableAlias, TableFactor,
+    TableSampleKind, TableSampleMethod, TableWithJoins,
+};
+
+use super::arguments::Arguments;
+use super::query::{rename, table_scope};
+use super::scope::{Found, Scope, ScopeColumn, ScopeTable, ambiguous};
+use super::set_returning::{TableFunction, plain_arguments};
+use super::sql_function::NamedCall;
+use super::subquery::Outer;
+use super::{At, Binder, BoundQuery};
+
+impl Binder<'_> {
+    /// The cross join of a FROM list; one row without columns when it is empty.
+    pub(super) fn table_list(&mut self, from: &[TableWithJoins]) -> SqlResult<(Logical, Scope)> {
+        // What stands around this query is seen as any scope around.
+        let around = std::mem::replace(&mut self.first_sibling, self.siblings.len());
+        let joined = self.joined_list(from);
+        self.first_sibling = around;
+        joined
+    }
+
+    fn joined_list(&mut self, from: &[TableWithJoins]) -> SqlResult<(Logical, Scope)> {
+        let (mut plan, mut scope) = (None, Scope::default());
+        for item in from {
+            let ((right, right_scope), arguments) =
+                match (self.built_in_call(&item.relation)?, plan.take()) {
+                    (Some(call), Some(left)) if item.joins.is_empty() => {
+                        let (joined, added) = self.after(&call, left, &scope, false)?;
+                        scope.append(added)?;
+                        plan = Some(joined);
+                        continue;
+                    }
+                    (_, left) => {
+                        plan = left;
+                        self.beside(&scope, |binder| binder.table_item(item))?
+                    }
+                };
+            plan = Some(match plan {
+                Some(left) if arguments.is_empty() => cross(left, right),
+                Some(left) => {
+                    let join = Join::new(JoinKind::Inner, left, right, Vec::new());
+                    Logical::Join(Join { arguments, ..join })
+                }
+                None => right,
+            });
+            scope.append(right_scope)?;
+        }
+        Ok((plan.unwrap_or_else(Logical::one_row), scope))
+    }
+
+    /// Binds an item behind tables that it may name, and gives what it takes from their rows.
+    fn beside<T>(
+        &mut self,
+        scope: &Scope,
+        bind: impl FnOnce(&mut Self) -> SqlResult<T>,
+    ) -> SqlResult<(T, Vec<MarkArgument>)> {
+        self.siblings.push(Outer::new(scope));
+        let bound = bind(self);
+        let arguments = self.siblings.pop().map(|sibling| sibling.arguments).unwrap_or_default();
+        Ok((bound?, arguments))
+    }
+
+    /// Binds what may name the tables before it.
+    fn lateral<T>(&mut self, bind: impl FnOnce(&mut Self) -> SqlResult<T>) -> SqlResult<T> {
+        let around = self.outer.len();
+        self.outer.extend(self.siblings.drain(self.first_sibling..));
+        let bound = bind(self);
+        self.siblings.extend(self.outer.drain(around..));
+        bound
+    }
+
+    fn table_item(&mut self, item: &TableWithJoins) -> SqlResult<(Logical, Scope)> {
+        let (mut plan, mut scope) = self.factor(&item.relation)?;
+        for join in &item.joins {
+            (plan, scope) = match self.join_function(plan, scope, join)? {
+                Ok(joined) => joined,
+                Err((plan, scope)) => self.join(plan, scope, join)?,
+            };
+        }
+        Ok((plan, scope))
+    }
+
+    /// A function behind the tables that its arguments may name.
+    fn after(
+        &mut self,
+        call: &TableFunction<'_>,
+        left: Logical,
+        scope: &Scope,
+        keeps_left: bool,
+    ) -> SqlResult<(Logical, Scope)> {
+        self.count_relation()?;
+        if call.name == "generate_series" && !call.with_ordinality && !keeps_left {
+            // A series that depends on no row takes no memory, and is joined as any table.
+            let mut at = At::new(scope, "FROM");
+            let mut bounds = Vec::with_capacity(3);
+            for arg in &call.args {
+                bounds.push(self.expr(arg, &mut at)?);
+            }
+            at.no_marks()?;
+            let bounds = Arguments::without_result(bounds);
+            let is_numeric = |bound: &Expr| bound.ty() == SqlType::Numeric;
+            if !bounds.iter().any(|bound| bound.reads_columns() || is_numeric(bound)) {
+                let (right, scope) = self.series_table(bounds, call)?;
+                return Ok((cross(left, right), scope));
+            }
+        }
+        self.function_in_from(call, left, scope, keeps_left)
+    }
+
+    /// `t CROSS JOIN f(t.a)`, `t JOIN f(t.a) ON …`, `t LEFT JOIN f(t.a) ON true`; the left side back for another join.
+    fn join_function(
+        &mut self,
+        left: Logical,
+        mut scope: Scope,
+        join: &AstJoin,
+    ) -> SqlResult<Result<(Logical, Scope), (Logical, Scope)>> {
+        use JoinOperator as J;
+        let Some(call) = self.built_in_call(&join.relation)? else { return Ok(Err((left, scope))) };
+        let (keeps_left, condition) = match &join.join_operator {
+            J::CrossJoin(JoinConstraint::None) => (false, None),
+            J::Join(JoinConstraint::On(on)) | J::Inner(JoinConstraint::On(on)) => (false, Some(on)),
+            J::Left(JoinConstraint::On(on)) | J::LeftOuter(JoinConstraint::On(on))
+                if is_true(on) =>
+            {
+                (true, None)
+            }
+            _ => return Ok(Err((left, scope))),
+        };
+        let (plan, added) = self.after(&call, left, &scope, keeps_left)?;
+        scope.append(added)?;
+        let Some(condition) = condition else { return Ok(Ok((plan, scope))) };
+        let mut at = At::new(&scope, "JOIN/ON");
+        let mut condition = self.condition(condition, &mut at)?;
+        let plan = match plan {
+            // What the function was joined by just now.
+            Logical::Join(join) if join.on.is_empty() && at.no_marks().is_ok() => {
+                Logical::Join(Join { on: condition.conjuncts(), ..join })
+            }
+            plan => {
+                let input = Box::new(at.settle(plan, [&mut condition]));
+                let kept = Logical::Filter { input, conditions: condition.conjuncts() };
+                // Without the columns of subqueries.
+                let exprs = (0..scope.columns.len()).map(|at| scope_expr(&scope, at)).collect();
+                Logical::Project { input: Box::new(kept), exprs }
+            }
+        };
+        Ok(Ok((plan, scope)))
+    }
+
+    /// The function that an item of FROM is, unless a user has written it.
+    fn built_in_call<'q>(&self, factor: &'q TableFactor) -> SqlResult<Option<TableFunction<'q>>> {
+        if self.sql_function_in_from(factor)?.is_some() { Ok(None) } else { function(factor) }
+    }
+
+    fn count_relation(&mut self) -> SqlResult<()> {
+        self.relations += 1;
+        if self.relations > RELATIONS_MAX {
+            return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
+                .with_hint(format!("A statement joins at most {RELATIONS_MAX} relations.")));
+        }
+        Ok(())
+    }
+
+    fn factor(&mut self, factor: &TableFactor) -> SqlResult<(Logical, Scope)> {
+        if let Some(NamedCall { name, known, args }) = self.sql_function_in_from(factor)? {
+            self.count_relation()?;
+            return self.lateral(|binder| {
+                let arguments = Arguments::of_list(args)?;
+                let scope = Scope::default();
+                let mut at = At::new(&scope, "FROM");
+                let bound = arguments.exprs.iter().map(|arg| binder.expr(arg, &mut at));
+                let bound = bound.collect::<SqlResult<Vec<Expr>>>()?;
+                at.no_marks()?;
+                let bound = Arguments::without_result(bound);
+                let call = binder.sql_call(&name, &known, bound, &arguments.names)?;
+                binder.sql_call_rows(call, alias_of(factor))
+            });
+        }
+        if let Some(call) = function(factor)? {
+            return self.lateral(|binder| {
+                binder.after(&call, Logical::one_row(), &Scope::default(), false)
+            });
+        }
+        self.count_relation()?;
+        if let Some(function) = with_query(factor) {
+            return self.rows_of_query(function, alias_of(factor));
+        }
+        match factor {
+            TableFactor::Table { name, alias, args: None, .. } => {
+                refuse_table_extras(factor)?;
+                self.rename_in_from(name, alias.as_ref())?;
+                let table = self.table_factor(&object_name(name)?, alias.as_ref())?;
+                self.sampled(table, factor)
+            }
+            TableFactor::Derived { lateral: false, subquery, alias, sample: None } => {
+                self.derived(subquery, alias.as_ref())
+            }
+            TableFactor::Derived { lateral: true, subquery, alias, sample: None } => {
+                self.lateral(|binder| binder.derived(subquery, alias.as_ref()))
+            }
+            TableFactor::NestedJoin { table_with_joins, alias: None } => {
+                self.deeper(|binder| binder.table_item(table_with_joins))
+            }
+            TableFactor::NestedJoin { table_with_joins, alias: Some(alias) } => {
+                let (plan, scope) = self.deeper(|binder| binder.table_item(table_with_joins))?;
+                let columns = scope.star.iter().map(|at| {
+                    let ScopeColumn { name, ty, typmod, origin, .. } = scope.columns[*at].clone();
+                    ResultColumn { name, ty, typmod, origin }
+                });
+                let columns = columns.collect();
+                let exprs = scope.star.iter().map(|at| scope_expr(&scope, *at)).collect();
+                let plan = Logical::Project { input: Box::new(plan), exprs };
+                self.aliased(BoundQuery { plan, columns }, "", Some(alias))
+            }
+            _ => Err(SqlError::unsupported("this item of FROM")),
+        }
+    }
+
+    /// A function that gives the rows of a query.
+    fn rows_of_query(
+        &mut self,
+        (name, query): (&str, &str),
+        alias: Option<&TableAlias>,
+    ) -> SqlResult<(Logical, Scope)> {
+        let parsed = parse_once(query)?;
+        let statement = parsed.as_deref().and_then(|parsed| match &parsed.stmt {
+            Stmt::Sql(statement) => Some(&**statement),
+            _ => None,
+        });
+        let Some(ast::Statement::Query(query)) = statement else {
+            return Err(SqlError::internal("a function of the catalog that is no query"));
+        };
+        let (ctes, outer) = (std::mem::take(&mut self.ctes), std::mem::take(&mut self.outer));
+        let edits = self.edits.take();
+        let bound = self.deeper(|binder| binder.query(query));
+        (self.ctes, self.outer, self.edits) = (ctes, outer, edits);
+        self.aliased(bound?, name, alias)
+    }
+
+    /// `TABLESAMPLE`: each row is taken with the same probability, also where whole blocks were asked for.
+    fn sampled(
+        &mut self,
+        (plan, scope): (Logical, Scope),
+        factor: &TableFactor,
+    ) -> SqlResult<(Logical, Scope)> {
+        let TableFactor::Table { sample: Some(sample), .. } = factor else {
+            return Ok((plan, scope));
+        };
+        let (TableSampleKind::BeforeTableAlias(sample) | TableSampleKind::AfterTableAlias(sample)) =
+            sample;
+        let is_known =
+            matches!(sample.name, Some(TableSampleMethod::Bernoulli | TableSampleMethod::System));
+        let Some(quantity) = sample.quantity.as_ref().filter(|_| is_known) else {
+            return Err(SqlError::unsupported(
+                "TABLESAMPLE by another method than BERNOULLI or SYSTEM",
+            ));
+        };
+        if sample.seed.is_some() {
+            return Err(SqlError::unsupported("TABLESAMPLE … REPEATABLE"));
+        }
+        let nothing = Scope::default();
+        let mut at = At::new(&nothing, "TABLESAMPLE");
+        let percent = self.expr(&quantity.value, &mut at)?;
+        at.no_marks()?;
+        let percent = self.exprs.coerce(percent, SqlType::Float8, -1, CastContext::Assignment)?;
+        let percent = percent.fold();
+        let is_out_of_range = |percent: &Datum| match percent {
+            Datum::Float8(percent) => !(0.0..=100.0).contains(percent),
+            _ => false,
+        };
+        if percent.as_constant().is_some_and(is_out_of_range) {
+            let message = "sample percentage must be between 0 and 100";
+            return Err(SqlError::new(SqlState::InvalidTablesampleArgument, message));
+        }
+        let drawn = self.exprs.call("random", Vec::new())?;
+        let hundred = Expr::constant(Datum::Float8(100.0), SqlType::Float8);
+        let drawn = self.exprs.binary("*", drawn, hundred)?;
+        let condition = self.exprs.binary("<", drawn, percent)?;
+        Ok((Logical::Filter { input: Box::new(plan), conditions: vec![condition] }, scope))
+    }
+
+    fn table_factor(
+        &mut self,
+        name: &QualifiedName,
+        alias: Option<&TableAlias>,
+    ) -> SqlResult<(Logical, Scope)> {
+        let cte = self.ctes.iter().rposition(|cte| cte.name == name.name);
+        if let Some(at) = cte.filter(|_| name.schema.is_none()) {
+            let bound = self.use_common_table(at).map_err(|error| self.at(error, name.span))?;
+            return self.aliased(bound, &name.name, alias);
+        }
+        let relation = self.relation(name)?;
+        match self.view_owner {
+            Some(owner) => self.touches.read_for(relation.id(), owner),
+            None => self.touches.read(relation.id()),
+        }
+        if let Relation::Table(table) = &relation {
+            self.touches.reads_sequence |= table.sequence().is_some();
+            if !table.is_populated() {
+                self.touches.unpopulated_view.get_or_insert_with(|| table.name.clone());
+            }
+            if let Some(view) = table.view() {
+                let bound = self.view_query(table, view)?;
+                let (plan, mut scope) = self.aliased(bound, &table.name, alias)?;
+                let of_relation = scope_table(&relation, alias).relation;
+                scope.tables.iter_mut().for_each(|table| table.relation = of_relation);
+                return Ok((plan, scope));
+            }
+        }
+        self.scan(relation, alias)
+    }
+
+    /// A scan of all columns of a relation.
+    pub(super) fn scan(
+        &mut self,
+        relation: Relation,
+        alias: Option<&TableAlias>,
+    ) -> SqlResult<(Logical, Scope)> {
+        let table = scope_table(&relation, alias);
+        let name = table.name.clone();
+        let mut columns = scope_columns(&relation);
+        if let Some(alias) = alias {
+            let visible: Vec<usize> = (0..columns.len()).filter(|at| !columns[*at].shy).collect();
+            if alias.columns.len() > visible.len() {
+                let message = format!(
+                    "table \"{name}\" has {} columns available but {} columns specified",
+                    visible.len(),
+                    alias.columns.len()
+                );
+                return Err(SqlError::new(SqlState::InvalidColumnReference, message));
+            }
+            for (at, new) in visible.into_iter().zip(&alias.columns) {
+                columns[at].name = fold(&new.name);
+            }
+        }
+        let mut scope = Scope::default();
+        scope.add(table, columns)?;
+        let columns = (0..relation.width()).collect();
+        let (conditions, skips_locked) = (Vec::new(), false);
+        let scan = Scan { relation, alias: name, conditions, columns, skips_locked, index: None };
+        Ok((Logical::Scan(scan), scope))
+    }
+
+    fn derived(
+        &mut self,
+        query: &Query,
+        alias: Option<&TableAlias>,
+    ) -> SqlResult<(Logical, Scope)> {
+        let bound = self.deeper(|binder| binder.query(query))?;
+        let Some(alias) = alias else {
+            return Err(SqlError::new(
+                SqlState::SyntaxError,
+                "subquery in FROM must have an alias",
+            )
+            .with_hint("For example, FROM (SELECT ...) [AS] foo."));
+        };
+        let name = fold(&alias.name);
+        self.aliased(bound, &name, Some(alias))
+    }
+
+    pub(super) fn aliased(
+        &mut self,
+        mut bound: BoundQuery,
+        name: &str,
+        alias: Option<&TableAlias>,
+    ) -> SqlResult<(Logical, Scope)> {
+        let name = alias.map_or_else(|| name.to_owned(), |alias| fold(&alias.name));
+        let names: Vec<String> =
+            alias.iter().flat_map(|alias| &alias.columns).map(|c| fold(&c.name)).collect();
+        rename(&mut bound, format_args!("table \"{name}\""), &names)?;
+        let scope = table_scope(&bound, &name);
+        Ok((bound.plan, scope))
+    }
+
+    fn series_table(
+        &mut self,
+        bounds: Vec<Expr>,
+        call: &TableFunction<'_>,
+    ) -> SqlResult<(Logical, Scope)> {
+        let plan = self.series(bounds)?;
+        let Logical::Series(series) = &plan else {
+            return Err(SqlError::internal("a series that is none"));
+        };
+        let column = call.alias.map_or_else(|| call.name.clone(), |alias| fold(&alias.name));
+        let column = ResultColumn { name: column, ty: series.ty, typmod: -1, origin: None };
+        let bound = BoundQuery { plan, columns: vec![column] };
+        self.aliased(bound, &call.name, call.alias)
+    }
+
+    fn series(&mut self, mut bounds: Vec<Expr>) -> SqlResult<Logical> {
+        if !(2..=3).contains(&bounds.len()) {
+            return Err(SqlError::new(
+                SqlState::UndefinedFunction,
+                "function generate_series needs two or three arguments",
+            ));
+        }
+        let is_moment = |bound: &Expr| matches!(bound.ty().info().category, 'D' | 'T');
+        if bounds.iter().any(is_moment) {
+            return self.series_of_moments(bounds);
+        }
+        if bounds.len() == 2 {
+            bounds.push(Expr::constant(basalt_types::Datum::Int4(1), SqlType::Int4));
+        }
+        let ty = if bounds.iter().any(|bound| bound.ty() == SqlType::Int8) {
+            SqlType::Int8
+        } else {
+            SqlType::Int4
+        };
+        for bound in &mut bounds {
+            let known = matches!(
+                bound.ty(),
+                SqlType::Unknown | SqlType::Int2 | SqlType::Int4 | SqlType::Int8
+            );
+            if !known {
+                let what = bound.ty().info().sql_name;
+                return Err(SqlError::unsupported(format_args!("generate_series over {what}")));
+            }
+            let taken = std::mem::replace(bound, Expr::bool(true));
+            *bound = self.exprs.coerce(taken, ty, -1, CastContext::Implicit)?;
+        }
+        let step = bounds.pop().expect("three bounds");
+        let stop = bounds.pop().expect("three bounds");
+        let start = bounds.pop().expect("three bounds");
+        Ok(Logical::Series(Series { start, stop, step, ty }))
+    }
+
+    /// `generate_series(start, stop, step)` over timestamps; the step is an interval.
+    fn series_of_moments(&mut self, bounds: Vec<Expr>) -> SqlResult<Logical> {
+        let types: Vec<SqlType> = bounds.iter().map(Expr::ty).collect();
+        let arguments = |ty| vec![ty, ty, SqlType::Interval];
+        // A date is taken for a timestamp with time zone, the preferred type.
+        let candidates = [SqlType::Timestamp, SqlType::TimestampTz].map(|ty| (ty, arguments(ty)));
+        let ty = match overload::choose(candidates.into(), &types, &types) {
+            overload::Choice::One(ty) => ty,
+            _ => return Err(overload::no_function("generate_series", &types)),
+        };
+        let mut converted = Vec::with_capacity(3);
+        for (bound, ty) in bounds.into_iter().zip(arguments(ty)) {
+            converted.push(self.exprs.coerce(bound, ty, -1, CastContext::Implicit)?);
+        }
+        let [start, stop, step] =
+            converted.try_into().map_err(|_| SqlError::internal("a series has three bounds"))?;
+        Ok(Logical::Series(Series { start, stop, step, ty }))
+    }
+
+    fn join(
+        &mut self,
+        mut left: Logical,
+        left_scope: Scope,
+        join: &AstJoin,
+    ) -> SqlResult<(Logical, Scope)> {
+        let ((mut right, mut right_scope), arguments) =
+            self.beside(&left_scope, |binder| binder.factor(&join.relation))?;
+        use JoinOperator as J;
+        let (kind, flipped, constraint) = match &join.join_operator {
+            J::Join(c) | J::Inner(c) => (JoinKind::Inner, false, c),
+            J::CrossJoin(c @ JoinConstraint::None) => (JoinKind::Inner, false, c),
+            J::Left(c) | J::LeftOuter(c) => (JoinKind::Left, false, c),
+            J::Right(c) | J::RightOuter(c) => (JoinKind::Left, true, c),
+            J::FullOuter(c) => (JoinKind::Full, false, c),
+            _ => return Err(SqlError::unsupported("this kind of join")),
+        };
+        let is_cross = matches!(join.join_operator, J::CrossJoin(_));
+        if *constraint == JoinConstraint::None && !is_cross {
+            let message = "syntax error: a JOIN needs ON or USING";
+            return Err(SqlError::new(SqlState::SyntaxError, message)
+                .with_hint("Write CROSS JOIN for all pairs of rows."));
+        }
+        if flipped || kind == JoinKind::Full {
+            refuse_arguments(&arguments, &left_scope)?;
+        }
+        let left_width = left_scope.columns.len();
+        // How many columns subqueries have put before those of the right side.
+        let mut moved = 0;
+        let mut scope = left_scope;
+        let outer = |scope: &mut Scope| scope.tables.iter_mut().for_each(|t| t.is_outer = true);
+        if kind == JoinKind::Full || (kind == JoinKind::Left && flipped) {
+            outer(&mut scope);
+        }
+        if kind == JoinKind::Full || (kind == JoinKind::Left && !flipped) {
+            outer(&mut right_scope);
+        }
+        let names = match constraint {
+            JoinConstraint::Using(names) => {
+                let mut idents = Vec::new();
+                for name in names {
+                    idents.push(object_name(name)?.name);
+                }
+                idents
+            }
+            JoinConstraint::Natural => shared_names(&scope, &right_scope),
+            _ => Vec::new(),
+        };
+        let pairs = using_pairs(&scope, &right_scope, &names)?;
+        scope.append(right_scope)?;
+        let mut on = Vec::new();
+        for (l, r) in &pairs {
+            let (left, right) = (scope_expr(&scope, *l), scope_expr(&scope, left_width + *r));
+            on.push(self.exprs.binary("=", left, right)?);
+        }
+        if !pairs.is_empty() && kind == JoinKind::Full {
+            let join = Logical::Join(Join::new(kind, left, right, on));
+            return self.merge_full(join, scope, left_width, &pairs);
+        }
+        merge(&mut scope, left_width, &pairs, (flipped, kind == JoinKind::Inner));
+        if let JoinConstraint::On(condition) = constraint {
+            let mut at = At::new(&scope, "JOIN/ON");
+            let mut condition = self.condition(condition, &mut at)?;
+            if kind == JoinKind::Inner && at.no_marks().is_err() {
+                // Of all pairs, those for which it holds.
+                let join = Join { arguments, ..Join::new(kind, left, right, on) };
+                let input = Box::new(at.settle(Logical::Join(join), [&mut condition]));
+                let kept = Logical::Filter { input, conditions: condition.conjuncts() };
+                let columns = (0..scope.columns.len()).map(|at| scope_expr(&scope, at)).collect();
+                return Ok((Logical::Project { input: Box::new(kept), exprs: columns }, scope));
+            }
+            if at.no_marks().is_err() {
+                ((left, right), moved) = at.settle_sides(left, right, &mut condition)?;
+            }
+            on = condition.conjuncts();
+        }
+        let mut columns: Vec<Expr> =
+            (0..scope.columns.len()).map(|at| scope_expr(&scope, at)).collect();
+        for column in &mut columns {
+            if let Expr::Column { index, .. } = column
+                && *index >= left_width
+            {
+                *index += moved;
+            }
+        }
+        let is_wider = left.width() + right.width() > columns.len();
+        let plan = match flipped {
+            true => flip(left, right, on, columns),
+            false => {
+                let join = Logical::Join(Join { arguments, ..Join::new(kind, left, right, on) });
+                match is_wider {
+                    true => Logical::Project { input: Box::new(join), exprs: columns },
+                    false => join,
+                }
+            }
+        };
+        self.convert_merged(plan, scope, left_width, &pairs)
+    }
+
+    /// Gives merged columns the type that both sides have in common, where the side that stays has another one.
+    fn convert_merged(
+        &mut self,
+        plan: Logical,
+        mut scope: Scope,
+        left_width: usize,
+        pairs: &[(usize, usize)],
+    ) -> SqlResult<(Logical, Scope)> {
+        let width = scope.columns.len();
+        let mut exprs: Vec<Expr> = (0..width).map(|at| scope_expr(&scope, at)).collect();
+        // Merged columns are the first ones of `*`.
+        for (at, (left, right)) in pairs.iter().enumerate() {
+            let types = [scope.columns[*left].ty, scope.columns[left_width + right].ty];
+            let (stays, common) = (scope.star[at], overload::common_type("JOIN/USING", &types)?);
+            if scope.columns[stays].ty == common {
+                continue;
+            }
+            let value = exprs[stays].clone();
+            exprs.push(self.exprs.coerce(value, common, -1, CastContext::Implicit)?);
+            scope.star[at] = scope.columns.len();
+            let name = scope.columns[stays].name.clone();
+            scope.columns[stays].shy = true;
+            let (typmod, origin, shy) = (-1, None, false);
+            scope.columns.push(ScopeColumn { name, ty: common, typmod, origin, shy });
+        }
+        if exprs.len() == width {
+            return Ok((plan, scope));
+        }
+        Ok((Logical::Project { input: Box::new(plan), exprs }, scope))
+    }
+
+    /// The merged columns of a full join: either side's may be NULL, so they are columns of their own.
+    fn merge_full(
+        &mut self,
+        join: Logical,
+        mut scope: Scope,
+        left_width: usize,
+        pairs: &[(usize, usize)],
+    ) -> SqlResult<(Logical, Scope)> {
+        let mut exprs: Vec<Expr> =
+            (0..scope.columns.len()).map(|at| scope_expr(&scope, at)).collect();
+        let mut merged = Vec::with_capacity(pairs.len());
+        for (left, right) in pairs {
+            let (left, right) = (*left, left_width + *right);
+            let name = scope.columns[left].name.clone();
+            let value = self.exprs.coalesce(vec![exprs[left].clone(), exprs[right].clone()])?;
+            let (ty, typmod) = (value.ty(), value.typmod());
+            for side in [left, right] {
+                scope.columns[side].shy = true;
+                scope.star.retain(|at| *at != side);
+            }
+            merged.push(scope.columns.len());
+            scope.columns.push(ScopeColumn { name, ty, typmod, origin: None, shy: false });
+            exprs.push(value);
+        }
+        scope.star.splice(0..0, merged);
+        Ok((Logical::Project { input: Box::new(join), exprs }, scope))
+    }
+}
+
+/// Errors: 42P10 where the right side of a join names the left one, whose rows are not there for each of it.
+fn refuse_arguments(arguments: &[MarkArgument], left: &Scope) -> SqlResult<()> {
+    let Some(column) = arguments.iter().find_map(|argument| argument.value.columns().next()) else {
+        return Ok(());
+    };
+    let table = left.table_at(column).map_or("?", |table| &table.name);
+    let message = format!("invalid reference to FROM-clause entry for table \"{table}\"");
+    let why = "The combining JOIN type must be INNER or LEFT for a LATERAL reference.";
+    Err(SqlError::new(SqlState::InvalidColumnReference, message).with_detail(why))
+}
+
+/// Functions of the catalog with the queries whose rows they give.
+#[rustfmt::skip]
+const QUERIES: &[(&str, &str)] = &[
+    ("pg_show_all_settings", "SELECT * FROM pg_catalog.pg_settings"),
+    ("pg_timezone_names", "SELECT * FROM pg_catalog.pg_timezone_names"),
+    ("pg_timezone_abbrevs", "SELECT * FROM pg_catalog.pg_timezone_abbrevs"),
+    ("pg_get_keywords", include_str!("keywords.sql")),
+];
+
+/// The function of an item of FROM, if it gives the rows of a query.
+fn with_query(factor: &TableFactor) -> Option<(&'static str, &'static str)> {
+    let TableFactor::Table { name, args: Some(args), with_ordinality: false, .. } = factor else {
+        return None;
+    };
+    let name = object_name(name).ok().filter(|_| args.args.is_empty())?.name;
+    QUERIES.iter().find(|(known, _)| *known == name).copied()
+}
+
+/// The function that an item of FROM is, if it is one.
+fn function(factor: &TableFactor) -> SqlResult<Option<TableFunction<'_>>> {
+    let (name, args, alias, with_ordinality) = match factor {
+        _ if with_query(factor).is_some() => return Ok(None),
+        TableFactor::Table { name, alias, args: Some(args), with_ordinality, .. } => {
+            (name, args.args.as_slice(), alias, *with_ordinality)
+        }
+        TableFactor::Function { name, args, alias, with_ordinality, .. } => {
+            (name, args.as_slice(), alias, *with_ordinality)
+        }
+        TableFactor::UNNEST { alias, array_exprs, with_ordinality, with_offset: false, .. } => {
+            return Ok(Some(TableFunction {
+                name: "unnest".to_owned(),
+                args: array_exprs.iter().collect(),
+                with_ordinality: *with_ordinality,
+                alias: alias.as_ref(),
+            }));
+        }
+        _ => return Ok(None),
+    };
+    let (name, args) = (object_name(name)?.name, plain_arguments(args)?);
+    Ok(Some(TableFunction { name, args, with_ordinality, alias: alias.as_ref() }))
+}
+
+fn alias_of(factor: &TableFactor) -> Option<&TableAlias> {
+    match factor {
+        TableFactor::Table { alias, .. } | TableFactor::Function { alias, .. } => alias.as_ref(),
+        _ => None,
+    }
+}
+
+fn is_true(expr: &ast::Expr) -> bool {
+    matches!(expr, ast::Expr::Value(value) if value.value == ast::Value::Boolean(true))
+}
+
+/// A right join: the left join of the exchanged sides, with `columns` of theirs put back in order.
+fn flip(left: Logical, right: Logical, mut on: Vec<Expr>, mut columns: Vec<Expr>) -> Logical {
+    let (left_width, right_width) = (left.width(), right.width());
+    for expr in on.iter_mut().chain(&mut columns) {
+        expr.rewrite(&mut |e| {
+            if let Expr::Column { index, .. } = e {
+                *index =
+                    if *index < left_width { *index + right_width } else { *index - left_width };
+            }
+        });
+    }
+    let join = Join::new(JoinKind::Left, right, left, on);
+    Logical::Project { input: Box::new(Logical::Join(join)), exprs: columns }
+}
+
+fn cross(left: Logical, right: Logical) -> Logical {
+    if left.is_one_row() {
+        return right;
+    }
+    Logical::Join(Join::new(JoinKind::Inner, left, right, Vec::new()))
+}
+
+pub(super) fn scope_expr(scope: &Scope, index: usize) -> Expr {
+    let column = &scope.columns[index];
+    Expr::Column { index, ty: column.ty, typmod: column.typmod }
+}
+
+fn shared_names(left: &Scope, right: &Scope) -> Vec<String> {
+    let names = left.star.iter().map(|at| left.columns[*at].name.clone());
+    names.filter(|name| right.star.iter().any(|at| right.columns[*at].name == *name)).collect()
+}
+
+/// Positions of the merged columns in the left and in the right scope.
+fn using_pairs(left: &Scope, right: &Scope, names: &[String]) -> SqlResult<Vec<(usize, usize)>> {
+    let find = |scope: &Scope, side: &str, name: &str| match scope.column(name) {
+        Found::Column(index) => Ok(index),
+        Found::Nothing => Err(SqlError::new(
+            SqlState::UndefinedColumn,
+            format!("column \"{name}\" specified in USING clause does not exist in {side} table"),
+        )),
+        Found::Ambiguous => Err(ambiguous(&Ident::new(name)).0),
+    };
+    names.iter().map(|name| Ok((find(left, "left", name)?, find(right, "right", name)?))).collect()
+}
+
+/// Hides one of each pair of merged columns and puts the other first in `*`. The one that stays is
+/// of the side that a left or right join keeps, or of the type that both have in common.
+fn merge(
+    scope: &mut Scope,
+    left_width: usize,
+    pairs: &[(usize, usize)],
+    (right_stays, is_inner): (bool, bool),
+) {
+    let mut first = Vec::with_capacity(pairs.len());
+    for (left, right) in pairs {
+        let right = left_width + right;
+        let types = [scope.columns[*left].ty, scope.columns[right].ty];
+        let is_wider = || {
+            types[0] != types[1]
+                && overload::common_type("JOIN/USING", &types).is_ok_and(|ty| ty == types[1])
+        };
+        let (stays, hides) =
+            if right_stays || is_inner && is_wider() { (right, *left) } else { (*left, right) };
+        scope.columns[hides].shy = true;
+        scope.star.retain(|at| *at != hides && *at != stays);
+        first.push(stays);
+    }
+    scope.star.splice(0..0, first);
+}
+
+fn scope_table(relation: &Relation, alias: Option<&TableAlias>) -> ScopeTable {
+    let schema = match relation {
+        Relation::Table(table) => &table.schema,
+        Relation::Virtual(table) => &table.schema,
+    };
+    let key = match relation {
+        Relation::Table(table) => table.primary_key.iter().map(|c| usize::from(*c)).collect(),
+        Relation::Virtual(_) => Vec::new(),
+    };
+    let name = alias.map_or_else(|| relation.name().to_owned(), |alias| fold(&alias.name));
+    let schema = alias.is_none().then(|| schema.clone());
+    // An alias may have other names for the columns.
+    let relation = alias.is_none_or(|alias| alias.columns.is_empty()).then_some(relation.id());
+    let (first, count) = (0, 0);
+    ScopeTable { name, schema, first, count, relation, key, ..ScopeTable::default() }
+}
+
+/// The columns of a relation, as a scope has them.
+pub(super) fn scope_columns(relation: &Relation) -> Vec<ScopeColumn> {
+    (0..relation.width())
+        .filter_map(|index| {
+            let (name, ty, typmod) = relation.column(index)?;
+            let shy = match relation {
+                Relation::Table(table) => table.columns[index].hidden,
+                Relation::Virtual(_) => false,
+            };
+            let number = i16::try_from(index + 1).unwrap_or(i16::MAX);
+            let origin = Some((relation.id(), number));
+            Some(ScopeColumn { name: name.to_owned(), ty, typmod, origin, shy })
+        })
+        .collect()
+}
+
+fn refuse_table_extras(factor: &TableFactor) -> SqlResult<()> {
+    let TableFactor::Table {
+        with_hints,
+        version,
+        with_ordinality,
+        partitions,
+        index_hints,
+        json_path,
+        ..
+    } = factor
+    else {
+        return Ok(());
+    };
+    let extra = !with_hints.is_empty()
+        || version.is_some()
+        || *with_ordinality
+        || !partitions.is_empty()
+        || !index_hints.is_empty()
+        || json_path.is_some();
+    if extra { Err(SqlError::unsupported("this clause of a table in FROM")) } else { Ok(()) }
+}

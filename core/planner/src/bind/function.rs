@@ -1,0 +1,504 @@
+//! Calls: functions, aggregates, and the syntax that stands for a call.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
+use basalt_expr::window::is_window_function;
+use basalt_expr::{CastContext, Expr, enums, function};
+use basalt_parser::names::QualifiedName;
+use basalt_parser::object_name;
+use basalt_plan::logical::{AggregateCall, SortKey};
+use basalt_types::{Datum, SqlType};
+use sqlparser::ast::{
+    self, CeilFloorKind, DateTimeField, FunctionArguments, Spanned, TrimWhereField,
+};
+use sqlparser::tokenizer::Span;
+
+use super::arguments::Arguments;
+use super::expr::row_parts;
+use super::subquery::PendingMark;
+use super::{
+    AGGREGATE_COLUMN, At, Binder, CATALOG_SCHEMA, GROUPING_COLUMN, MARK_COLUMN, set_returning,
+    types,
+};
+
+/// Functions whose VARIADIC form, over an array of texts, is an operator.
+const OVER_ARRAYS: &[(&str, SqlType, &str)] = &[
+    ("json_extract_path", SqlType::Json, "#>"),
+    ("jsonb_extract_path", SqlType::Jsonb, "#>"),
+    ("json_extract_path_text", SqlType::Json, "#>>"),
+    ("jsonb_extract_path_text", SqlType::Jsonb, "#>>"),
+    ("jsonb_delete", SqlType::Jsonb, "-"),
+];
+
+/// Whether there are functions of this name without a user making one.
+pub(super) fn is_built_in(name: &str) -> bool {
+    const SPELLED: [&str; 4] = ["coalesce", "greatest", "least", "nullif"];
+    SPELLED.contains(&name)
+        || function::named(name).next().is_some()
+        || set_returning::returns_set(name)
+}
+
+impl Binder<'_> {
+    pub(super) fn function(&mut self, call: &ast::Function, at: &mut At<'_>) -> SqlResult<Expr> {
+        let name = object_name(&call.name)?;
+        self.call(call, &name, at).map_err(|error| self.at(error, name.span))
+    }
+
+    fn call(
+        &mut self,
+        call: &ast::Function,
+        name: &QualifiedName,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        if call.null_treatment.is_some() {
+            return Err(SqlError::unsupported("a treatment of NULLs"));
+        }
+        if let (FunctionArguments::Subquery(query), "array") = (&call.args, name.name.as_str()) {
+            return self.array_of_rows(query, at);
+        }
+        if let Some(over) = &call.over {
+            return self.window_call(call, name, over, at);
+        }
+        if is_window_function(&name.name) {
+            if !call.within_group.is_empty() {
+                return Err(SqlError::unsupported(format_args!("{} WITHIN GROUP", name.name)));
+            }
+            let message = format!("window function {} requires an OVER clause", name.name);
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        let arguments = Arguments::of(&call.args)?;
+        if is_aggregate(&name.name) {
+            return self.aggregate(call, name, &arguments, at);
+        }
+        if name.name == "grouping" && at.aggregates.is_some() {
+            return self.grouping(&arguments, at);
+        }
+        if arguments.star || arguments.distinct || call.filter.is_some() {
+            let what = if arguments.star {
+                format!(
+                    "{}(*) specified, but {} is not an aggregate function",
+                    name.name, name.name
+                )
+            } else {
+                format!(
+                    "DISTINCT or FILTER specified, but {} is not an aggregate function",
+                    name.name
+                )
+            };
+            return Err(SqlError::new(SqlState::WrongObjectType, what));
+        }
+        let mut args = Vec::with_capacity(arguments.exprs.len());
+        let first_mark = at.marks.len();
+        let first = arguments.exprs.first().map(|arg| arg.span());
+        for arg in &arguments.exprs {
+            let marks = at.marks.len();
+            args.push(match name.name == "coalesce" && !args.is_empty() {
+                true => self.branch(arg, at)?,
+                false => self.argument(&name.name, arg, at)?,
+            });
+            if let ("coalesce", [before @ .., _]) = (&name.name[..], &args[..]) {
+                let is_null =
+                    |arg: &Expr| Expr::IsNull { input: Box::new(arg.clone()), negated: false };
+                at.guard_marks(marks, || Expr::and(before.iter().map(is_null)));
+            }
+        }
+        let args = Arguments::without_result(args);
+        if name.name == "row" && name.schema.is_none() {
+            super::record::fields_of(call)?;
+            return self.exprs.record(args);
+        }
+        let known = self.sql_functions(name);
+        let is_other = name.schema.as_deref().is_some_and(|schema| schema != CATALOG_SCHEMA);
+        if !known.is_empty() && (is_other || !is_built_in(&name.name)) {
+            let call = self.sql_call(name, &known, args, &arguments.names)?;
+            return self.sql_call_value(call, at);
+        }
+        let mut args = arguments.in_order(&name.name, args)?;
+        let over_array = OVER_ARRAYS.iter().find(|(function, ..)| *function == name.name);
+        if let (true, Some((_, ty, operator)), [_, _]) = (arguments.variadic, over_array, &args[..])
+        {
+            let mut converted = Vec::with_capacity(2);
+            for (arg, ty) in args.into_iter().zip([*ty, SqlType::TextArray]) {
+                converted.push(self.exprs.coerce(arg, ty, -1, CastContext::Implicit)?);
+            }
+            let array = converted.pop().expect("there are two");
+            return self.exprs.binary(operator, converted.remove(0), array);
+        }
+        if arguments.variadic {
+            let mut one = args.clone();
+            match Arguments::spread(args)? {
+                Some(spread) => args = spread,
+                None => {
+                    // With any element it has the same type.
+                    one.pop();
+                    one.push(Expr::null(SqlType::Text));
+                    return Ok(Expr::null(self.named_call(&name.name, one)?.ty()));
+                }
+            }
+        }
+        if let Err(error) = self.sequence_arguments(&name.name, &mut args) {
+            return Err(match first {
+                Some(span) => self.at(error, span),
+                None => error,
+            });
+        }
+        if set_returning::returns_set(&name.name) {
+            at.marks_are_of_call(first_mark);
+            return self.set_in_list(&name.name, args, at);
+        }
+        if known.is_empty() {
+            return self.named_call(&name.name, args);
+        }
+        match self.named_call(&name.name, args.clone()) {
+            Err(error) if error.state == SqlState::UndefinedFunction => {
+                let call = self.sql_call(name, &known, args, &[])?;
+                self.sql_call_value(call, at)
+            }
+            called => called,
+        }
+    }
+
+    /// `GROUPING(a, b)`: which of its arguments the group's set is without.
+    fn grouping(&mut self, arguments: &Arguments<'_>, at: &mut At<'_>) -> SqlResult<Expr> {
+        if arguments.exprs.len() > 31 {
+            let message = "GROUPING must have fewer than 32 arguments";
+            return Err(SqlError::new(SqlState::TooManyArguments, message));
+        }
+        let args = arguments.exprs.iter().map(|arg| self.expr(arg, at));
+        let args = args.collect::<SqlResult<Vec<Expr>>>()?;
+        at.groupings.push(args);
+        Ok(Expr::column(GROUPING_COLUMN + at.groupings.len() - 1, SqlType::Int4))
+    }
+
+    fn named_call(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<Expr> {
+        match (name, args.len()) {
+            ("coalesce", 1..) => self.exprs.coalesce(args),
+            ("greatest", 1..) => self.exprs.greatest(args),
+            ("least", 1..) => self.exprs.least(args),
+            ("nullif", 2) => {
+                let right = args.remove(1);
+                self.exprs.null_if(args.remove(0), right)
+            }
+            ("current_timestamp", 0) => self.exprs.call("now", args),
+            ("current_timestamp" | "current_time" | "localtimestamp" | "localtime", 1) => {
+                self.rounded_now(name, &args[0])
+            }
+            _ => self.exprs.call(name, args),
+        }
+    }
+
+    fn aggregate(
+        &mut self,
+        call: &ast::Function,
+        name: &QualifiedName,
+        arguments: &Arguments<'_>,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let grouping = |message: String| SqlError::new(SqlState::GroupingError, message);
+        if at.in_aggregate {
+            return Err(grouping("aggregate function calls cannot be nested".into()));
+        }
+        at.in_aggregate = true;
+        let (around, marks) = (std::mem::replace(&mut self.outermost, usize::MAX), at.marks.len());
+        let mut bound = self.aggregate_call(call, name, arguments, at);
+        at.in_aggregate = false;
+        at.marks_are_of_call(marks);
+        // It belongs to the innermost query that its arguments, and subqueries in them, name a column of.
+        let names_outer = self.outermost < self.outer.len();
+        self.outermost = self.outermost.min(around);
+        let of_marks = at.marks[marks..].iter_mut().flat_map(PendingMark::exprs_mut);
+        let of_call = bound.iter_mut().flat_map(|(call, _)| call.exprs_mut());
+        let names_own =
+            of_call.chain(of_marks).any(|expr| expr.columns().any(|at| at < MARK_COLUMN));
+        if names_outer && !names_own {
+            return Err(SqlError::unsupported("an aggregate of an outer query's columns"));
+        }
+        if at.aggregates.is_none() {
+            let message = format!("aggregate functions are not allowed in {}", at.clause);
+            return Err(grouping(message));
+        }
+        let (bound, of_enum) = bound?;
+        let ty = bound.aggregate.result;
+        let calls = at.aggregates.get_or_insert_default();
+        let index = match calls.iter().position(|known| is_same_call(known, &bound)) {
+            Some(index) => index,
+            None => {
+                calls.push(bound);
+                calls.len() - 1
+            }
+        };
+        let value = Expr::column(AGGREGATE_COLUMN + index, ty);
+        Ok(match of_enum {
+            Some(ty) => enums::from_places(value, ty),
+            None => value,
+        })
+    }
+
+    /// The second part is the type of its value if that is an enum, of which the aggregate sees the places.
+    pub(super) fn aggregate_call(
+        &mut self,
+        call: &ast::Function,
+        name: &QualifiedName,
+        arguments: &Arguments<'_>,
+        at: &mut At<'_>,
+    ) -> SqlResult<(AggregateCall, Option<SqlType>)> {
+        if let ("count", true, [arg]) = (&*name.name, arguments.distinct, &arguments.exprs[..])
+            && let Some(fields) = self.constructed(arg, at)?
+        {
+            return self.count_distinct_rows(call, fields, at);
+        }
+        let mut args = Vec::with_capacity(arguments.exprs.len());
+        for arg in &arguments.exprs {
+            args.push(self.argument(&name.name, arg, at)?);
+        }
+        for key in &call.within_group {
+            args.push(self.expr(&key.expr, at)?);
+        }
+        if args.is_empty() && !arguments.star {
+            let message =
+                format!("{}(*) must be used to call a parameterless aggregate function", name.name);
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        let written = args.clone();
+        let of_enum = enums::aggregated(&name.name, &mut args);
+        let types: Vec<_> = args.iter().map(Expr::ty).collect();
+        let aggregate = resolve_aggregate(&name.name, &types)?;
+        if aggregate.is_ordered_set() != (call.within_group.len() == 1) {
+            let name = &name.name;
+            let message = if aggregate.is_ordered_set() {
+                format!("WITHIN GROUP is required for ordered-set aggregate {name}")
+            } else {
+                format!("{name} is not an ordered-set aggregate, so it cannot have WITHIN GROUP")
+            };
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        for (arg, ty) in args.iter_mut().zip(aggregate.args) {
+            // `Unknown` in the table stands for any type.
+            let ty = match *ty {
+                SqlType::Unknown if arg.ty() == SqlType::Unknown => SqlType::Text,
+                SqlType::Unknown => arg.ty(),
+                declared => declared,
+            };
+            let taken = std::mem::replace(arg, Expr::bool(true));
+            *arg = self.exprs.coerce(taken, ty, -1, CastContext::Implicit)?;
+        }
+        args = self.exprs.json_aggregated(aggregate, args, arguments.distinct)?;
+        let filter = self.aggregate_filter(call, at)?;
+        let order = match (call.within_group.as_slice(), args.last()) {
+            ([key], Some(sorted)) => vec![super::select::sort_key(sorted.clone(), key)?],
+            _ => self.aggregate_order(arguments, (&written, &args), at)?,
+        };
+        let distinct = arguments.distinct;
+        Ok((AggregateCall { aggregate, args, distinct, filter, order }, of_enum))
+    }
+
+    fn aggregate_filter(
+        &mut self,
+        call: &ast::Function,
+        at: &mut At<'_>,
+    ) -> SqlResult<Option<Expr>> {
+        let Some(filter) = &call.filter else { return Ok(None) };
+        let filter = self.expr(filter, at)?;
+        self.exprs.condition("FILTER", filter).map(Some)
+    }
+
+    /// `count(DISTINCT (a, b))`: none of the rows is NULL, and all fields together tell them apart.
+    fn count_distinct_rows(
+        &mut self,
+        call: &ast::Function,
+        fields: Vec<Expr>,
+        at: &mut At<'_>,
+    ) -> SqlResult<(AggregateCall, Option<SqlType>)> {
+        let aggregate = resolve_aggregate("count", &[SqlType::Bool])?;
+        let mut args = vec![Expr::bool(true)];
+        for mut field in fields {
+            self.sortable(&mut field)?;
+            args.push(field);
+        }
+        let filter = self.aggregate_filter(call, at)?;
+        Ok((AggregateCall { aggregate, args, distinct: true, filter, order: Vec::new() }, None))
+    }
+
+    fn aggregate_order(
+        &mut self,
+        arguments: &Arguments<'_>,
+        (written, args): (&[Expr], &[Expr]),
+        at: &mut At<'_>,
+    ) -> SqlResult<Vec<SortKey>> {
+        let mut keys = Vec::with_capacity(arguments.order.len());
+        for key in arguments.order {
+            let parts = row_parts(&key.expr).unwrap_or(std::slice::from_ref(&key.expr));
+            for part in parts {
+                let mut expr = self.expr(part, at)?;
+                if arguments.distinct {
+                    // The argument may have been converted to what the aggregate takes.
+                    let place = written.iter().position(|arg| *arg == expr);
+                    expr = place.and_then(|place| args.get(place)).cloned().ok_or_else(|| {
+                        let message = "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list";
+                        SqlError::new(SqlState::InvalidColumnReference, message)
+                    })?;
+                }
+                keys.push(super::select::sort_key(expr, key)?);
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Syntax of its own that stands for a function.
+    pub(super) fn special_function(
+        &mut self,
+        expr: &ast::Expr,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        use ast::Expr as E;
+        match expr {
+            E::Extract { field, expr, .. } => {
+                let args = vec![Expr::literal(&field_name(field)?), self.expr(expr, at)?];
+                self.exprs.call("extract", args)
+            }
+            E::Ceil { expr, field } => self.rounding("ceil", expr, field, at),
+            E::Floor { expr, field } => self.rounding("floor", expr, field, at),
+            E::Position { expr, r#in } => {
+                let (needle, hay) = (self.expr(expr, at)?, self.expr(r#in, at)?);
+                self.exprs.call("position", vec![hay, needle])
+            }
+            E::Substring { expr, substring_from, substring_for, shorthand, .. } => {
+                let name = if *shorthand { "substr" } else { "substring" };
+                let parts = (substring_from.as_deref(), substring_for.as_deref());
+                self.substring(name, expr, parts, at)
+            }
+            E::Trim { trim_where, trim_what, expr, trim_characters } => {
+                let what = trim_what.as_deref();
+                let what = what.or(trim_characters.as_ref().and_then(|list| list.first()));
+                self.trim(*trim_where, what, expr, at)
+            }
+            E::AtTimeZone { timestamp, time_zone } => {
+                let (timestamp, zone) = (self.expr(timestamp, at)?, self.expr(time_zone, at)?);
+                self.exprs.call("timezone", vec![zone, timestamp])
+            }
+            E::Interval(interval) => self.interval(interval, at),
+            E::SimilarTo { negated, expr, pattern, escape_char } => {
+                let input = self.expr(expr, at)?;
+                let mut args = vec![self.expr(pattern, at)?];
+                if let Some(escape) = escape_char {
+                    args.push(self.expr(escape, at)?);
+                }
+                let pattern = self.exprs.call("similar_to_escape", args)?;
+                self.exprs.binary(if *negated { "!~" } else { "~" }, input, pattern)
+            }
+            E::Overlay { expr, overlay_what, overlay_from, overlay_for } => {
+                let parts = [expr, overlay_what, overlay_from].into_iter().chain(overlay_for);
+                let args =
+                    parts.map(|part| self.expr(part, at)).collect::<SqlResult<Vec<Expr>>>()?;
+                self.exprs.call("overlay", args)
+            }
+            E::Tuple(parts) => {
+                let fields = self.exprs(parts, at)?;
+                self.exprs.record(fields)
+            }
+            E::Wildcard(_) | E::QualifiedWildcard(..) => {
+                Err(SqlError::new(SqlState::SyntaxError, "syntax error at or near \"*\""))
+            }
+            other => Err(SqlError::unsupported(format_args!("the expression {other}"))),
+        }
+    }
+
+    /// `CURRENT_TIMESTAMP(p)` and its like.
+    fn rounded_now(&mut self, name: &str, precision: &Expr) -> SqlResult<Expr> {
+        let digits = match precision.as_constant() {
+            Some(Datum::Int4(digits)) if *digits >= 0 => *digits,
+            _ => return Err(SqlError::new(SqlState::SyntaxError, "a precision is a number")),
+        };
+        let name = if name == "current_timestamp" { "now" } else { name };
+        let now = self.exprs.call(name, Vec::new())?;
+        let ty = now.ty();
+        self.exprs.coerce(now, ty, digits.min(6), CastContext::Explicit)
+    }
+
+    /// `INTERVAL '1-2' YEAR TO MONTH`.
+    fn interval(&mut self, interval: &ast::Interval, at: &mut At<'_>) -> SqlResult<Expr> {
+        let name = |field: &Option<DateTimeField>| field.as_ref().map(field_name).transpose();
+        let (first, last) = (name(&interval.leading_field)?, name(&interval.last_field)?);
+        let fields = match (first, last) {
+            (Some(first), Some(last)) => Some(format!("{first} to {last}")),
+            (first, _) => first,
+        };
+        let precision = interval.fractional_seconds_precision.or(interval.leading_precision);
+        let (ty, typmod) = types::interval(fields.as_deref(), precision)?;
+        let text = self.expr(&interval.value, at)?;
+        if !matches!(text, Expr::Constant { ty: SqlType::Unknown, .. }) {
+            return Err(SqlError::new(SqlState::SyntaxError, "INTERVAL needs a string"));
+        }
+        self.exprs.coerce(text, ty, typmod, CastContext::Explicit)
+    }
+
+    fn rounding(
+        &mut self,
+        name: &str,
+        expr: &ast::Expr,
+        field: &CeilFloorKind,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        if !matches!(field, CeilFloorKind::DateTimeField(DateTimeField::NoDateTime)) {
+            return Err(SqlError::unsupported(format_args!("{name} to a field")));
+        }
+        let arg = self.expr(expr, at)?;
+        self.exprs.call(name, vec![arg])
+    }
+
+    fn substring(
+        &mut self,
+        name: &str,
+        expr: &ast::Expr,
+        (from, count): (Option<&ast::Expr>, Option<&ast::Expr>),
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let mut args = vec![self.expr(expr, at)?];
+        args.push(match from {
+            Some(from) => self.expr(from, at)?,
+            None => self.number("1", Span::empty())?,
+        });
+        if let Some(count) = count {
+            args.push(self.expr(count, at)?);
+        }
+        self.exprs.call(name, args)
+    }
+
+    fn trim(
+        &mut self,
+        side: Option<TrimWhereField>,
+        what: Option<&ast::Expr>,
+        expr: &ast::Expr,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let name = match side {
+            None | Some(TrimWhereField::Both) => "btrim",
+            Some(TrimWhereField::Leading) => "ltrim",
+            Some(TrimWhereField::Trailing) => "rtrim",
+        };
+        let mut args = vec![self.expr(expr, at)?];
+        if let Some(what) = what {
+            args.push(self.expr(what, at)?);
+        }
+        self.exprs.call(name, args)
+    }
+}
+
+/// The argument of `EXTRACT`, in lower case.
+fn field_name(field: &DateTimeField) -> SqlResult<String> {
+    match field {
+        DateTimeField::Week(Some(_)) => Err(SqlError::unsupported("EXTRACT of such a week")),
+        DateTimeField::Custom(ident) => Ok(ident.value.to_lowercase()),
+        field => Ok(field.to_string().to_lowercase()),
+    }
+}
+
+/// Whether one call gives the value of both, to the last digit: 1.0 and 1.00 are equal and shown otherwise.
+fn is_same_call(a: &AggregateCall, b: &AggregateCall) -> bool {
+    let exprs = |call: &AggregateCall| {
+        let order = call.order.iter().map(|key| key.expr.clone());
+        call.args.iter().chain(&call.filter).cloned().chain(order).collect::<Vec<Expr>>()
+    };
+    let bytes = |call: &AggregateCall| exprs(call).iter().map(Expr::to_bytes).collect::<Vec<_>>();
+    a == b && !exprs(a).iter().any(Expr::is_volatile) && bytes(a) == bytes(b)
+}

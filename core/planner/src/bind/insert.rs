@@ -1,0 +1,435 @@
+//! INSERT.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::Expr;
+use basalt_parser::conflict_target::{self, Inference};
+use basalt_parser::overriding::{self, Overriding};
+use basalt_parser::{fold, object_name};
+use basalt_plan::catalog::Relation;
+use basalt_plan::{Arbiter, Check, Logical, access_path};
+use basalt_types::schema::{ColumnDef, ColumnIndex, TableRef};
+use sqlparser::ast::{
+    self, ConflictTarget, Insert, OnConflictAction, OnInsert, Query, SetExpr, TableObject,
+};
+
+use super::alter::draft_of;
+use super::create_table::unwrapped;
+use super::dml::is_default;
+use super::foreign_key::Change;
+use super::from::scope_columns;
+use super::scope::{Scope, ScopeTable};
+use super::sequence::check_not_identity;
+use super::statement::{BoundChange, BoundConflict, BoundInsert};
+use super::updatable_view::Target;
+use super::update::generated_columns;
+use super::values::{ValuesRow, values_plan};
+use super::{At, Binder};
+
+impl Binder<'_> {
+    pub(super) fn insert(&mut self, insert: &Insert) -> SqlResult<BoundInsert> {
+        refuse_extras(insert)?;
+        let TableObject::TableName(name) = &insert.table else {
+            return Err(SqlError::unsupported("INSERT into anything but a table"));
+        };
+        let target = self.changed(name, "insert into")?;
+        let (table, seen) = (target.table.clone(), target.seen.clone());
+        let alias = match &insert.table_alias {
+            Some(alias) => fold(&alias.alias),
+            None => seen.name.clone(),
+        };
+        let targets = self.insert_targets(&target, &insert.columns)?;
+        let targets = Targets { overriding: overriding::of(insert), ..targets };
+        let source = self.insert_source(&table, &targets, insert)?;
+        let on_conflict = self.on_conflict(&seen, &alias, insert)?;
+        let mut scope = target_scope(&seen, &alias)?;
+        target.put_in_order(&mut scope);
+        let returning = match &insert.returning {
+            Some(items) => {
+                self.touches.show(seen.id);
+                Some(self.returning(items, &scope)?)
+            }
+            None => None,
+        };
+        let checks = Check::of(&table)?;
+        let changes = changes_of(&table, &on_conflict);
+        self.changes.extend(changes.map(|change| (table.clone(), change)));
+        Ok(BoundInsert { table, source, on_conflict, checks, returning })
+    }
+
+    /// The columns that get values: those listed, else all declared ones. The flag says which.
+    fn insert_targets(&self, target: &Target, listed: &[ast::ObjectName]) -> SqlResult<Targets> {
+        if listed.is_empty() {
+            return Ok(Targets { columns: target.columns(), listed: false, overriding: None });
+        }
+        let mut columns = Vec::with_capacity(listed.len());
+        for name in listed {
+            let [ast::ObjectNamePart::Identifier(ident)] = name.0.as_slice() else {
+                return Err(SqlError::unsupported("INSERT into a part of a column"));
+            };
+            let index = self.target_column(&target.seen, ident)?;
+            if columns.contains(&index) {
+                let message = format!("column \"{}\" specified more than once", fold(ident));
+                return Err(self.error_at(SqlState::DuplicateColumn, message, ident.span));
+            }
+            columns.push(index);
+        }
+        Ok(Targets { columns, listed: true, overriding: None })
+    }
+
+    /// Rows of all columns of the table.
+    fn insert_source(
+        &mut self,
+        table: &TableRef,
+        targets: &Targets,
+        insert: &Insert,
+    ) -> SqlResult<Logical> {
+        let Some(query) = &insert.source else {
+            let row = self.full_row(table, &[], Vec::new())?;
+            return Ok(Logical::Values { width: row.len(), rows: vec![row] });
+        };
+        match plain_values(query) {
+            Some(values) => self.insert_values(table, targets, values),
+            None => self.insert_query(table, targets, query),
+        }
+    }
+
+    fn insert_values(
+        &mut self,
+        table: &TableRef,
+        targets: &Targets,
+        values: &ast::Values,
+    ) -> SqlResult<Logical> {
+        let scope = Scope::default();
+        let width = values.rows.first().map_or(0, |row| row.content.len());
+        let mut rows = Vec::with_capacity(values.rows.len());
+        for row in &values.rows {
+            if row.content.len() != width {
+                return Err(SqlError::new(
+                    SqlState::SyntaxError,
+                    "VALUES lists must all be the same length",
+                ));
+            }
+            let mut at = At::new(&scope, "VALUES");
+            let exprs = self.given_row(table, targets, &row.content, &mut at)?;
+            rows.push(ValuesRow::new(exprs, &mut at));
+        }
+        Ok(values_plan(table.columns.len(), rows))
+    }
+
+    /// The values of all columns, of which the statement gives some.
+    fn given_row(
+        &mut self,
+        table: &TableRef,
+        targets: &Targets,
+        values: &[ast::Expr],
+        at: &mut At<'_>,
+    ) -> SqlResult<Vec<Expr>> {
+        targets.check(values.len())?;
+        let mut given = Vec::with_capacity(values.len());
+        for (value, target) in values.iter().zip(&targets.columns) {
+            let column = &table.columns[usize::from(*target)];
+            given.push(if is_default(value) || targets.takes_default(column) {
+                self.default_of(column)?
+            } else {
+                targets.check_given(column)?;
+                self.assigned(value, column, at)?
+            });
+        }
+        self.full_row(table, &targets.columns, given)
+    }
+
+    /// The row that an INSERT in a MERGE makes of one of the source.
+    pub(super) fn inserted_row(
+        &mut self,
+        table: &TableRef,
+        columns: &[ast::ObjectName],
+        values: &[ast::Expr],
+        at: &mut At<'_>,
+    ) -> SqlResult<Vec<Expr>> {
+        let targets = self.insert_targets(&Target::of(table.clone()), columns)?;
+        self.given_row(table, &targets, values, at)
+    }
+
+    fn insert_query(
+        &mut self,
+        table: &TableRef,
+        targets: &Targets,
+        query: &Query,
+    ) -> SqlResult<Logical> {
+        let mut bound = self.untyped_query(query)?;
+        targets.check(bound.columns.len())?;
+        let mut given = Vec::with_capacity(bound.columns.len());
+        for (index, target) in targets.columns.iter().take(bound.columns.len()).enumerate() {
+            let column = &table.columns[usize::from(*target)];
+            if targets.takes_default(column) {
+                given.push(self.default_of(column)?);
+                continue;
+            }
+            targets.check_given(column)?;
+            if bound.columns[index].ty == basalt_types::SqlType::Unknown {
+                let context = basalt_expr::CastContext::Assignment;
+                self.convert(&mut bound, index, column.ty, -1, context)?;
+            }
+            let value = super::query::column_expr(&bound.columns, index);
+            given.push(self.assign(value, column)?);
+        }
+        let exprs = self.full_row(table, &targets.columns, given)?;
+        Ok(Logical::Project { input: Box::new(bound.plan), exprs })
+    }
+
+    /// The values of all columns in table order: those given for `targets`, else the defaults.
+    fn full_row(
+        &mut self,
+        table: &TableRef,
+        targets: &[ColumnIndex],
+        given: Vec<Expr>,
+    ) -> SqlResult<Vec<Expr>> {
+        let mut row: Vec<Option<Expr>> = vec![None; table.columns.len()];
+        for (target, value) in targets.iter().zip(given) {
+            row[usize::from(*target)] = Some(value);
+        }
+        let mut full = Vec::with_capacity(row.len());
+        for (value, column) in row.into_iter().zip(&table.columns) {
+            full.push(match value {
+                Some(value) => value,
+                None => self.default_of(column)?,
+            });
+        }
+        Ok(full)
+    }
+
+    fn on_conflict(
+        &mut self,
+        table: &TableRef,
+        alias: &str,
+        insert: &Insert,
+    ) -> SqlResult<BoundConflict> {
+        let conflict = match &insert.on {
+            None => return Ok(BoundConflict::Error),
+            Some(OnInsert::OnConflict(conflict)) => conflict,
+            Some(_) => return Err(SqlError::unsupported("ON DUPLICATE KEY UPDATE")),
+        };
+        let arbiter = match &conflict.conflict_target {
+            Some(target) => Some(self.arbiter(table, target)?),
+            None => match conflict_target::of(insert) {
+                Some(inference) => Some(self.inferred_arbiter(table, &inference)?),
+                None => None,
+            },
+        };
+        let is_deferrable = |arbiter: Arbiter| {
+            let index = match arbiter {
+                Arbiter::PrimaryKey => table.primary_key_id,
+                Arbiter::Index(at) => table.indexes[at].id,
+            };
+            table.constraints.deferrable.contains(&index)
+        };
+        if arbiter.map_or(!table.constraints.deferrable.is_empty(), is_deferrable) {
+            let message = "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters";
+            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
+        }
+        let update = match &conflict.action {
+            OnConflictAction::DoNothing => return Ok(BoundConflict::Nothing(arbiter)),
+            OnConflictAction::DoUpdate(update) => update,
+        };
+        let Some(arbiter) = arbiter else {
+            return Err(SqlError::new(
+                SqlState::SyntaxError,
+                "ON CONFLICT DO UPDATE requires inference specification or constraint name",
+            )
+            .with_hint("For example, ON CONFLICT (column_name)."));
+        };
+        self.touches.read(table.id);
+        let mut scope = target_scope(table, alias)?;
+        scope.append(target_scope(table, "excluded")?)?;
+        let mut at = At::new(&scope, "ON CONFLICT");
+        let assignments = self.assignments(table, &update.assignments, &mut at)?;
+        let condition = match &update.selection {
+            Some(condition) => Some(self.condition(condition, &mut at)?),
+            None => None,
+        };
+        at.no_marks()?;
+        Ok(BoundConflict::Update { arbiter, change: BoundChange { assignments, condition } })
+    }
+
+    /// The unique index with exactly the named columns, or of the constraint's name.
+    fn arbiter(&self, table: &TableRef, target: &ConflictTarget) -> SqlResult<Arbiter> {
+        match target {
+            ConflictTarget::OnConstraint(name) => {
+                let name = object_name(name)?.name;
+                if name == table.primary_key_name {
+                    return Ok(Arbiter::PrimaryKey);
+                }
+                let found = table.indexes.iter().position(|i| i.is_constraint && i.name == name);
+                found.map(Arbiter::Index).ok_or_else(|| {
+                    let table = &table.name;
+                    let message =
+                        format!("constraint \"{name}\" for table \"{table}\" does not exist");
+                    SqlError::new(SqlState::UndefinedObject, message)
+                })
+            }
+            ConflictTarget::Columns(idents) => {
+                let mut named = Vec::with_capacity(idents.len());
+                for ident in idents {
+                    named.push(self.conflict_column(table, ident)?);
+                }
+                named.sort_unstable();
+                named.dedup();
+                arbiter_of(table, &named, &[]).ok_or_else(no_arbiter)
+            }
+        }
+    }
+
+    /// The unique index on these columns and expressions that has all rows for which a condition holds.
+    fn inferred_arbiter(&mut self, table: &TableRef, inference: &Inference) -> SqlResult<Arbiter> {
+        let draft = draft_of(table);
+        let mut named = Vec::with_capacity(inference.keys.len());
+        for key in &inference.keys {
+            named.push(match unwrapped(key) {
+                ast::Expr::Identifier(ident) => self.conflict_column(table, ident)?,
+                expr => {
+                    let value = Some(self.index_expression(expr, &draft)?.to_bytes());
+                    let at = table.columns.iter().position(|c| c.hidden && c.generated == value);
+                    at.ok_or_else(no_arbiter)? as ColumnIndex
+                }
+            });
+        }
+        named.sort_unstable();
+        named.dedup();
+        let conditions = match &inference.predicate {
+            Some(predicate) => match self.index_predicate(predicate, &draft)?.fold() {
+                Expr::And(parts) => parts,
+                part => vec![part],
+            },
+            None => Vec::new(),
+        };
+        let conditions = access_path::over_expressions(table, conditions);
+        arbiter_of(table, &named, &conditions).ok_or_else(no_arbiter)
+    }
+
+    fn conflict_column(&self, table: &TableRef, ident: &ast::Ident) -> SqlResult<ColumnIndex> {
+        let name = fold(ident);
+        table.column(&name).ok_or_else(|| {
+            let message = format!("column \"{name}\" does not exist");
+            self.error_at(SqlState::UndefinedColumn, message, ident.span)
+        })
+    }
+}
+
+/// The columns an INSERT gives values for.
+struct Targets {
+    columns: Vec<ColumnIndex>,
+    listed: bool,
+    overriding: Option<Overriding>,
+}
+
+impl Targets {
+    /// Whether a column gets its default although a value is given.
+    fn takes_default(&self, column: &ColumnDef) -> bool {
+        self.overriding == Some(Overriding::User) && column.identity.is_some()
+    }
+
+    /// `428C9` for a value that only the column's sequence may give.
+    fn check_given(&self, column: &ColumnDef) -> SqlResult<()> {
+        if column.generated.is_some() {
+            let name = &column.name;
+            let message = format!("cannot insert a non-DEFAULT value into column \"{name}\"");
+            return Err(SqlError::new(SqlState::GeneratedAlways, message)
+                .with_detail(format!("Column \"{name}\" is a generated column.")));
+        }
+        if self.overriding == Some(Overriding::System) {
+            Ok(())
+        } else {
+            check_not_identity(column)
+        }
+    }
+
+    /// Whether a row of `width` values fits. Without a column list it may be shorter.
+    fn check(&self, width: usize) -> SqlResult<()> {
+        let what = if width > self.columns.len() {
+            "INSERT has more expressions than target columns"
+        } else if self.listed && width < self.columns.len() {
+            "INSERT has more target columns than expressions"
+        } else {
+            return Ok(());
+        };
+        Err(SqlError::new(SqlState::SyntaxError, what))
+    }
+}
+
+/// What an INSERT does to the rows of its table: a conflict may have it change them.
+fn changes_of(table: &TableRef, on_conflict: &BoundConflict) -> impl Iterator<Item = Change> {
+    let update = match on_conflict {
+        BoundConflict::Update { change, .. } => {
+            let columns = change.assignments.iter().map(|(column, _)| *column);
+            Some(Change::Update(columns.chain(generated_columns(table)).collect()))
+        }
+        _ => None,
+    };
+    std::iter::once(Change::Insert).chain(update)
+}
+
+/// `42P10`.
+fn no_arbiter() -> SqlError {
+    SqlError::new(
+        SqlState::InvalidColumnReference,
+        "there is no unique or exclusion constraint matching the ON CONFLICT specification",
+    )
+}
+
+fn arbiter_of(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -> Option<Arbiter> {
+    let same = |mut columns: Vec<ColumnIndex>| {
+        columns.sort_unstable();
+        columns == sorted
+    };
+    if same(table.primary_key.clone()) {
+        return Some(Arbiter::PrimaryKey);
+    }
+    let matches = |index: &basalt_types::schema::IndexDef| {
+        index.unique
+            && same(index.declared_columns().iter().map(|c| c.column).collect())
+            && index
+                .predicate()
+                .is_none_or(|at| access_path::implied_by(table, at, conditions).is_some())
+    };
+    table.indexes.iter().position(matches).map(Arbiter::Index)
+}
+
+/// The columns of a table that a statement changes, under a name.
+pub(super) fn target_scope(table: &TableRef, name: &str) -> SqlResult<Scope> {
+    let mut scope = Scope::default();
+    let key = table.primary_key.iter().map(|c| usize::from(*c)).collect();
+    let entry = ScopeTable {
+        name: name.to_owned(),
+        schema: (name == table.name).then(|| table.schema.clone()),
+        key,
+        ..ScopeTable::default()
+    };
+    scope.add(entry, scope_columns(&Relation::Table(table.clone())))?;
+    Ok(scope)
+}
+
+/// The rows of a query that is nothing but VALUES.
+fn plain_values(query: &Query) -> Option<&ast::Values> {
+    let plain = query.with.is_none()
+        && query.order_by.is_none()
+        && query.limit_clause.is_none()
+        && query.fetch.is_none();
+    match query.body.as_ref() {
+        SetExpr::Values(values) if plain => Some(values),
+        _ => None,
+    }
+}
+
+fn refuse_extras(insert: &Insert) -> SqlResult<()> {
+    let extra = insert.or.is_some()
+        || insert.ignore
+        || insert.overwrite
+        || !insert.assignments.is_empty()
+        || insert.partitioned.is_some()
+        || !insert.after_columns.is_empty()
+        || insert.output.is_some()
+        || insert.replace_into
+        || insert.insert_alias.is_some()
+        || insert.multi_table_insert_type.is_some();
+    if extra { Err(SqlError::unsupported("this clause of INSERT")) } else { Ok(()) }
+}

@@ -1,0 +1,65 @@
+//! INSERT, UPDATE and DELETE in a WITH clause.
+//!
+//! ```text
+//!   WITH gone AS (DELETE FROM a RETURNING id) INSERT INTO b SELECT id FROM gone
+//! ```
+//! Each is a part of the statement that is run once, whoever names its rows. All parts read the rows as they were before
+//! the statement.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_plan::{Logical, SubqueryKind};
+use sqlparser::ast::{Cte, Statement};
+
+use super::{Binder, Bound, BoundQuery, BoundSubquery, CommonTable, SubqueryBody};
+
+impl Binder<'_> {
+    /// Binds a change of rows in WITH.
+    ///
+    /// Errors: `0A000` unless it stands at the top of the statement.
+    pub(super) fn changing_table(
+        &mut self,
+        cte: &Cte,
+        name: String,
+        change: &Statement,
+        is_at_top: bool,
+        is_recursive: bool,
+    ) -> SqlResult<CommonTable> {
+        let span = cte.alias.name.span;
+        if !is_at_top {
+            let message =
+                "WITH clause containing a data-modifying statement must be at the top level";
+            return Err(self.error_at(SqlState::FeatureNotSupported, message, span));
+        }
+        if is_recursive {
+            let message =
+                format!("recursive query \"{name}\" must not contain data-modifying statements");
+            return Err(self.error_at(SqlState::InvalidRecursion, message, span));
+        }
+        let before = self.ctes.len();
+        let change = self.with(&cte.query).and_then(|()| self.statement(change));
+        self.ctes.truncate(before);
+        let change = change?;
+        let returning = match &change {
+            Bound::Insert(insert) => &insert.returning,
+            Bound::Update(update) => &update.returning,
+            Bound::Delete(delete) => &delete.returning,
+            _ => return Err(SqlError::internal("a change that changes no rows")),
+        };
+        let has_rows = returning.is_some();
+        let columns = returning.as_ref().map_or(Vec::new(), |(_, columns)| columns.clone());
+        let mut bound = BoundQuery { plan: Logical::one_row(), columns };
+        self.name_columns(cte, &mut bound)?;
+        let body = SubqueryBody::Change { change, is_named: false };
+        self.subqueries.push(BoundSubquery { kind: SubqueryKind::Rows, body, is_shared: true });
+        Ok(CommonTable {
+            name,
+            bound: bound.into(),
+            outermost: usize::MAX,
+            is_volatile: true,
+            subquery: Some(self.subqueries.len() - 1),
+            has_rows,
+            most_inline: 0,
+            uses: 0,
+        })
+    }
+}

@@ -1,0 +1,304 @@
+//! Rows as values, which functions of JSON take with the names of their columns, and rows made of JSON.
+//!
+//! ```text
+//!   SELECT to_json(t) FROM t                                    t   the columns of t, with their names
+//!   FROM json_to_record(x) AS r(a int, b text)                  (x ->> 'a')::int, (x ->> 'b')::text
+//!   FROM json_populate_record(NULL::t, x)                       as t's columns want them
+//! ```
+
+use std::borrow::Cow;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::cast::CastContext;
+use basalt_expr::tree::CaseArm;
+use basalt_expr::{Expr, RECORD_OF, overload};
+use basalt_parser::{fold, object_name};
+use basalt_plan::catalog::Relation;
+use basalt_plan::logical::{Expand, Rows};
+use basalt_plan::{Logical, ResultColumn};
+use basalt_types::SqlType;
+use sqlparser::ast::{self, Spanned, TableAlias};
+use sqlparser::tokenizer::Span;
+
+use super::arguments::Arguments;
+use super::expr::column_at;
+use super::query::bare;
+use super::scope::{Found, ScopeTable};
+use super::set_returning::TableFunction;
+use super::{At, Binder, types};
+
+/// Functions that take a row for an argument.
+const TAKE_ROWS: &[&str] = &[
+    "count",
+    "json_agg",
+    "json_build_array",
+    "json_build_object",
+    "json_object_agg",
+    "jsonb_agg",
+    "jsonb_build_array",
+    "jsonb_build_object",
+    "jsonb_object_agg",
+    "row_to_json",
+    "to_json",
+    "to_jsonb",
+];
+
+/// Whether a function in FROM makes rows of JSON, whose columns are given with it.
+pub(super) fn makes_record(name: &str) -> bool {
+    let name = name.strip_prefix("jsonb_").or_else(|| name.strip_prefix("json_"));
+    matches!(name, Some("to_record" | "to_recordset" | "populate_record" | "populate_recordset"))
+}
+
+/// The fields of `ROW(…)`.
+pub(super) fn fields_of(call: &ast::Function) -> SqlResult<Vec<Cow<'_, ast::Expr>>> {
+    let fields = Arguments::of(&call.args)?.exprs;
+    let ast::FunctionArguments::List(list) = &call.args else { return Ok(fields) };
+    let is_star = |arg: &ast::FunctionArg| {
+        matches!(arg, ast::FunctionArg::Unnamed(ast::FunctionArgExpr::QualifiedWildcard(_)))
+    };
+    if list.args.iter().any(is_star) {
+        return Err(SqlError::unsupported("ROW(table.*)").with_hint("Name the table alone."));
+    }
+    Ok(fields)
+}
+
+/// A column of a row that is made of JSON.
+struct Field {
+    name: String,
+    ty: SqlType,
+    typmod: i32,
+}
+
+impl Binder<'_> {
+    /// An argument of a function, which may be a row.
+    pub(super) fn argument(
+        &mut self,
+        function: &str,
+        arg: &ast::Expr,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        if !TAKE_ROWS.contains(&function) {
+            let value = self.expr(arg, at)?;
+            if function == "array_agg"
+                && matches!(value.ty(), SqlType::Record | SqlType::Composite(_))
+            {
+                return Err(SqlError::unsupported("an array of rows").with_hint("Use json_agg()."));
+            }
+            return Ok(value);
+        }
+        match arg {
+            ast::Expr::Tuple(parts) => self.row_of(&parts.iter().collect::<Vec<_>>(), at),
+            ast::Expr::Function(call) if object_name(&call.name).is_ok_and(|n| n.name == "row") => {
+                let parts = fields_of(call)?;
+                self.row_of(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>(), at)
+            }
+            ast::Expr::Identifier(name) if at.scope.column(&fold(name)) == Found::Nothing => {
+                match at.scope.table(None, &fold(name)) {
+                    Some(table) if !table.is_value => {
+                        let table = table.clone();
+                        self.whole_row(&table, arg, at)
+                    }
+                    _ => self.expr(arg, at),
+                }
+            }
+            _ => {
+                let value = self.expr(arg, at)?;
+                match value.ty() {
+                    SqlType::Composite(_) if function != "count" => self.exprs.row_as_json(value),
+                    _ => Ok(value),
+                }
+            }
+        }
+    }
+
+    /// `ROW(a, b)`: its columns are called `f1`, `f2`.
+    fn row_of(&mut self, parts: &[&ast::Expr], at: &mut At<'_>) -> SqlResult<Expr> {
+        let mut columns = Vec::with_capacity(parts.len());
+        for (place, part) in parts.iter().enumerate() {
+            columns.push((format!("f{}", place + 1), self.expr(part, at)?));
+        }
+        self.exprs.json_record(columns)
+    }
+
+    /// The fields of a row constructor, `(a, b)` or `ROW(a, b)`; `None` for another expression.
+    pub(super) fn constructed(
+        &mut self,
+        expr: &ast::Expr,
+        at: &mut At<'_>,
+    ) -> SqlResult<Option<Vec<Expr>>> {
+        let parts: Vec<Cow<'_, ast::Expr>> = match bare(expr) {
+            ast::Expr::Tuple(parts) => parts.iter().map(Cow::Borrowed).collect(),
+            ast::Expr::Function(call) if object_name(&call.name).is_ok_and(|n| n.name == "row") => {
+                fields_of(call)?
+            }
+            _ => return Ok(None),
+        };
+        let mut fields = Vec::with_capacity(parts.len());
+        for part in &parts {
+            fields.push(self.expr(part, at)?);
+        }
+        Ok(Some(fields))
+    }
+
+    /// The row of a table; NULL where an outer join has no row of it.
+    fn whole_row(
+        &mut self,
+        table: &ScopeTable,
+        written: &ast::Expr,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let span = written.span();
+        let columns = at.scope.star_of(table).into_iter();
+        let columns = columns
+            .map(|index| (at.scope.columns[index].name.clone(), column_at(at, index, span)))
+            .collect();
+        let record = self.exprs.json_record(columns)?;
+        if !table.is_outer {
+            return Ok(record);
+        }
+        // A row that is there has a key, or else most likely a value.
+        let marks = if table.key.is_empty() { at.scope.star_of(table) } else { table.key.clone() };
+        let is_there = marks.into_iter().map(|index| Expr::IsNull {
+            input: Box::new(column_at(at, index, span)),
+            negated: true,
+        });
+        let arm = CaseArm { when: Expr::or(is_there), then: record };
+        Ok(Expr::Case { operand: None, arms: vec![arm], otherwise: None, ty: SqlType::Json })
+    }
+
+    /// The row of a table as a value; NULL where an outer join has no row of it.
+    pub(super) fn record_of_table(
+        &mut self,
+        table: &ScopeTable,
+        span: Span,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let columns = at.scope.star_of(table);
+        let fields = columns.iter().map(|index| column_at(at, *index, span)).collect();
+        let record = self.exprs.record(fields)?;
+        if !table.is_outer {
+            return Ok(record);
+        }
+        let marks = if table.key.is_empty() { columns } else { table.key.clone() };
+        let is_there = marks.into_iter().map(|index| Expr::IsNull {
+            input: Box::new(column_at(at, index, span)),
+            negated: true,
+        });
+        let arm = CaseArm { when: Expr::or(is_there), then: record };
+        Ok(Expr::Case { operand: None, arms: vec![arm], otherwise: None, ty: SqlType::Record })
+    }
+
+    /// A function that makes rows of JSON, behind the tables that its argument may name.
+    pub(super) fn record_in_from(
+        &mut self,
+        call: &TableFunction<'_>,
+        left: Logical,
+        at: &mut At<'_>,
+    ) -> SqlResult<(Logical, Vec<ResultColumn>)> {
+        let (fields, json) = match call.args[..] {
+            [json] if !call.name.contains("populate") => (defined_fields(call.alias)?, json),
+            [base, json] if call.name.contains("populate") => (self.fields_of_type(base)?, json),
+            _ => return Err(overload::no_function(&call.name, &[])),
+        };
+        if call.with_ordinality {
+            return Err(SqlError::unsupported("WITH ORDINALITY of a record"));
+        }
+        let ty = if call.name.starts_with("jsonb") { SqlType::Jsonb } else { SqlType::Json };
+        let json = self.expr(json, at)?;
+        let json = self.exprs.coerce(json, ty, -1, CastContext::Implicit)?;
+        let json = self.exprs.coerce(json, SqlType::Json, -1, CastContext::Explicit)?;
+        at.no_marks()?;
+        let width = left.types().len();
+        let is_set = call.name.ends_with('t');
+        let checked = if is_set { "json_record_rows" } else { "json_record_row" };
+        let name = Expr::literal(&call.name);
+        let value = self.exprs.call(checked, vec![json, name])?;
+        // The value is behind the input's columns; once it is taken apart it is dropped.
+        let input = if is_set {
+            let rows = vec![Rows { array: value, ty: SqlType::Json }];
+            let input = Box::new(left);
+            Logical::Expand(Expand { input, rows, with_ordinality: false, keeps_empty: false })
+        } else {
+            let mut exprs = columns_of(&left);
+            exprs.push(value);
+            Logical::Project { input: Box::new(left), exprs }
+        };
+        let mut exprs = columns_of(&input);
+        exprs.truncate(width);
+        let mut columns = Vec::with_capacity(fields.len());
+        for field in fields {
+            exprs.push(self.field_of_record(Expr::column(width, SqlType::Json), &field)?);
+            let Field { name, ty, typmod } = field;
+            columns.push(ResultColumn { name, ty, typmod, origin: None });
+        }
+        Ok((Logical::Project { input: Box::new(input), exprs }, columns))
+    }
+
+    fn field_of_record(&mut self, json: Expr, field: &Field) -> SqlResult<Expr> {
+        let args = vec![json, Expr::literal(&field.name)];
+        let value = match field.ty {
+            ty if ty.element().is_some() => self.exprs.call("json_array_literal", args)?,
+            // JSON's null is SQL's, here too.
+            SqlType::Json | SqlType::Jsonb => {
+                let value = self.exprs.call("json_object_field", args.clone())?;
+                let text = self.exprs.call("json_object_field_text", args)?;
+                let input = Box::new(text);
+                let arm = CaseArm { when: Expr::IsNull { input, negated: true }, then: value };
+                Expr::Case { operand: None, arms: vec![arm], otherwise: None, ty: SqlType::Json }
+            }
+            _ => self.exprs.call("json_object_field_text", args)?,
+        };
+        self.exprs.coerce(value, field.ty, field.typmod, CastContext::Explicit)
+    }
+
+    /// The columns of the table whose NULL is the first argument: `NULL::t`.
+    fn fields_of_type(&mut self, base: &ast::Expr) -> SqlResult<Vec<Field>> {
+        let refused = || SqlError::unsupported("a base row other than NULL of a table's type");
+        let ast::Expr::Cast { expr, data_type: ast::DataType::Custom(name, _), .. } = base else {
+            return Err(refused());
+        };
+        if !matches!(&**expr, ast::Expr::Value(value) if value.value == ast::Value::Null) {
+            return Err(refused());
+        }
+        let name = object_name(name)?;
+        let Relation::Table(table) = self.relation(&name)? else { return Err(refused()) };
+        let columns = table.columns.iter().filter(|column| !column.hidden);
+        let field = |column: &basalt_types::schema::ColumnDef| Field {
+            name: column.name.clone(),
+            ty: column.ty,
+            typmod: column.typmod,
+        };
+        Ok(columns.map(field).collect())
+    }
+}
+
+/// The fields of a row as a value, as texts.
+pub(super) fn fields_of_record(record: &Expr) -> Option<&[Expr]> {
+    match record {
+        Expr::Call { function, args } if function.name == RECORD_OF => match args.as_slice() {
+            [Expr::Array { elements, .. }] => Some(elements),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+fn columns_of(plan: &Logical) -> Vec<Expr> {
+    plan.types().into_iter().enumerate().map(|(at, ty)| Expr::column(at, ty)).collect()
+}
+
+/// The columns behind `AS`: `r(a int, b text)`.
+fn defined_fields(alias: Option<&TableAlias>) -> SqlResult<Vec<Field>> {
+    let columns = alias.map_or(&[][..], |alias| &alias.columns);
+    let fields = columns.iter().map(|column| {
+        let (ty, typmod) = types::resolve(column.data_type.as_ref()?).ok()?;
+        Some(Field { name: fold(&column.name), ty, typmod })
+    });
+    match fields.collect::<Option<Vec<Field>>>() {
+        Some(fields) if !fields.is_empty() => Ok(fields),
+        _ => Err(SqlError::new(
+            SqlState::SyntaxError,
+            "a column definition list is required for functions returning \"record\"",
+        )),
+    }
+}

@@ -1,0 +1,123 @@
+//! WITH RECURSIVE: a query that reads its own rows.
+//!
+//! ```text
+//!   WITH RECURSIVE t(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM t WHERE n < 3)
+//!                           first               next, over the rows found last
+//! ```
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::{CastContext, overload};
+use basalt_plan::Logical;
+use basalt_plan::logical::{Recursion, Shared, WORKING_TABLE};
+use sqlparser::ast::{Cte, SetExpr, SetOperator, SetQuantifier, Spanned};
+
+use super::query::Ending;
+use super::{Binder, BoundQuery, BoundSubquery, CommonTable, SubqueryBody};
+
+impl Binder<'_> {
+    /// A query of WITH RECURSIVE that may name itself; `None` for one that has not the form.
+    ///
+    /// Errors: 42P19 where it names itself in a place that PostgreSQL refuses.
+    pub(super) fn recursive(&mut self, cte: &Cte, name: &str) -> SqlResult<Option<BoundQuery>> {
+        let SetExpr::SetOperation { left, op: SetOperator::Union, set_quantifier, right } =
+            &*cte.query.body
+        else {
+            return Ok(None);
+        };
+        if cte.query.order_by.is_some() || cte.query.limit_clause.is_some() {
+            return Err(SqlError::unsupported("ORDER BY or LIMIT in a recursive query"));
+        }
+        let before = self.ctes.len();
+        let bound = self.with(&cte.query).and_then(|()| {
+            let mut first = self.deeper(|binder| binder.body(left, Ending::default()))?;
+            self.resolve_unknown(&mut first)?;
+            self.name_columns(cte, &mut first)?;
+            let (mut next, param, uses) = self.recursive_term(right, name, &first)?;
+            if uses == 0 {
+                return self.set_operation(SetOperator::Union, *set_quantifier, first, next);
+            }
+            self.fit_recursive_term(&first, &mut next, name)
+                .map_err(|error| self.at(error, right.span()))?;
+            let (width, expected) = (next.columns.len(), first.columns.len());
+            assert_eq!(width, expected, "columns of a recursive query");
+            let all = matches!(set_quantifier, SetQuantifier::All);
+            let (first_plan, next) = (Box::new(first.plan), Box::new(next.plan));
+            let plan = Logical::Recursion(Recursion { first: first_plan, next, param, all });
+            Ok(BoundQuery { plan, columns: first.columns })
+        });
+        self.ctes.truncate(before);
+        bound.map(Some)
+    }
+
+    /// The term that names the query, the parameter its rows go by, and how often it names it: once at most.
+    fn recursive_term(
+        &mut self,
+        term: &SetExpr,
+        name: &str,
+        first: &BoundQuery,
+    ) -> SqlResult<(BoundQuery, usize, usize)> {
+        let param = WORKING_TABLE + self.recursions;
+        self.recursions += 1;
+        let columns = first.columns.iter().map(|column| (column.name.clone(), column.ty)).collect();
+        let rows = Logical::Shared(Shared { param, name: name.to_owned(), columns });
+        let bound = BoundQuery { plan: rows, columns: first.columns.clone() };
+        let before = self.subqueries.len();
+        self.ctes.push(CommonTable {
+            name: name.to_owned(),
+            bound: bound.into(),
+            outermost: usize::MAX,
+            is_volatile: false,
+            subquery: None,
+            has_rows: true,
+            most_inline: usize::MAX,
+            uses: 0,
+        });
+        let next = self.deeper(|binder| binder.body(term, Ending::default()));
+        let uses = self.ctes.pop().map_or(0, |table| table.uses);
+        let refused = |place: &str| {
+            let message =
+                format!("recursive reference to query \"{name}\" must not appear {place}");
+            Err(SqlError::new(SqlState::InvalidRecursion, message))
+        };
+        let next = next?;
+        if uses > 1 {
+            return refused("more than once");
+        }
+        // Those are run once, before the statement.
+        let reads_rows = |subquery: &mut BoundSubquery| match &mut subquery.body {
+            SubqueryBody::Query(plan) => plan.reads(param),
+            SubqueryBody::Change { .. } => false,
+        };
+        if self.subqueries[before..].iter_mut().any(reads_rows) {
+            return refused("within a subquery");
+        }
+        Ok((next, param, uses))
+    }
+
+    /// Gives the rows of the recursive term the types of the first ones.
+    fn fit_recursive_term(
+        &mut self,
+        first: &BoundQuery,
+        next: &mut BoundQuery,
+        name: &str,
+    ) -> SqlResult<()> {
+        if first.columns.len() != next.columns.len() {
+            let message = "each UNION query must have the same number of columns";
+            return Err(SqlError::new(SqlState::SyntaxError, message));
+        }
+        for (at, column) in first.columns.iter().enumerate() {
+            let overall = overload::common_type("UNION", &[column.ty, next.columns[at].ty])?;
+            if overall != column.ty {
+                let (ty, overall) = (column.ty.info().sql_name, overall.info().sql_name);
+                let message = format!(
+                    "recursive query \"{name}\" column {} has type {ty} in non-recursive term but type {overall} overall",
+                    at + 1
+                );
+                return Err(SqlError::new(SqlState::DatatypeMismatch, message)
+                    .with_hint("Cast the output of the non-recursive term to the correct type."));
+            }
+            self.convert(next, at, column.ty, -1, CastContext::Implicit)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,794 @@
+//! SELECT: from its tables to its output columns.
+//!
+//! Order of the nodes above the FROM clause, where each is left out when its clause is missing:
+//! `Filter` (WHERE), `Aggregate`, `Filter` (HAVING), `Project` (the select list, then what only
+//! ORDER BY needs), `Distinct`, `Sort`, `Project` (volatile columns), `Limit`, `Project` (drops
+//! what only ORDER BY needed).
+
+use std::collections::BTreeMap;
+
+use basalt_base::limits::TARGETS_MAX;
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::{CastContext, Expr};
+use basalt_parser::names::{QualifiedName, no_string};
+use basalt_parser::{fold, object_name};
+use basalt_plan::logical::{AggregateCall, Group, LockedTable, Scan, SortKey};
+use basalt_plan::{Logical, ResultColumn};
+use basalt_types::SqlType;
+use basalt_types::schema::TableRef;
+use sqlparser::ast::{self, Distinct, Select, SelectItem, SelectItemQualifiedWildcardKind};
+use sqlparser::tokenizer::Span;
+
+use super::aggregate::Grouping;
+use super::group_by::GroupBy;
+use super::query::{BoundQuery, Ending, RowCounts, bare, column_expr};
+use super::scope::Scope;
+use super::set_returning::series_in_from;
+use super::window::PendingWindow;
+use super::{At, Binder};
+use crate::optimizer::LateColumns;
+
+/// The select list while it is being bound.
+#[derive(Default)]
+pub(super) struct Outputs {
+    pub exprs: Vec<Expr>,
+    pub columns: Vec<ResultColumn>,
+    /// The fields of each column that is a row constructor, by its position.
+    fields: BTreeMap<usize, Vec<Expr>>,
+}
+
+/// An ORDER BY item: a column of the select list, or an expression beside it.
+enum OrderItem {
+    Output(usize),
+    Beside(Expr),
+}
+
+impl OrderItem {
+    fn beside(&mut self) -> Option<&mut Expr> {
+        match self {
+            OrderItem::Beside(expr) => Some(expr),
+            OrderItem::Output(_) => None,
+        }
+    }
+}
+
+/// Which rows of a SELECT are left out.
+enum Distinction {
+    None,
+    /// DISTINCT: those that are there already.
+    Rows,
+    /// DISTINCT with row constructors in the select list, which are compared field by field.
+    Fields(Vec<OrderItem>),
+    /// DISTINCT ON: all but the first with these values.
+    On(Vec<OrderItem>),
+}
+
+impl Distinction {
+    fn items_mut(&mut self) -> &mut [OrderItem] {
+        match self {
+            Distinction::On(items) | Distinction::Fields(items) => items,
+            Distinction::None | Distinction::Rows => &mut [],
+        }
+    }
+}
+
+impl Binder<'_> {
+    pub(super) fn select(&mut self, select: &Select, ending: Ending<'_>) -> SqlResult<BoundQuery> {
+        refuse_extras(select)?;
+        if let Some(select) = series_in_from(select)? {
+            return self.select(&select, ending);
+        }
+        let (mut plan, scope) = self.table_list(&select.from)?;
+        let mut locked = self.locked_tables(&mut plan, &scope, ending)?;
+        if let Some(condition) = &select.selection {
+            plan = self.filter(plan, &scope, condition, "WHERE")?;
+        }
+        let mut at = At::new(&scope, "SELECT");
+        (at.aggregates, at.takes_marks) = (Some(Vec::new()), true);
+        at.named_windows = &select.named_window;
+        self.check_windows(&at)?;
+        let mut outputs = self.select_list(&select.projection, &mut at)?;
+        let mut group_by = self.group_by(&select.group_by, &outputs, &mut at)?;
+        let mut having = match &select.having {
+            Some(having) => {
+                at.clause = "HAVING";
+                Some(self.condition(having, &mut at)?)
+            }
+            None => None,
+        };
+        at.clause = "ORDER BY";
+        let mut order = self.order_items(ending.order, &outputs, &mut at)?;
+        let mut distinct = self.distinction(select, &outputs, &mut at)?;
+        let is_distinct = !matches!(distinct, Distinction::None);
+        let items = order.iter_mut().map(|(item, _)| item).chain(distinct.items_mut());
+        let beside = items.filter_map(OrderItem::beside);
+        let mut exprs: Vec<&mut Expr> =
+            outputs.exprs.iter_mut().chain(&mut having).chain(beside).collect();
+        let mut calls = at.aggregates.take().unwrap_or_default();
+        let mut questions = std::mem::take(&mut at.groupings);
+        let in_groups = group_by.iter_mut().flat_map(|by| &mut by.keys);
+        let in_groups = in_groups.chain(calls.iter_mut().flat_map(AggregateCall::exprs_mut));
+        let in_groups = in_groups.chain(questions.iter_mut().flatten());
+        at.share_marks(exprs.iter_mut().map(|expr| &mut **expr).chain(in_groups));
+        let is_grouped = group_by.is_some() || !calls.is_empty() || !questions.is_empty();
+        if !locked.is_empty() {
+            let in_the_way = [
+                (is_grouped || select.having.is_some(), "GROUP BY clause"),
+                (is_distinct, "DISTINCT clause"),
+                (!at.windows.is_empty(), "window functions"),
+            ];
+            if let Some((_, clause)) = in_the_way.iter().find(|(is_there, _)| *is_there) {
+                let message = format!("FOR UPDATE is not allowed with {clause}");
+                return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+            }
+        }
+        if is_grouped || select.having.is_some() {
+            let by = group_by.unwrap_or_default();
+            let grouping = Grouping { scope: &scope, by, calls: calls.len(), questions };
+            plan =
+                group(plan, grouping, calls, &mut exprs, &mut at).map_err(|(error, column)| {
+                    match at.columns.iter().find(|(index, _)| Some(*index) == column) {
+                        Some((_, span)) => self.at(error, *span),
+                        None => error,
+                    }
+                })?;
+        }
+        drop(exprs);
+        let items = order.iter_mut().map(|(item, _)| item).chain(distinct.items_mut());
+        let beside = items.filter_map(OrderItem::beside);
+        let beside = beside.chain(locked.iter_mut().flat_map(|(_, key)| key));
+        plan = at.settle_select(plan, having, outputs.exprs.iter_mut().chain(beside));
+        let counts = self.row_counts(ending, &scope)?;
+        self.project(plan, outputs, (order, distinct), locked, counts)
+    }
+
+    /// The tables whose rows `SKIP LOCKED` is about, with their primary keys: those of FROM, or those that it names.
+    fn locked_tables(
+        &mut self,
+        plan: &mut Logical,
+        scope: &Scope,
+        ending: Ending<'_>,
+    ) -> SqlResult<Vec<(TableRef, Vec<Expr>)>> {
+        let mut locked = Vec::new();
+        for lock in ending.skipping() {
+            let of = lock.of.as_ref().map(object_name).transpose()?;
+            let before = locked.len();
+            for place in &scope.tables {
+                if of.as_ref().is_some_and(|of| of.name != place.name) {
+                    continue;
+                }
+                if place.is_outer {
+                    let message =
+                        "FOR UPDATE cannot be applied to the nullable side of an outer join";
+                    return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+                }
+                let origin = scope.columns.get(place.first).and_then(|column| column.origin);
+                let table = origin.and_then(|(table, _)| self.context.catalog.table(table));
+                // Only rows of tables have a key.
+                let Some(table) = table.filter(|_| !place.key.is_empty()) else {
+                    return Err(SqlError::unsupported("SKIP LOCKED of what is no table"));
+                };
+                let key = place.key.iter().map(|at| Expr::column(*at, scope.columns[*at].ty));
+                locked.push((table, key.collect()));
+                skip_locked(plan, &place.name);
+            }
+            if let (Some(of), true) = (of, locked.len() == before) {
+                let message = format!(
+                    "relation \"{}\" in FOR UPDATE clause not found in FROM clause",
+                    of.name
+                );
+                return Err(SqlError::new(SqlState::UndefinedTable, message));
+            }
+        }
+        Ok(locked)
+    }
+
+    /// Puts a condition over a plan.
+    pub(super) fn filter(
+        &mut self,
+        plan: Logical,
+        scope: &Scope,
+        condition: &ast::Expr,
+        clause: &'static str,
+    ) -> SqlResult<Logical> {
+        let mut at = At::new(scope, clause);
+        at.takes_marks = true;
+        let mut condition = self.condition(condition, &mut at)?;
+        let input = Box::new(at.settle(plan, [&mut condition]));
+        Ok(Logical::Filter { input, conditions: condition.conjuncts() })
+    }
+
+    fn project(
+        &mut self,
+        plan: Logical,
+        outputs: Outputs,
+        (order, distinct): (Vec<(OrderItem, &ast::OrderByExpr)>, Distinction),
+        locked: Vec<(TableRef, Vec<Expr>)>,
+        counts: RowCounts,
+    ) -> SqlResult<BoundQuery> {
+        let Outputs { mut exprs, columns, .. } = outputs;
+        let width = exprs.len();
+        let may_be_late =
+            !order.is_empty() && matches!(distinct, Distinction::None | Distinction::On(_));
+        let mut keys = Vec::with_capacity(order.len());
+        for (item, written) in order {
+            let index = match item {
+                OrderItem::Output(index) => {
+                    self.sortable(&mut exprs[index])?;
+                    index
+                }
+                OrderItem::Beside(expr) => {
+                    let is_shown = match &distinct {
+                        Distinction::Rows => exprs.contains(&expr),
+                        Distinction::Fields(items) => items.iter().any(|item| match item {
+                            OrderItem::Output(index) => exprs[*index] == expr,
+                            OrderItem::Beside(field) => *field == expr,
+                        }),
+                        Distinction::None | Distinction::On(_) => true,
+                    };
+                    if !is_shown {
+                        return Err(SqlError::new(
+                            SqlState::InvalidColumnReference,
+                            "for SELECT DISTINCT, ORDER BY expressions must appear in select list",
+                        ));
+                    }
+                    check_target_count(exprs.len())?;
+                    place_of(expr, &mut exprs)
+                }
+            };
+            keys.push(sort_key(output_column(&exprs, index), written)?);
+        }
+        let (all_distinct, first_of) = match distinct {
+            Distinction::None => (false, None),
+            Distinction::Rows => (true, None),
+            Distinction::On(items) | Distinction::Fields(items) => {
+                (false, Some(self.distinct_on(items, &mut exprs, &mut keys)?))
+            }
+        };
+        let mut place = |expr| place_of(expr, &mut exprs);
+        let tables = locked.into_iter().map(|(table, key)| {
+            let key = key.into_iter().map(&mut place).collect();
+            LockedTable { table, key }
+        });
+        let tables: Vec<LockedTable> = tables.collect();
+        let total = exprs.len();
+        check_target_count(total)?;
+        let columns: Vec<ResultColumn> = columns
+            .into_iter()
+            .zip(&exprs)
+            .map(|(column, expr)| ResultColumn { ty: expr.ty(), typmod: expr.typmod(), ..column })
+            .collect();
+        let mut late = None;
+        if may_be_late {
+            let mut is_late: Vec<bool> = exprs.iter().map(Expr::is_volatile).collect();
+            let compared = keys.iter().flat_map(|key| key.expr.columns());
+            compared.chain(first_of.iter().flatten().copied()).for_each(|at| is_late[at] = false);
+            if is_late.contains(&true) {
+                let (first, second) =
+                    LateColumns::divide(exprs, &is_late, &plan.types(), Vec::new());
+                (exprs, late) = (first, Some(second));
+            }
+        }
+        let mut plan = Logical::Project { input: Box::new(plan), exprs };
+        if all_distinct {
+            plan = Logical::Distinct { input: Box::new(plan), columns: (0..total).collect() };
+        }
+        if !keys.is_empty() {
+            plan = Logical::Sort { input: Box::new(plan), keys };
+        }
+        if let Some(columns) = first_of {
+            plan = Logical::Distinct { input: Box::new(plan), columns };
+        }
+        let has_ties = counts.has_ties();
+        if let Some(late) = late.take_if(|_| !has_ties) {
+            plan = late.over(plan);
+        }
+        if !tables.is_empty() {
+            plan = Logical::LockRows { input: Box::new(plan), tables };
+        }
+        plan = counts.over(plan)?;
+        if let Some(late) = late {
+            plan = late.over(plan);
+        }
+        if total > width {
+            let exprs = (0..width).map(|index| column_expr(&columns, index)).collect();
+            plan = Logical::Project { input: Box::new(plan), exprs };
+        }
+        Ok(BoundQuery { plan, columns })
+    }
+
+    /// The columns of DISTINCT ON. The rows are sorted by them, too, behind the keys of ORDER BY.
+    ///
+    /// Errors: 42P10 where ORDER BY begins with others.
+    fn distinct_on(
+        &mut self,
+        items: Vec<OrderItem>,
+        exprs: &mut Vec<Expr>,
+        keys: &mut Vec<SortKey>,
+    ) -> SqlResult<Vec<usize>> {
+        let mut columns = Vec::with_capacity(items.len());
+        for item in items {
+            let column = match item {
+                OrderItem::Output(index) => {
+                    self.sortable(&mut exprs[index])?;
+                    index
+                }
+                OrderItem::Beside(expr) => place_of(expr, exprs),
+            };
+            if !columns.contains(&column) {
+                columns.push(column);
+            }
+        }
+        let sorted: Vec<usize> = keys.iter().flat_map(|key| key.expr.columns()).collect();
+        let first = sorted.iter().take_while(|at| columns.contains(at)).count();
+        let missing: Vec<usize> =
+            columns.iter().copied().filter(|at| !sorted[..first].contains(at)).collect();
+        if first < sorted.len() && !missing.is_empty() {
+            let message = "SELECT DISTINCT ON expressions must match initial ORDER BY expressions";
+            return Err(SqlError::new(SqlState::InvalidColumnReference, message));
+        }
+        keys.extend(missing.into_iter().map(|at| SortKey {
+            expr: output_column(exprs, at),
+            descending: false,
+            nulls_first: false,
+        }));
+        Ok(columns)
+    }
+
+    fn distinction(
+        &mut self,
+        select: &Select,
+        outputs: &Outputs,
+        at: &mut At<'_>,
+    ) -> SqlResult<Distinction> {
+        let items = match &select.distinct {
+            None | Some(Distinct::All) => return Ok(Distinction::None),
+            Some(Distinct::Distinct) if outputs.fields.is_empty() => return Ok(Distinction::Rows),
+            Some(Distinct::Distinct) => {
+                let mut items = Vec::new();
+                for index in 0..outputs.exprs.len() {
+                    items.extend(self.compared_output(index, outputs)?);
+                }
+                return Ok(Distinction::Fields(items));
+            }
+            Some(Distinct::On(items)) => items,
+        };
+        at.clause = "DISTINCT ON";
+        let items = items.iter().map(|item| self.order_item(item, outputs, at));
+        Ok(Distinction::On(items.collect::<SqlResult<Vec<OrderItem>>>()?))
+    }
+
+    /// Makes text of an untyped output column that is sorted by.
+    pub(super) fn sortable(&mut self, expr: &mut Expr) -> SqlResult<()> {
+        if expr.ty() == SqlType::Unknown {
+            let taken = std::mem::replace(expr, Expr::bool(true));
+            *expr = self.exprs.coerce(taken, SqlType::Text, -1, CastContext::Implicit)?;
+        }
+        Ok(())
+    }
+
+    fn select_list(&mut self, items: &[SelectItem], at: &mut At<'_>) -> SqlResult<Outputs> {
+        let mut outputs = Outputs::default();
+        for item in items {
+            match item {
+                SelectItem::UnnamedExpr(expr) => {
+                    let name = column_name(expr);
+                    self.output(expr, name, at, &mut outputs)?;
+                    if let Some(Expr::Column { index, .. }) = outputs.exprs.last() {
+                        self.keep_output_name(expr, at.scope, *index);
+                    }
+                }
+                SelectItem::ExprWithAlias { expr, alias } => {
+                    no_string(alias)?;
+                    self.output(expr, fold(alias), at, &mut outputs)?;
+                }
+                SelectItem::Wildcard(options) => {
+                    if at.scope.tables.is_empty() && at.scope.star.is_empty() {
+                        return Err(SqlError::new(
+                            SqlState::SyntaxError,
+                            "SELECT * with no tables specified is not valid",
+                        ));
+                    }
+                    let star = at.scope.star.clone();
+                    self.write_star_out(options.wildcard_token.0.span, at.scope, &star);
+                    for index in star {
+                        outputs.column(at.scope, index);
+                    }
+                }
+                SelectItem::QualifiedWildcard(
+                    SelectItemQualifiedWildcardKind::ObjectName(name),
+                    options,
+                ) => {
+                    let star = options.wildcard_token.0.span;
+                    self.star_of(name, star, at, &mut outputs)?;
+                }
+                _ => return Err(SqlError::unsupported("this item of a select list")),
+            }
+            // Every item may be a star over a wide table.
+            check_target_count(outputs.exprs.len())?;
+        }
+        Ok(outputs)
+    }
+
+    /// `RETURNING`: the expressions and their columns.
+    pub(super) fn returning(
+        &mut self,
+        items: &[SelectItem],
+        scope: &Scope,
+    ) -> SqlResult<(Vec<Expr>, Vec<ResultColumn>)> {
+        let mut at = At::new(scope, "RETURNING");
+        let mut outputs = self.select_list(items, &mut at)?;
+        at.no_marks()?;
+        for (expr, column) in outputs.exprs.iter_mut().zip(&mut outputs.columns) {
+            self.sortable(expr)?;
+            (column.ty, column.typmod) = (expr.ty(), expr.typmod());
+        }
+        Ok((outputs.exprs, outputs.columns))
+    }
+
+    fn output(
+        &mut self,
+        expr: &ast::Expr,
+        name: String,
+        at: &mut At<'_>,
+        outputs: &mut Outputs,
+    ) -> SqlResult<()> {
+        let bound = match self.constructed(expr, at)? {
+            Some(fields) => {
+                outputs.fields.insert(outputs.exprs.len(), fields.clone());
+                self.exprs.record(fields)?
+            }
+            None => self.expr(expr, at)?,
+        };
+        let origin = match &bound {
+            Expr::Column { index, .. } => at.scope.columns.get(*index).and_then(|c| c.origin),
+            _ => None,
+        };
+        let (ty, typmod) = (bound.ty(), bound.typmod());
+        outputs.columns.push(ResultColumn { name, ty, typmod, origin });
+        outputs.exprs.push(bound);
+        Ok(())
+    }
+
+    fn star_of(
+        &mut self,
+        name: &ast::ObjectName,
+        star: Span,
+        at: &mut At<'_>,
+        outputs: &mut Outputs,
+    ) -> SqlResult<()> {
+        let name = object_name(name)?;
+        let Some(table) = at.scope.table(name.schema.as_deref(), &name.name) else {
+            if self.fields_of_column(&name, at, outputs)? {
+                return Ok(());
+            }
+            return Err(self.no_table(name.schema.as_deref(), &name.name, name.span));
+        };
+        let columns = at.scope.star_of(table);
+        self.write_star_out(Span { start: name.span.start, end: star.end }, at.scope, &columns);
+        for index in columns {
+            outputs.column(at.scope, index);
+        }
+        Ok(())
+    }
+
+    /// `(column).*`; `false` if there is no such column of a composite type.
+    fn fields_of_column(
+        &mut self,
+        name: &QualifiedName,
+        at: &mut At<'_>,
+        outputs: &mut Outputs,
+    ) -> SqlResult<bool> {
+        let column = ast::Ident::new(&name.name);
+        let row = self.expr(&ast::Expr::Identifier(column), at);
+        let Some(row) = row.ok().filter(|row| matches!(row.ty(), SqlType::Composite(_))) else {
+            return Ok(false);
+        };
+        if self.edits.is_some() {
+            return Err(SqlError::unsupported("the fields of a row in a view")
+                .with_hint("Name each: (column).field."));
+        }
+        for (name, field) in self.exprs.fields(&row)? {
+            let (ty, typmod) = (field.ty(), field.typmod());
+            outputs.columns.push(ResultColumn { name, ty, typmod, origin: None });
+            outputs.exprs.push(field);
+        }
+        Ok(true)
+    }
+
+    fn order_items<'q>(
+        &mut self,
+        items: &'q [ast::OrderByExpr],
+        outputs: &Outputs,
+        at: &mut At<'_>,
+    ) -> SqlResult<Vec<(OrderItem, &'q ast::OrderByExpr)>> {
+        let mut bound = Vec::with_capacity(items.len());
+        for item in items {
+            // Rows are ordered by their columns.
+            let parts = super::expr::row_parts(bare(&item.expr));
+            for part in parts.unwrap_or(std::slice::from_ref(&item.expr)) {
+                let key = match parts {
+                    Some(_) => OrderItem::Beside(self.sort_expr(part, at)?),
+                    None => self.order_item(part, outputs, at)?,
+                };
+                match key {
+                    OrderItem::Output(index) => {
+                        let keys = self.compared_output(index, outputs)?;
+                        bound.extend(keys.into_iter().map(|key| (key, item)));
+                    }
+                    key => bound.push((key, item)),
+                }
+            }
+        }
+        Ok(bound)
+    }
+
+    /// What an output column is compared by: itself, or the fields of a row.
+    fn compared_output(&mut self, index: usize, outputs: &Outputs) -> SqlResult<Vec<OrderItem>> {
+        let Some(fields) = outputs.fields.get(&index) else {
+            return Ok(vec![OrderItem::Output(index)]);
+        };
+        let fields = fields.iter().cloned().map(|mut field| {
+            self.sortable(&mut field)?;
+            SqlResult::Ok(OrderItem::Beside(field))
+        });
+        fields.collect()
+    }
+
+    /// A position, else an output column's name, else an expression over the input.
+    fn order_item(
+        &mut self,
+        item: &ast::Expr,
+        outputs: &Outputs,
+        at: &mut At<'_>,
+    ) -> SqlResult<OrderItem> {
+        let item = bare(item);
+        if let Some(index) = self.output_position(item, &outputs.columns, at.clause)? {
+            return Ok(OrderItem::Output(index));
+        }
+        if let ast::Expr::Identifier(ident) = item
+            && let Some(index) = self.output_named(ident, outputs)?
+        {
+            return Ok(OrderItem::Output(index));
+        }
+        Ok(OrderItem::Beside(self.sort_expr(item, at)?))
+    }
+
+    fn sort_expr(&mut self, item: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
+        let mut expr = self.expr(item, at)?;
+        self.sortable(&mut expr)?;
+        Ok(expr)
+    }
+
+    /// The output column of a name; 42702 when several, different ones have it.
+    pub(super) fn output_named(
+        &self,
+        ident: &ast::Ident,
+        outputs: &Outputs,
+    ) -> SqlResult<Option<usize>> {
+        let name = fold(ident);
+        let mut matches = (0..outputs.columns.len()).filter(|at| outputs.columns[*at].name == name);
+        let Some(first) = matches.next() else { return Ok(None) };
+        if matches.any(|other| outputs.exprs[other] != outputs.exprs[first]) {
+            let message = format!("ORDER BY \"{name}\" is ambiguous");
+            return Err(self.error_at(SqlState::AmbiguousColumn, message, ident.span));
+        }
+        Ok(Some(first))
+    }
+}
+
+impl Outputs {
+    /// What a column is compared by: itself, or the fields of a row.
+    pub fn compared(&self, index: usize) -> Vec<Expr> {
+        let own = || vec![self.exprs[index].clone()];
+        self.fields.get(&index).cloned().unwrap_or_else(own)
+    }
+
+    fn column(&mut self, scope: &Scope, index: usize) {
+        let column = &scope.columns[index];
+        self.exprs.push(Expr::Column { index, ty: column.ty, typmod: column.typmod });
+        self.columns.push(ResultColumn {
+            name: column.name.clone(),
+            ty: column.ty,
+            typmod: column.typmod,
+            origin: column.origin,
+        });
+    }
+}
+
+/// Puts a grouping over a plan and makes `exprs`, and the marks in them, expressions over groups.
+fn group(
+    plan: Logical,
+    mut grouping: Grouping<'_>,
+    mut calls: Vec<AggregateCall>,
+    exprs: &mut [&mut Expr],
+    at: &mut At<'_>,
+) -> Result<Logical, (SqlError, Option<usize>)> {
+    let questions = grouping.questions.iter_mut().flatten();
+    let others = exprs.iter_mut().map(|expr| &mut **expr).chain(questions);
+    let plan = at.settle_groups(plan, &mut grouping.by.keys, &mut calls, others);
+    let in_sets = at.sets.iter_mut().map(|rows| &mut rows.array);
+    let in_windows = at.windows.iter_mut().flat_map(PendingWindow::exprs_mut).chain(in_sets);
+    let mut all: Vec<&mut Expr> = exprs.iter_mut().map(|e| &mut **e).chain(in_windows).collect();
+    let mut in_subqueries = Vec::new();
+    for mark in &mut at.marks {
+        let (arguments, others) = mark.parts_mut();
+        in_subqueries.extend(arguments);
+        all.extend(others);
+    }
+    for expr in all.iter().chain(&in_subqueries) {
+        grouping.add_dependent(expr);
+    }
+    for expr in &mut all {
+        grouping.rewrite(expr)?;
+    }
+    for expr in &mut in_subqueries {
+        grouping.rewrite(expr).map_err(|(error, column)| match column {
+            Some(at) => (grouping.ungrouped_in_subquery(at), column),
+            None => (error, column),
+        })?;
+    }
+    let GroupBy { keys, sets } = grouping.by;
+    Ok(Logical::Aggregate(Group { input: Box::new(plan), keys, calls, sets }))
+}
+
+/// The key for an ORDER BY item: NULLs last when ascending, first when descending.
+pub(super) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> SqlResult<SortKey> {
+    if expr.ty().is_row() {
+        return Err(SqlError::unsupported("an order of rows as values"));
+    }
+    let descending = is_descending(&item.options)?;
+    let nulls_first = item.options.nulls_first.unwrap_or(descending);
+    Ok(SortKey { expr, descending, nulls_first })
+}
+
+/// Whether the largest comes first: `DESC`, or `USING >`.
+pub(super) fn is_descending(options: &ast::OrderByOptions) -> SqlResult<bool> {
+    let operator = match &options.sort {
+        None | Some(ast::OrderBySort::Asc) => return Ok(false),
+        Some(ast::OrderBySort::Desc) => return Ok(true),
+        Some(ast::OrderBySort::Using(operator)) => operator.to_string(),
+    };
+    match operator.as_str() {
+        "<" => Ok(false),
+        ">" => Ok(true),
+        other => Err(SqlError::unsupported(format_args!("ORDER BY … USING {other}"))),
+    }
+}
+
+/// `54011` for more columns than a result may have; those only ORDER BY needs count, too.
+pub(super) fn check_target_count(count: usize) -> SqlResult<()> {
+    if count <= TARGETS_MAX {
+        return Ok(());
+    }
+    let message = format!("target lists can have at most {TARGETS_MAX} entries");
+    Err(SqlError::new(SqlState::TooManyColumns, message))
+}
+
+/// The place of an expression among those of the output, where it is put if it is new.
+fn place_of(expr: Expr, exprs: &mut Vec<Expr>) -> usize {
+    exprs.iter().position(|known| *known == expr).unwrap_or_else(|| {
+        exprs.push(expr);
+        exprs.len() - 1
+    })
+}
+
+fn output_column(exprs: &[Expr], index: usize) -> Expr {
+    Expr::Column { index, ty: exprs[index].ty(), typmod: exprs[index].typmod() }
+}
+
+/// Notes that the rows of a table are for [`Logical::LockRows`]. Where a subquery has another of the same name, neither
+/// is meant: what they read is compared at the commit.
+fn skip_locked(plan: &mut Logical, name: &str) {
+    fn find<'p>(plan: &'p mut Logical, name: &str, found: &mut Vec<&'p mut Scan>) {
+        match plan {
+            Logical::Scan(scan) => found.extend((scan.alias == name).then_some(scan)),
+            plan => plan.inputs_mut().into_iter().for_each(|input| find(input, name, found)),
+        }
+    }
+    let mut found = Vec::new();
+    find(plan, name, &mut found);
+    if let [scan] = &mut found[..] {
+        scan.skips_locked = true;
+    }
+}
+
+fn refuse_extras(select: &Select) -> SqlResult<()> {
+    let refused = [
+        (select.into.is_some(), "SELECT INTO"),
+        (select.top.is_some(), "TOP"),
+        (!select.lateral_views.is_empty(), "LATERAL VIEW"),
+        (select.qualify.is_some(), "QUALIFY"),
+        (select.prewhere.is_some(), "PREWHERE"),
+        (!select.connect_by.is_empty(), "CONNECT BY"),
+        (!select.cluster_by.is_empty(), "CLUSTER BY"),
+        (!select.distribute_by.is_empty(), "DISTRIBUTE BY"),
+        (!select.sort_by.is_empty(), "SORT BY"),
+        (select.value_table_mode.is_some(), "SELECT AS"),
+        (select.exclude.is_some(), "EXCLUDE"),
+    ];
+    match refused.iter().find(|(present, _)| *present) {
+        Some((_, what)) => Err(SqlError::unsupported(what)),
+        None => Ok(()),
+    }
+}
+
+/// The name PostgreSQL gives an output column without an alias.
+pub(super) fn column_name(expr: &ast::Expr) -> String {
+    named(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
+}
+
+/// The name, and whether it is a good one: a cast's type name gives way to its operand's.
+fn named(expr: &ast::Expr) -> Option<(String, bool)> {
+    use ast::Expr as E;
+    let good = |name: &str| Some((name.to_owned(), true));
+    match expr {
+        E::Identifier(ident) => Some((fold(ident), true)),
+        E::CompoundIdentifier(parts) => parts.last().map(|ident| (fold(ident), true)),
+        E::Function(call) => match object_name(&call.name) {
+            Ok(name) => Some((name.name, true)),
+            Err(_) => None,
+        },
+        E::Nested(inner) | E::Collate { expr: inner, .. } => named(inner),
+        E::Cast { expr, data_type, .. } => match named(expr) {
+            Some((name, true)) => Some((name, true)),
+            _ => type_name(data_type),
+        },
+        E::TypedString(typed) => type_name(&typed.data_type),
+        E::Case { else_result, .. } => match else_result.as_deref().and_then(named) {
+            Some((name, true)) => Some((name, true)),
+            _ => Some(("case".to_owned(), false)),
+        },
+        E::Exists { negated: false, .. } => good("exists"),
+        E::Subquery(query) => subquery_name(query),
+        E::Array(_) => good("array"),
+        E::CompoundFieldAccess { root, access_chain } => {
+            let last = access_chain.iter().rev().find_map(|access| match access {
+                ast::AccessExpr::Dot(E::Identifier(field)) => Some((fold(field), true)),
+                _ => None,
+            });
+            last.or_else(|| named(root))
+        }
+        E::Extract { .. } => good("extract"),
+        E::Ceil { .. } => good("ceil"),
+        E::Floor { .. } => good("floor"),
+        E::Position { .. } => good("position"),
+        E::Overlay { .. } => good("overlay"),
+        E::Substring { shorthand: true, .. } => good("substr"),
+        E::Substring { .. } => good("substring"),
+        E::Trim { trim_where, .. } => good(match trim_where {
+            None | Some(ast::TrimWhereField::Both) => "btrim",
+            Some(ast::TrimWhereField::Leading) => "ltrim",
+            Some(ast::TrimWhereField::Trailing) => "rtrim",
+        }),
+        E::AtTimeZone { .. } => good("timezone"),
+        E::Interval(_) => Some(("interval".to_owned(), false)),
+        E::Tuple(_) => good("row"),
+        E::BinaryOp { op: ast::BinaryOperator::Overlaps, .. } => good("overlaps"),
+        _ => None,
+    }
+}
+
+fn type_name(ty: &ast::DataType) -> Option<(String, bool)> {
+    let ty = match (super::types::resolve(ty), ty) {
+        (Ok((ty, _)), _) => ty,
+        (Err(_), ast::DataType::Custom(name, _)) => {
+            return object_name(name).ok().map(|name| (name.name, false));
+        }
+        _ => return None,
+    };
+    // An array goes by the name of its elements.
+    let ty = ty.element().filter(|_| !ty.is_vector()).unwrap_or(ty);
+    Some((ty.info().name.to_owned(), false))
+}
+
+fn subquery_name(query: &ast::Query) -> Option<(String, bool)> {
+    let ast::SetExpr::Select(select) = query.body.as_ref() else { return None };
+    match select.projection.first()? {
+        SelectItem::ExprWithAlias { alias, .. } => Some((fold(alias), true)),
+        SelectItem::UnnamedExpr(expr) => Some((column_name(expr), true)),
+        // `(VALUES (1))`, as the parser reads it.
+        SelectItem::Wildcard(_) => Some(("column1".to_owned(), true)),
+        _ => None,
+    }
+}

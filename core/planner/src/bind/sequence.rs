@@ -1,0 +1,331 @@
+//! Sequences: their definitions, the columns that take values from them, and the functions that count them on.
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_catalog::ddl::{
+    AlterSequenceRequest, ColumnSequence, CreateSequenceRequest, CreateTableRequest, DdlRequest,
+    ObjectName, OwnedBy, TableAlteration,
+};
+use basalt_expr::Expr;
+use basalt_parser::names::QualifiedName;
+use basalt_parser::{ColumnName, SequenceChange, SequenceStmt, parse_name};
+use basalt_plan::Ddl;
+use basalt_plan::catalog::Relation;
+use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, RelationKind, TableRef};
+use basalt_types::sequence::SequenceOptions;
+use basalt_types::{Datum, SqlType};
+use sqlparser::ast::{
+    self, DataType, Expr as E, FunctionArg, FunctionArgExpr, FunctionArguments, Value,
+};
+
+use super::{Binder, types};
+
+/// Functions whose first argument is a sequence.
+const FUNCTIONS: [&str; 4] = ["nextval", "nextval_internal", "setval", "currval"];
+
+impl Binder<'_> {
+    pub(super) fn create_sequence(
+        &mut self,
+        name: &QualifiedName,
+        if_not_exists: bool,
+        stmt: &SequenceStmt,
+    ) -> SqlResult<Ddl> {
+        let schema = self.creation_schema(name)?;
+        let request = CreateSequenceRequest {
+            schema,
+            name: name.name.clone(),
+            if_not_exists,
+            owner: self.context.user,
+            options: sequence_options(stmt)?,
+            owned_by: self.owned_by(stmt)?,
+        };
+        Ok(Ddl::new("CREATE SEQUENCE", DdlRequest::CreateSequence(request)))
+    }
+
+    pub(super) fn alter_sequence(
+        &mut self,
+        name: &QualifiedName,
+        if_exists: bool,
+        change: &SequenceChange,
+    ) -> SqlResult<Ddl> {
+        let tag = "ALTER SEQUENCE";
+        if if_exists && self.find_relation(name).is_none() {
+            let notice = format!("relation \"{}\" does not exist, skipping", name.display());
+            return Ok(Ddl::nothing(tag, notice));
+        }
+        let relation = self.alterable(name)?;
+        if relation.sequence().is_none() {
+            let message = format!("\"{}\" is not a sequence", relation.name);
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        let (schema, name) = (relation.schema.clone(), relation.name.clone());
+        let alteration = match change {
+            SequenceChange::Options(stmt) => {
+                let options = sequence_options(stmt)?;
+                let owned_by = self.owned_by(stmt)?;
+                let request = AlterSequenceRequest { schema, name, options, owned_by };
+                return Ok(Ddl::new(tag, DdlRequest::AlterSequence(request)));
+            }
+            SequenceChange::Rename(to) => TableAlteration::RenameTo(to.clone()),
+            SequenceChange::OwnerTo(owner) => TableAlteration::OwnerTo(self.role(owner)?),
+            SequenceChange::SetSchema(to) => TableAlteration::SetSchema(to.clone()),
+        };
+        let request = self.alter_request(&relation, if_exists, vec![alteration]);
+        Ok(Ddl::new(tag, DdlRequest::AlterTable(request)))
+    }
+
+    fn owned_by(&mut self, stmt: &SequenceStmt) -> SqlResult<Option<OwnedBy>> {
+        let Some(owner) = &stmt.owned_by else { return Ok(None) };
+        let Some(ColumnName { schema, table, column }) = owner else {
+            return Ok(Some(OwnedBy::Nobody));
+        };
+        let name = QualifiedName {
+            schema: schema.clone(),
+            name: table.clone(),
+            span: sqlparser::tokenizer::Span::empty(),
+        };
+        let Relation::Table(table) = self.relation(&name)? else {
+            let message = "sequence cannot be owned by a system table";
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        };
+        let table = ObjectName { schema: table.schema.clone(), name: table.name.clone() };
+        Ok(Some(OwnedBy::Column { table, column: column.clone() }))
+    }
+
+    /// Makes a new column take its values from a sequence of its own.
+    pub(super) fn add_serial(
+        &self,
+        table: &mut CreateTableRequest,
+        column: ColumnIndex,
+        ty: SqlType,
+    ) {
+        table.columns[usize::from(column)].nullable = false;
+        let options = SequenceOptions { ty: Some(ty), ..SequenceOptions::default() };
+        table.sequences.push(ColumnSequence { column, name: None, options });
+    }
+
+    /// `GENERATED … AS IDENTITY` of a new column.
+    pub(super) fn add_identity(
+        &self,
+        table: &mut CreateTableRequest,
+        column: ColumnIndex,
+        identity: Identity,
+        options: &[ast::SequenceOptions],
+    ) -> SqlResult<()> {
+        let table_name = table.name.clone();
+        let def = &mut table.columns[usize::from(column)];
+        let twice = |what: &str| {
+            let message =
+                format!("{what} specified for column \"{}\" of table \"{table_name}\"", def.name);
+            Err(SqlError::new(SqlState::SyntaxError, message))
+        };
+        if def.identity.is_some() {
+            return twice("multiple identity specifications");
+        }
+        if def.default.is_some() || table.sequences.iter().any(|s| s.column == column) {
+            return twice("both default and identity");
+        }
+        if !matches!(def.ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8) {
+            let message = "identity column type must be smallint, integer, or bigint";
+            return Err(SqlError::new(SqlState::InvalidParameterValue, message));
+        }
+        def.identity = Some(identity);
+        def.nullable = false;
+        let options = SequenceOptions { ty: Some(def.ty), ..identity_options(options)? };
+        table.sequences.push(ColumnSequence { column, name: None, options });
+        Ok(())
+    }
+
+    /// The arguments of a call that is about a sequence, which is named by its oid from here on.
+    pub(super) fn sequence_arguments(
+        &mut self,
+        function: &str,
+        args: &mut [Expr],
+    ) -> SqlResult<()> {
+        if function != "lastval" && !FUNCTIONS.contains(&function) {
+            return Ok(());
+        }
+        self.touches.uses_sequences = true;
+        let Some(first) = args.first_mut() else { return Ok(()) };
+        let Some(text) = literal(first) else { return Ok(()) };
+        let relation = match text.parse() {
+            Ok(oid) => {
+                let known = self.context.catalog.table(TableId(oid));
+                self.touches.definitions.extend(known.as_ref().map(|table| table.version));
+                known
+            }
+            Err(_) => match self.relation(&parse_name(&text)?)? {
+                Relation::Table(table) => Some(table),
+                Relation::Virtual(_) => None,
+            },
+        };
+        let Some(relation) = relation.filter(|relation| relation.sequence().is_some()) else {
+            let message = format!("\"{text}\" is not a sequence");
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        };
+        *first = Expr::constant(Datum::Oid(relation.id.0), SqlType::Oid);
+        Ok(())
+    }
+
+    /// The text of a default as it is kept: sequences are named by their oids, so that they may be renamed.
+    pub(super) fn kept_default(&mut self, expr: &E) -> SqlResult<String> {
+        let mut kept = expr.clone();
+        self.name_sequences_by_oid(&mut kept)?;
+        Ok(kept.to_string())
+    }
+
+    fn name_sequences_by_oid(&mut self, expr: &mut E) -> SqlResult<()> {
+        match expr {
+            E::Nested(inner) | E::UnaryOp { expr: inner, .. } => self.name_sequences_by_oid(inner),
+            E::BinaryOp { left, right, .. } => {
+                self.name_sequences_by_oid(left)?;
+                self.name_sequences_by_oid(right)
+            }
+            E::Cast { expr: inner, data_type, .. } => {
+                if !types::resolve(data_type).is_ok_and(|(ty, _)| ty == SqlType::Regclass) {
+                    return self.name_sequences_by_oid(inner);
+                }
+                let Some(name) = string(inner) else { return Ok(()) };
+                if name.parse::<u32>().is_ok() {
+                    // It was kept before.
+                    return Ok(());
+                }
+                let oid = match self.relation(&parse_name(&name)?)? {
+                    Relation::Table(table) => table.id,
+                    Relation::Virtual(table) => table.id,
+                };
+                **inner = E::Value(Value::SingleQuotedString(oid.to_string()).into());
+                *data_type = regclass_type();
+                Ok(())
+            }
+            E::Function(call) => {
+                let takes_sequence = call.name.0.last().is_some_and(|name| {
+                    FUNCTIONS.iter().any(|known| name.to_string().eq_ignore_ascii_case(known))
+                });
+                let FunctionArguments::List(list) = &mut call.args else { return Ok(()) };
+                for (k, arg) in list.args.iter_mut().enumerate() {
+                    let FunctionArg::Unnamed(FunctionArgExpr::Expr(arg)) = arg else { continue };
+                    if k == 0 && takes_sequence && string(arg).is_some() {
+                        let inner = std::mem::replace(arg, E::Value(Value::Null.into()));
+                        *arg = regclass(inner);
+                    }
+                    self.name_sequences_by_oid(arg)?;
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// `428C9` for a value given to a column that only its sequence may fill.
+pub(super) fn check_not_identity(column: &ColumnDef) -> SqlResult<()> {
+    if column.identity != Some(Identity::Always) {
+        return Ok(());
+    }
+    let name = &column.name;
+    let message = format!("cannot insert a non-DEFAULT value into column \"{name}\"");
+    Err(SqlError::new(SqlState::GeneratedAlways, message)
+        .with_detail(format!(
+            "Column \"{name}\" is an identity column defined as GENERATED ALWAYS."
+        ))
+        .with_hint("Use OVERRIDING SYSTEM VALUE to override."))
+}
+
+/// `42809` for a change of the rows of what is no table.
+pub(super) fn check_changeable(table: &TableRef) -> SqlResult<()> {
+    match table.kind {
+        // Whose rows the session itself changes, see `Touches::changes_view`.
+        RelationKind::Table | RelationKind::MaterializedView { .. } => Ok(()),
+        RelationKind::Sequence(_) => {
+            let message = format!("cannot change sequence \"{}\"", table.name);
+            Err(SqlError::new(SqlState::WrongObjectType, message))
+        }
+        RelationKind::View(_) => {
+            let message = format!("changing the rows of view \"{}\"", table.name);
+            Err(SqlError::unsupported(message).with_hint("Change those of its tables."))
+        }
+    }
+}
+
+/// The integer type of `serial` and its relatives.
+pub(super) fn serial_type(ty: &DataType) -> Option<SqlType> {
+    let DataType::Custom(name, arguments) = ty else { return None };
+    if !arguments.is_empty() {
+        return None;
+    }
+    match name.to_string().to_lowercase().as_str() {
+        "serial" | "serial4" => Some(SqlType::Int4),
+        "bigserial" | "serial8" => Some(SqlType::Int8),
+        "smallserial" | "serial2" => Some(SqlType::Int2),
+        _ => None,
+    }
+}
+
+fn sequence_options(stmt: &SequenceStmt) -> SqlResult<SequenceOptions> {
+    let ty = match &stmt.data_type {
+        Some(ty) => Some(types::resolve(ty)?.0),
+        None => None,
+    };
+    Ok(SequenceOptions { ty, ..stmt.options.clone() })
+}
+
+/// The options behind `AS IDENTITY`, as sqlparser reads them.
+pub(super) fn identity_options(list: &[ast::SequenceOptions]) -> SqlResult<SequenceOptions> {
+    use ast::SequenceOptions as S;
+    let mut options = SequenceOptions::default();
+    for option in list {
+        match option {
+            S::IncrementBy(value, _) => options.increment = Some(number(value)?),
+            S::MinValue(value) => options.min = Some(value.as_ref().map(number).transpose()?),
+            S::MaxValue(value) => options.max = Some(value.as_ref().map(number).transpose()?),
+            S::StartWith(value, _) => options.start = Some(number(value)?),
+            S::Cache(value) => options.cache = Some(number(value)?),
+            // sqlparser's flag is whether NO stands before it.
+            S::Cycle(no) => options.cycle = Some(!no),
+        }
+    }
+    Ok(options)
+}
+
+fn number(expr: &E) -> SqlResult<i64> {
+    let text = expr.to_string().replace(' ', "");
+    text.parse().map_err(|_| {
+        let message = format!("invalid value for a sequence option: {text}");
+        SqlError::new(SqlState::SyntaxError, message)
+    })
+}
+
+/// The name in a literal argument: `'s'`, or `'s'::regclass`.
+fn literal(arg: &Expr) -> Option<String> {
+    match arg {
+        Expr::Constant { value: Datum::Text(text), .. } => Some(text.to_string()),
+        Expr::Call { function, args } if function.name == "regclassin" => {
+            args.first().and_then(literal)
+        }
+        _ => None,
+    }
+}
+
+fn string(expr: &E) -> Option<String> {
+    match expr {
+        E::Value(value) => match &value.value {
+            Value::SingleQuotedString(text) => Some(text.clone()),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// As PostgreSQL spells it; sqlparser's own is in upper case.
+fn regclass_type() -> DataType {
+    DataType::Custom(ast::ObjectName::from(vec![ast::Ident::new("regclass")]), Vec::new())
+}
+
+fn regclass(expr: E) -> E {
+    E::Cast {
+        kind: ast::CastKind::DoubleColon,
+        expr: Box::new(expr),
+        data_type: regclass_type(),
+        format: None,
+    }
+}

@@ -1,0 +1,337 @@
+//! Functions that return sets: `unnest`, `generate_series`, `regexp_matches`, ….
+//!
+//! Each is bound as an expression whose value is an array of its rows; an [`Expand`](Logical::Expand) node makes rows of
+//! them. In a select list they all are expanded together, side by side; in FROM the arguments may name columns of the
+//! tables before the function:
+//!
+//! ```text
+//!   SELECT id, unnest(tags) FROM t             Project id, #set
+//!                                              └── Expand  tags
+//!                                                  └── Scan t
+//! ```
+//!
+//! Any other function in FROM gives one row.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::Expr;
+use basalt_parser::{Stmt, fold, parse_once};
+use basalt_plan::logical::{Expand, Rows};
+use basalt_plan::{Logical, ResultColumn};
+use basalt_types::SqlType;
+use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, TableAlias};
+
+use super::arguments::Arguments;
+use super::query::rename;
+use super::record::makes_record;
+use super::scope::{Scope, ScopeColumn, ScopeTable};
+use super::{AGGREGATE_COLUMN, At, Binder, BoundQuery, SET_COLUMN};
+
+/// Functions that return sets, with the names of their columns: without any, the only one is called as the function
+/// or its alias is. Their rows in the table of functions give arrays.
+const COLUMNS: &[(&str, &[&str])] = &[
+    ("unnest", &[]),
+    ("generate_series", &[]),
+    ("generate_subscripts", &[]),
+    ("regexp_matches", &[]),
+    ("regexp_split_to_table", &[]),
+    ("string_to_table", &[]),
+    ("json_object_keys", &[]),
+    ("jsonb_object_keys", &[]),
+    ("json_array_elements", &["value"]),
+    ("jsonb_array_elements", &["value"]),
+    ("json_array_elements_text", &["value"]),
+    ("jsonb_array_elements_text", &["value"]),
+    ("jsonb_path_query", &[]),
+    ("jsonb_path_query_tz", &[]),
+    ("json_each", &["key", "value"]),
+    ("jsonb_each", &["key", "value"]),
+    ("json_each_text", &["key", "value"]),
+    ("jsonb_each_text", &["key", "value"]),
+    ("_pg_expandarray", &["x", "n"]),
+    ("pg_options_to_table", &["option_name", "option_value"]),
+    ("pg_listening_channels", &[]),
+    ("pg_partition_ancestors", &["relid"]),
+    ("pg_partition_tree", &["relid", "parentrelid", "isleaf", "level"]),
+];
+
+fn columns_of(name: &str) -> &'static [&'static str] {
+    COLUMNS.iter().find(|(known, _)| *known == name).map_or(&[], |(_, columns)| columns)
+}
+
+pub(super) fn returns_set(name: &str) -> bool {
+    COLUMNS.iter().any(|(known, _)| *known == name)
+}
+
+/// Whether its rows have several columns.
+pub(super) fn returns_records(name: &str) -> bool {
+    columns_of(name).len() > 1
+}
+
+fn not_here(clause: &str) -> SqlError {
+    let message = format!("set-returning functions are not allowed in {clause}");
+    SqlError::new(SqlState::FeatureNotSupported, message)
+}
+
+/// `SELECT generate_series(1, 5000000)` as a `SELECT` from the function: so its rows come one after the other, where an
+/// array of them would be too long. `None` for anything else.
+pub(super) fn series_in_from(select: &ast::Select) -> SqlResult<Option<ast::Select>> {
+    use ast::{Expr, SelectItem};
+    let [SelectItem::UnnamedExpr(item) | SelectItem::ExprWithAlias { expr: item, .. }] =
+        &select.projection[..]
+    else {
+        return Ok(None);
+    };
+    let Expr::Function(call) = item else { return Ok(None) };
+    let is_literal = |arg: &&FunctionArg| {
+        let FunctionArg::Unnamed(FunctionArgExpr::Expr(arg)) = arg else { return false };
+        matches!(arg, Expr::Value(_))
+            || matches!(arg, Expr::UnaryOp { expr, .. } if matches!(**expr, Expr::Value(_)))
+    };
+    let is_series = select.from.is_empty()
+        && call.name.to_string().eq_ignore_ascii_case("generate_series")
+        && matches!(&call.args, ast::FunctionArguments::List(list) if list.args.iter().all(|arg| is_literal(&arg)));
+    if !is_series {
+        return Ok(None);
+    }
+    let parsed = parse_once(&format!("SELECT * FROM {call} AS generate_series"))?;
+    let Some(Stmt::Sql(statement)) = parsed.as_deref().map(|parsed| &parsed.stmt) else {
+        return Ok(None);
+    };
+    let ast::Statement::Query(query) = &**statement else { return Ok(None) };
+    let ast::SetExpr::Select(from) = &*query.body else { return Ok(None) };
+    let mut select = select.clone();
+    select.from.clone_from(&from.from);
+    if let SelectItem::UnnamedExpr(item) | SelectItem::ExprWithAlias { expr: item, .. } =
+        &mut select.projection[0]
+    {
+        *item = Expr::Identifier(ast::Ident::new("generate_series"));
+    }
+    Ok(Some(select))
+}
+
+/// A function in FROM, as written.
+pub(super) struct TableFunction<'q> {
+    pub name: String,
+    pub args: Vec<&'q ast::Expr>,
+    pub with_ordinality: bool,
+    pub alias: Option<&'q TableAlias>,
+}
+
+/// The expressions of a function's parentheses.
+pub(super) fn plain_arguments(args: &[FunctionArg]) -> SqlResult<Vec<&ast::Expr>> {
+    let plain = args.iter().map(|arg| match arg {
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Ok(expr),
+        _ => Err(SqlError::unsupported("a named argument")),
+    });
+    plain.collect()
+}
+
+impl Binder<'_> {
+    /// A function that returns a set in an expression: a column of the rows it is expanded to.
+    pub(super) fn set_in_list(
+        &mut self,
+        name: &str,
+        args: Vec<Expr>,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        if at.in_aggregate {
+            let message = "aggregate function calls cannot contain set-returning function calls";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message).with_hint(
+                "You might be able to move the set-returning function into a LATERAL FROM item.",
+            ));
+        }
+        if at.in_window {
+            let message = "window function calls cannot contain set-returning function calls";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message).with_hint(
+                "You might be able to move the set-returning function into a LATERAL FROM item.",
+            ));
+        }
+        let is_in_list = matches!(at.clause, "SELECT" | "ORDER BY") && at.aggregates.is_some();
+        if !is_in_list && at.clause != "GROUP BY" {
+            return Err(not_here(at.clause));
+        }
+        if returns_records(name) {
+            return Err(SqlError::unsupported(format_args!("a row of {name} as a value")));
+        }
+        let rows = self.rows_of(name, args)?;
+        if rows.array.columns().any(|index| (SET_COLUMN..AGGREGATE_COLUMN).contains(&index)) {
+            return Err(SqlError::unsupported(
+                "a set-returning function in the arguments of another",
+            ));
+        }
+        let ty = rows.ty;
+        // The other clauses may name one of the list.
+        let known = at.sets.iter().position(|known| at.clause != "SELECT" && *known == rows);
+        let place = known.unwrap_or(at.sets.len());
+        if known.is_none() {
+            at.sets.push(rows);
+        }
+        Ok(Expr::column(SET_COLUMN + place, ty))
+    }
+
+    /// `(jsonb_each(x)).key` in a select list.
+    pub(super) fn field_of_set(
+        &mut self,
+        name: &str,
+        call: &ast::Function,
+        field: &str,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let ast::FunctionArguments::List(list) = &call.args else {
+            return Err(SqlError::unsupported(format_args!("such a call of {name}")));
+        };
+        let [arg] = plain_arguments(&list.args)?[..] else {
+            return Err(basalt_expr::overload::no_function(name, &[]));
+        };
+        if !columns_of(name).contains(&field) {
+            let message = format!("column \"{field}\" not found in data type record");
+            return Err(SqlError::new(SqlState::UndefinedColumn, message));
+        }
+        let arg = self.expr(arg, at)?;
+        let rows = self.column_of_records(name, arg, field)?;
+        let ty = rows.ty;
+        at.sets.push(rows);
+        Ok(Expr::column(SET_COLUMN + at.sets.len() - 1, ty))
+    }
+
+    /// The rows of a call, as an array.
+    fn rows_of(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<Rows> {
+        let array = match name {
+            "unnest" if args.len() == 1 => args.swap_remove(0),
+            // These count from 0.
+            "generate_subscripts" if args.len() == 2 && args[0].ty().is_vector() => {
+                let length = self.exprs.call("cardinality", vec![args.swap_remove(0)])?;
+                let int = |value| Expr::constant(basalt_types::Datum::Int4(value), SqlType::Int4);
+                let last = self.exprs.binary("-", length, int(1))?;
+                self.exprs.call("generate_series", vec![int(0), last])?
+            }
+            _ => self.exprs.call(name, args)?,
+        };
+        // Rows that are arrays themselves come as an array of them, which has no type of its own.
+        let ty = match (name, array.ty().element()) {
+            ("regexp_matches", _) => array.ty(),
+            (_, Some(element)) => element,
+            (_, None) => {
+                let types = [array.ty()];
+                return Err(if array.ty() == SqlType::Unknown {
+                    basalt_expr::overload::ambiguous_function(name, &types)
+                } else {
+                    basalt_expr::overload::no_function(name, &types)
+                });
+            }
+        };
+        Ok(Rows { array, ty })
+    }
+
+    /// A function in FROM behind what stands before it.
+    pub(super) fn function_in_from(
+        &mut self,
+        call: &TableFunction<'_>,
+        left: Logical,
+        left_scope: &Scope,
+        keeps_left: bool,
+    ) -> SqlResult<(Logical, Scope)> {
+        let mut at = At::new(left_scope, "FROM");
+        if makes_record(&call.name) {
+            let (plan, columns) = self.record_in_from(call, left, &mut at)?;
+            return Ok((plan, function_scope(columns, call)?));
+        }
+        let mut args = Vec::with_capacity(call.args.len());
+        for arg in &call.args {
+            args.push(self.expr(arg, &mut at)?);
+        }
+        at.no_marks()?;
+        let mut args = Arguments::without_result(args);
+        let mut columns = Vec::new();
+        let mut column = |name: &str, ty| {
+            columns.push(ResultColumn { name: name.to_owned(), ty, typmod: -1, origin: None });
+        };
+        let mut rows = Vec::new();
+        if call.name == "unnest" && !args.is_empty() {
+            for arg in args {
+                rows.push(self.rows_of(&call.name, vec![arg])?);
+            }
+        } else if returns_records(&call.name) {
+            let Some(arg) = args.pop() else {
+                return Err(basalt_expr::overload::no_function(&call.name, &[]));
+            };
+            for field in columns_of(&call.name) {
+                rows.push(self.column_of_records(&call.name, arg.clone(), field)?);
+            }
+        } else if returns_set(&call.name) {
+            rows.push(self.rows_of(&call.name, args)?);
+        } else {
+            // One row: the input's with the value behind it.
+            let value = self.exprs.call(&call.name, args)?;
+            column(&call.name, value.ty());
+            let inputs = left.types().into_iter().enumerate();
+            let exprs = inputs.map(|(index, ty)| Expr::column(index, ty)).chain([value]).collect();
+            let plan = Logical::Project { input: Box::new(left), exprs };
+            return Ok((plan, function_scope(columns, call)?));
+        }
+        for (at, row) in rows.iter().enumerate() {
+            column(columns_of(&call.name).get(at).unwrap_or(&call.name.as_str()), row.ty);
+        }
+        if call.with_ordinality {
+            column("ordinality", SqlType::Int8);
+        }
+        let expand = Expand {
+            input: Box::new(left),
+            rows,
+            with_ordinality: call.with_ordinality,
+            keeps_empty: keeps_left,
+        };
+        Ok((Logical::Expand(expand), function_scope(columns, call)?))
+    }
+
+    /// A column of a function that returns several: they are functions of their own.
+    fn column_of_records(&mut self, name: &str, arg: Expr, field: &str) -> SqlResult<Rows> {
+        match (name, field) {
+            ("_pg_expandarray", "x") => self.rows_of("unnest", vec![arg]),
+            ("_pg_expandarray", _) => {
+                let length = self.exprs.call("cardinality", vec![arg])?;
+                let one = Expr::constant(basalt_types::Datum::Int4(1), SqlType::Int4);
+                self.rows_of("generate_series", vec![one, length])
+            }
+            // No table is partitioned.
+            ("pg_partition_tree", field) => {
+                let ty = match field {
+                    "isleaf" => SqlType::BoolArray,
+                    "level" => SqlType::Int4Array,
+                    _ => SqlType::OidArray,
+                };
+                self.rows_of("unnest", vec![Expr::Array { elements: Vec::new(), ty }])
+            }
+            ("pg_options_to_table", "option_name") => {
+                self.rows_of("pg_options_to_table_name", vec![arg])
+            }
+            (_, "key") => self.rows_of(&format!("{name}_key"), vec![arg]),
+            _ => self.rows_of(name, vec![arg]),
+        }
+    }
+}
+
+/// The scope of a function's columns. The only column is called as the function's alias is.
+fn function_scope(mut columns: Vec<ResultColumn>, call: &TableFunction<'_>) -> SqlResult<Scope> {
+    let name = call.alias.map_or_else(|| call.name.clone(), |alias| fold(&alias.name));
+    let own = columns.len() - usize::from(call.with_ordinality);
+    let is_value = own == 1 && !makes_record(&call.name);
+    if is_value && columns_of(&call.name).is_empty() {
+        columns[0].name.clone_from(&name);
+    }
+    let names: Vec<String> =
+        call.alias.iter().flat_map(|alias| &alias.columns).map(|c| fold(&c.name)).collect();
+    let mut bound = BoundQuery { plan: Logical::one_row(), columns };
+    rename(&mut bound, format_args!("table \"{name}\""), &names)?;
+    let columns = bound.columns.into_iter().map(|column| ScopeColumn {
+        name: column.name,
+        ty: column.ty,
+        typmod: column.typmod,
+        origin: None,
+        shy: false,
+    });
+    let mut scope = Scope::default();
+    let table = ScopeTable { name, is_value, ..ScopeTable::default() };
+    scope.add(table, columns.collect())?;
+    Ok(scope)
+}

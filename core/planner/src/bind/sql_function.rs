@@ -1,0 +1,733 @@
+//! Functions written in SQL. There are none when a statement runs: each call is bound as the function's query, with the
+//! arguments in the place of its parameters.
+//!
+//! ```text
+//!   CREATE FUNCTION next(n int) RETURNS int LANGUAGE sql AS 'SELECT n + 1'
+//!
+//!   SELECT next(a) FROM t             SELECT a + 1 FROM t
+//!   SELECT f(a) FROM t                SELECT (the query of f, which takes a from around it) FROM t
+//!   SELECT * FROM t, f(t.a)           SELECT * FROM t, LATERAL (the query of f)
+//! ```
+//!
+//! The query sees its parameters as the columns of a row around it, by name and as `$1`, and nothing else of the caller's.
+
+use std::sync::Arc;
+
+use basalt_base::limits::EXPR_DEPTH_MAX;
+use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::DdlRequest;
+use basalt_expr::overload::{self, Choice};
+use basalt_expr::{CaseArm, CastContext, Expr};
+use basalt_parser::names::QualifiedName;
+use basalt_parser::{
+    CreateFunctionStmt, FunctionName, FunctionStmt, FunctionText, ReturnsStmt, Stmt, object_name,
+    parse_expression, parse_once,
+};
+use basalt_plan::catalog::Relation;
+use basalt_plan::logical::{Join, JoinKind, MarkArgument};
+use basalt_plan::{Ddl, Logical};
+use basalt_types::function_def::{FunctionBody, FunctionDef, Parameter, Returns};
+use basalt_types::{Datum, SqlType, quote_identifier};
+use sqlparser::ast::{self, Statement, TableAlias};
+use sqlparser::tokenizer::Span;
+
+use super::function::is_built_in;
+use super::query::{BoundQuery, changes_rows};
+use super::scope::{Scope, ScopeColumn, ScopeTable};
+use super::subquery::Outer;
+use super::{At, Binder, OUTER_PARAM};
+
+/// Calls of functions within functions.
+const CALLS_MAX: usize = 32;
+/// Nodes of expressions that the functions of a statement come to.
+const INLINED_NODES_MAX: usize = 100_000;
+/// An argument with more nodes is evaluated once, however often it is named.
+const COPIED_NODES_MAX: usize = 64;
+
+/// A call that was resolved: one argument for each parameter, of its type.
+pub(super) struct SqlCall {
+    def: Arc<FunctionDef>,
+    args: Vec<Expr>,
+}
+
+/// A call in FROM as it is written, with the functions of its name.
+pub(super) struct NamedCall<'q> {
+    pub name: QualifiedName,
+    pub known: Vec<Arc<FunctionDef>>,
+    pub args: &'q [ast::FunctionArg],
+}
+
+/// The relation whose rows a function gives: its name, and its columns.
+struct RowType {
+    name: String,
+    columns: Vec<(String, SqlType)>,
+}
+
+impl Binder<'_> {
+    /// The functions of users that a name stands for, those of earlier schemas first.
+    pub(super) fn sql_functions(&self, name: &QualifiedName) -> Vec<Arc<FunctionDef>> {
+        let catalog = self.context.catalog;
+        match &name.schema {
+            Some(schema) => catalog.functions(schema, &name.name),
+            None => {
+                self.schemas().flat_map(|schema| catalog.functions(schema, &name.name)).collect()
+            }
+        }
+    }
+
+    /// The function that a call means; `names` are those of the last arguments.
+    ///
+    /// # Errors
+    /// `42883`, `42725`.
+    pub(super) fn sql_call(
+        &mut self,
+        name: &QualifiedName,
+        known: &[Arc<FunctionDef>],
+        args: Vec<Expr>,
+        names: &[String],
+    ) -> SqlResult<SqlCall> {
+        let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
+        let mut candidates = Vec::new();
+        for def in known {
+            let Some(places) = places_of(def, args.len(), names) else { continue };
+            let wanted: Vec<SqlType> = places.iter().map(|at| def.parameters[*at].ty).collect();
+            let is_hidden = |(other, _): &((Arc<FunctionDef>, Vec<usize>), Vec<SqlType>)| {
+                other.0.types() == def.types()
+            };
+            if !candidates.iter().any(is_hidden) {
+                candidates.push(((def.clone(), places), wanted));
+            }
+        }
+        let (def, places) = match overload::choose(candidates, &types, &types) {
+            Choice::One(found) => found,
+            Choice::None => return Err(overload::no_function(&name.name, &types)),
+            Choice::Many => return Err(overload::ambiguous_function(&name.name, &types)),
+        };
+        let mut placed: Vec<Option<Expr>> = vec![None; def.parameters.len()];
+        for (arg, at) in args.into_iter().zip(places) {
+            placed[at] = Some(arg);
+        }
+        let mut all = Vec::with_capacity(placed.len());
+        for (arg, Parameter { ty, default, .. }) in placed.into_iter().zip(&def.parameters) {
+            let arg = match (arg, default) {
+                (Some(arg), _) => arg,
+                (None, Some(default)) => self.parameter_default(default)?,
+                (None, None) => return Err(overload::no_function(&name.name, &types)),
+            };
+            all.push(self.exprs.coerce(arg, *ty, -1, CastContext::Implicit)?);
+        }
+        self.name_function_in_full(name, &def);
+        self.touches.definitions.push(def.version);
+        self.touches.calls.push(def.oid);
+        Ok(SqlCall { def, args: all })
+    }
+
+    /// The value of a parameter that a call leaves out. It is looked at alone: places in it are none in the statement.
+    fn parameter_default(&mut self, text: &str) -> SqlResult<Expr> {
+        let parsed = parse_expression(text)?;
+        let edits = self.edits.take();
+        let (scope, subqueries) = (Scope::default(), self.subqueries.len());
+        let mut at = At::new(&scope, "DEFAULT expressions");
+        let value = self.expr(&parsed, &mut at);
+        self.edits = edits;
+        let value = value?;
+        if at.no_marks().is_err() || self.subqueries.len() > subqueries {
+            let message = "cannot use subquery in DEFAULT expression";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        }
+        let mut has_params = false;
+        value.walk(&mut |part| has_params |= matches!(part, Expr::Param { .. }));
+        if has_params {
+            let message = "cannot use a parameter in DEFAULT expression";
+            return Err(SqlError::new(SqlState::UndefinedParameter, message));
+        }
+        Ok(value)
+    }
+
+    /// A call in an expression.
+    pub(super) fn sql_call_value(&mut self, call: SqlCall, at: &mut At<'_>) -> SqlResult<Expr> {
+        let SqlCall { def, args } = call;
+        let Some(ty) = def.returns.ty else {
+            return Err(SqlError::unsupported(format_args!("a row of {} as a value", def.name)));
+        };
+        let (mut bound, arguments) = self.function_query(&def)?;
+        let value = single_value(&bound.plan).filter(|_| !def.returns.is_set);
+        if let Some(mut value) = value.filter(|value| may_copy(value, &arguments, &args)) {
+            self.count_copies(&value, &arguments, &args)?;
+            value.rewrite(&mut |part| put_argument(part, &arguments, &args));
+            if !def.is_strict {
+                return check_depth(value);
+            }
+            self.count_nodes(args.iter().map(Expr::node_count).sum())?;
+            return check_depth(strict(value, &args, ty));
+        }
+        if def.is_strict {
+            bound.plan = strict_query(bound.plan, &arguments, def.returns.is_set);
+        }
+        if !def.returns.is_set {
+            bound.plan = first_row(bound.plan);
+        }
+        let is_volatile = bound.plan.is_volatile();
+        let mut around = self.put_arguments(&mut bound.plan, arguments, &args)?;
+        if is_volatile && around.0.is_empty() && !at.scope.columns.is_empty() {
+            // With an argument, though nothing reads it, the query is run for each row.
+            let param = Expr::Param { index: OUTER_PARAM + self.outer_params, ty: SqlType::Bool };
+            self.outer_params += 1;
+            around = (vec![MarkArgument { param, value: Expr::bool(true) }], true);
+        }
+        if def.returns.is_set {
+            let array = self.array_of_bound(bound, around, at)?;
+            return self.set_in_list("unnest", vec![array], at);
+        }
+        self.value_of_bound(bound, around, at)
+    }
+
+    /// Counts the nodes of an expression with arguments in the places of its parameters, before they are put there.
+    fn count_copies(
+        &mut self,
+        expr: &Expr,
+        arguments: &[MarkArgument],
+        args: &[Expr],
+    ) -> SqlResult<()> {
+        let sizes: Vec<usize> = args.iter().map(Expr::node_count).collect();
+        let mut count = 0;
+        expr.walk(&mut |part| count += argument_of(part, arguments).map_or(1, |at| sizes[at]));
+        self.count_nodes(count)
+    }
+
+    /// Counts what functions add to the statement.
+    fn count_nodes(&mut self, count: usize) -> SqlResult<()> {
+        self.inlined_nodes += count;
+        if self.inlined_nodes > INLINED_NODES_MAX {
+            return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
+                .with_hint("The functions that the statement calls make it too long."));
+        }
+        Ok(())
+    }
+
+    /// Gives the query of a function its arguments. What remains are those that depend on what is around the call, and
+    /// whether the query does.
+    fn put_arguments(
+        &mut self,
+        plan: &mut Logical,
+        arguments: Vec<MarkArgument>,
+        args: &[Expr],
+    ) -> SqlResult<(Vec<MarkArgument>, bool)> {
+        let is_fixed = |arg: &Expr| !arg.reads_columns() && !arg.is_volatile();
+        if !args.iter().all(is_fixed) {
+            let given = arguments.into_iter().map(|MarkArgument { param, value }| match value {
+                Expr::Column { index, .. } => MarkArgument { param, value: args[index].clone() },
+                value => MarkArgument { param, value },
+            });
+            return Ok((given.collect(), true));
+        }
+        let mut done = Ok(());
+        plan.rewrite_exprs(&mut |expr| {
+            if done.is_ok() {
+                done = self.count_copies(expr, &arguments, args);
+            }
+            if done.is_ok() {
+                expr.rewrite(&mut |part| put_argument(part, &arguments, args));
+                done = if expr.depth() > EXPR_DEPTH_MAX { Err(too_deep()) } else { Ok(()) };
+            }
+        });
+        done?;
+        let mut takes_outer = false;
+        for arg in args {
+            arg.walk(&mut |part| {
+                takes_outer |= matches!(part, Expr::Param { index, .. } if *index >= OUTER_PARAM);
+            });
+        }
+        Ok((Vec::new(), takes_outer))
+    }
+
+    /// A call in FROM. Its arguments may name columns of what stands before it: these are parameters by now.
+    pub(super) fn sql_call_rows(
+        &mut self,
+        call: SqlCall,
+        alias: Option<&TableAlias>,
+    ) -> SqlResult<(Logical, Scope)> {
+        let SqlCall { def, args } = call;
+        let (mut bound, arguments) = self.function_query(&def)?;
+        if !def.returns.is_set {
+            bound.plan = first_row(bound.plan);
+        }
+        if def.is_strict {
+            bound.plan = strict_query(bound.plan, &arguments, true);
+        }
+        let (arguments, _) = self.put_arguments(&mut bound.plan, arguments, &args)?;
+        let mut plan = bound.plan;
+        if !arguments.is_empty() {
+            let join = Join::new(JoinKind::Inner, Logical::one_row(), plan, Vec::new());
+            plan = Logical::Join(Join { arguments, ..join });
+        }
+        bound.plan = plan;
+        let is_value = def.returns.ty.is_some();
+        if let (true, Some(alias), [column]) = (is_value, alias, bound.columns.as_mut_slice()) {
+            column.name = basalt_parser::fold(&alias.name);
+        }
+        let (plan, mut scope) = self.aliased(bound, &def.name, alias)?;
+        scope.tables.iter_mut().for_each(|table| table.is_value = is_value);
+        Ok((plan, scope))
+    }
+
+    /// The query of a function, with the columns and types that it is declared to give, and the parameters that stand for
+    /// its arguments: the value of each is a column with the number of the argument.
+    fn function_query(&mut self, def: &FunctionDef) -> SqlResult<(BoundQuery, Vec<MarkArgument>)> {
+        if self.calls.contains(&def.oid) {
+            let message = format!("function {}, which calls itself", def.signature());
+            return Err(SqlError::unsupported(message));
+        }
+        if self.calls.len() >= CALLS_MAX {
+            return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
+        }
+        let parsed = parse_once(&def.query)?;
+        let query = match parsed.as_deref().map(|parsed| &parsed.stmt) {
+            Some(Stmt::Sql(statement)) => match &**statement {
+                Statement::Query(query) if changes_rows(query).is_none() => query,
+                _ => return Err(SqlError::unsupported("a function that changes rows")),
+            },
+            None => {
+                return Err(mismatch(
+                    def,
+                    "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.",
+                ));
+            }
+            _ => return Err(SqlError::unsupported("a function whose statement is no query")),
+        };
+        self.calls.push(def.oid);
+        let ctes = std::mem::take(&mut self.ctes);
+        let outer = std::mem::replace(&mut self.outer, vec![Outer::new(&scope_of(def)?)]);
+        let siblings = std::mem::take(&mut self.siblings);
+        let first_sibling = std::mem::take(&mut self.first_sibling);
+        let outermost = std::mem::replace(&mut self.outermost, usize::MAX);
+        let edits = self.edits.take();
+        // It reads with the rights of the caller, in a view too.
+        let view_owner = self.view_owner.take();
+        let bound = self.deeper(|binder| binder.query(query));
+        if def.is_strict && bound.is_ok() {
+            // It looks at all of them.
+            (0..def.parameters.len()).for_each(|at| drop(self.take_outer(0, at)));
+        }
+        let own = std::mem::replace(&mut self.outer, outer).pop();
+        (self.ctes, self.siblings, self.first_sibling) = (ctes, siblings, first_sibling);
+        (self.outermost, self.edits, self.view_owner) = (outermost, edits, view_owner);
+        self.calls.pop();
+        let bound = self.as_declared(bound?, def)?;
+        Ok((bound, own.map(|own| own.arguments).unwrap_or_default()))
+    }
+
+    fn as_declared(&mut self, bound: BoundQuery, def: &FunctionDef) -> SqlResult<BoundQuery> {
+        let one;
+        let declared = match def.returns.ty {
+            Some(ty) => {
+                one = [(def.name.clone(), ty)];
+                &one[..]
+            }
+            None => &def.returns.columns,
+        };
+        if bound.columns.len() != declared.len() {
+            let detail = match def.returns.ty {
+                Some(_) => "Final statement must return exactly one column.",
+                None if bound.columns.len() < declared.len() => {
+                    "Final statement returns too few columns."
+                }
+                None => "Final statement returns too many columns.",
+            };
+            return Err(mismatch(def, detail));
+        }
+        let BoundQuery { plan, mut columns } = bound;
+        let mut exprs = Vec::with_capacity(columns.len());
+        let mut is_same = true;
+        for (index, (column, (name, ty))) in columns.iter_mut().zip(declared).enumerate() {
+            let value = Expr::Column { index, ty: column.ty, typmod: column.typmod };
+            is_same &= column.ty == *ty;
+            let actual = column.ty.info().sql_name;
+            let value = self.exprs.coerce(value, *ty, -1, CastContext::Assignment);
+            exprs.push(value.map_err(|_| match def.returns.ty {
+                Some(_) => mismatch(def, &format!("Actual return type is {actual}.")),
+                None => mismatch(
+                    def,
+                    &format!(
+                        "Final statement returns {actual} instead of {} at column {}.",
+                        ty.info().sql_name,
+                        index + 1
+                    ),
+                ),
+            })?);
+            name.clone_into(&mut column.name);
+            (column.ty, column.typmod, column.origin) = (*ty, -1, None);
+        }
+        let plan = match plan {
+            plan if is_same => plan,
+            // A function of a value stays one.
+            Logical::Project { input, exprs: values } if input.is_one_row() => {
+                for expr in &mut exprs {
+                    expr.rewrite(&mut |part| {
+                        if let Expr::Column { index, .. } = part {
+                            *part = values[*index].clone();
+                        }
+                    });
+                }
+                Logical::Project { input, exprs }
+            }
+            plan => Logical::Project { input: Box::new(plan), exprs },
+        };
+        Ok(BoundQuery { plan, columns })
+    }
+
+    /// Notes the schema of a function that a new view calls without one.
+    fn name_function_in_full(&mut self, name: &QualifiedName, def: &FunctionDef) {
+        if self.edits.is_some() && name.schema.is_none() && name.span != Span::empty() {
+            let schema = quote_identifier(&def.schema);
+            self.edit(name.span, format!("{schema}.{}", quote_identifier(&def.name)));
+        }
+    }
+
+    /// An item of FROM that calls a function of a user.
+    pub(super) fn sql_function_in_from<'q>(
+        &self,
+        factor: &'q ast::TableFactor,
+    ) -> SqlResult<Option<NamedCall<'q>>> {
+        let (name, args, with_ordinality) = match factor {
+            ast::TableFactor::Table { name, args: Some(args), with_ordinality, .. } => {
+                (name, args.args.as_slice(), *with_ordinality)
+            }
+            ast::TableFactor::Function { name, args, with_ordinality, .. } => {
+                (name, args.as_slice(), *with_ordinality)
+            }
+            _ => return Ok(None),
+        };
+        let name = object_name(name)?;
+        let known = self.sql_functions(&name);
+        if known.is_empty() || name.schema.is_none() && is_built_in(&name.name) {
+            return Ok(None);
+        }
+        if with_ordinality {
+            return Err(SqlError::unsupported("WITH ORDINALITY of a function in SQL"));
+        }
+        Ok(Some(NamedCall { name, known, args }))
+    }
+
+    pub(super) fn function_statement(&mut self, stmt: &FunctionStmt) -> SqlResult<Ddl> {
+        match stmt {
+            FunctionStmt::Create(create) => self.create_function(create),
+            FunctionStmt::Drop { functions, if_exists, cascade } => {
+                let (oids, notices) = self.functions_named(functions, *if_exists)?;
+                let cascade = *cascade;
+                let request =
+                    (!oids.is_empty()).then_some(DdlRequest::DropFunctions { oids, cascade });
+                Ok(Ddl { request, ..Ddl::none("DROP FUNCTION", notices) })
+            }
+            FunctionStmt::OwnerTo { function, owner } => {
+                let (oids, _) = self.functions_named(std::slice::from_ref(function), false)?;
+                let request = DdlRequest::OwnFunctions { oids, owner: self.role(owner)? };
+                Ok(Ddl::new("ALTER FUNCTION", request))
+            }
+        }
+    }
+
+    fn create_function(&mut self, stmt: &CreateFunctionStmt) -> SqlResult<Ddl> {
+        let text = self.source.text();
+        let mut parameters: Vec<Parameter> = Vec::with_capacity(stmt.parameters.len());
+        for parameter in &stmt.parameters {
+            let ty = self.type_of_function(&parameter.ty)?;
+            let default = match &parameter.default {
+                Some(place) => {
+                    let default = text.get(place.clone()).unwrap_or("").trim().to_owned();
+                    let value = self.parameter_default(&default)?;
+                    self.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
+                    Some(default)
+                }
+                None if parameters.last().is_some_and(|before| before.default.is_some()) => {
+                    let message =
+                        "input parameters after one with a default value must also have defaults";
+                    return Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
+                }
+                None => None,
+            };
+            let name = parameter.name.clone();
+            if !name.is_empty() && parameters.iter().any(|known| known.name == name) {
+                let message = format!("parameter name \"{name}\" used more than once");
+                return Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
+            }
+            parameters.push(Parameter { name, ty, default });
+        }
+        let returns = self.returned(stmt.returns.as_ref())?;
+        let (body, query) = match &stmt.text {
+            Some(FunctionText::String(query)) => (FunctionBody::Text, query.clone()),
+            Some(FunctionText::Query { text: place, body }) => {
+                let query = text.get(place.clone()).unwrap_or("").trim();
+                let select = if *body == FunctionBody::Return { "SELECT " } else { "" };
+                (*body, format!("{select}{query}"))
+            }
+            None => {
+                let message = "no function body specified";
+                return Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
+            }
+        };
+        let def = FunctionDef {
+            oid: 0,
+            schema: self.creation_schema(&stmt.name)?,
+            name: stmt.name.name.clone(),
+            owner: self.context.user,
+            version: CatalogVersion(0),
+            parameters,
+            returns,
+            volatility: stmt.volatility,
+            is_strict: stmt.is_strict,
+            body,
+            query,
+        };
+        self.check_function(&def)?;
+        let request = DdlRequest::CreateFunction { def, or_replace: stmt.or_replace };
+        Ok(Ddl::new("CREATE FUNCTION", request))
+    }
+
+    /// Refuses a function whose query does not give what it is declared to.
+    fn check_function(&mut self, def: &FunctionDef) -> SqlResult<()> {
+        // Rights are looked at when it is called, and places are those of another text.
+        let touches = std::mem::take(&mut self.touches);
+        let owner = self.view_owner.replace(def.owner);
+        let subqueries = self.subqueries.len();
+        let checked = self.function_query(def).map(drop);
+        self.subqueries.truncate(subqueries);
+        (self.touches, self.view_owner) = (touches, owner);
+        checked.map_err(|error| {
+            let own = format!("function {}(", def.name);
+            if error.state == SqlState::UndefinedFunction && error.message.starts_with(&own) {
+                return SqlError::unsupported("a function that calls itself");
+            }
+            error
+        })
+    }
+
+    fn returned(&mut self, stmt: Option<&ReturnsStmt>) -> SqlResult<Returns> {
+        match stmt {
+            None => {
+                let message = "function result type must be specified";
+                Err(SqlError::new(SqlState::InvalidFunctionDefinition, message))
+            }
+            Some(ReturnsStmt::Columns { is_set, columns }) => {
+                let mut typed = Vec::with_capacity(columns.len());
+                for (name, ty) in columns {
+                    typed.push((name.clone(), self.type_of_function(ty)?));
+                }
+                Ok(Returns { is_set: *is_set, ty: None, columns: typed, relation: None })
+            }
+            Some(ReturnsStmt::Type { is_set, ty }) => {
+                if let Some(RowType { name, columns }) = self.row_type(ty)? {
+                    return Ok(Returns {
+                        is_set: *is_set,
+                        ty: None,
+                        columns,
+                        relation: Some(name),
+                    });
+                }
+                let ty = self.type_of_function(ty)?;
+                Ok(Returns { is_set: *is_set, ty: Some(ty), columns: Vec::new(), relation: None })
+            }
+        }
+    }
+
+    /// The relation whose rows a type stands for, and its columns.
+    fn row_type(&mut self, ty: &ast::DataType) -> SqlResult<Option<RowType>> {
+        let ast::DataType::Custom(name, arguments) = ty else { return Ok(None) };
+        let name = object_name(name)?;
+        let Some(Relation::Table(table)) =
+            self.find_relation(&name).filter(|_| arguments.is_empty())
+        else {
+            return Ok(None);
+        };
+        let columns = table.columns.iter().filter(|column| !column.hidden);
+        let columns = columns.map(|column| (column.name.clone(), column.ty)).collect();
+        Ok(Some(RowType { name: quote_identifier(&table.name), columns }))
+    }
+
+    fn type_of_function(&mut self, spelled: &ast::DataType) -> SqlResult<SqlType> {
+        let named = self.type_of(spelled)?;
+        match named.ty {
+            _ if named.domain.is_some() => {
+                Err(SqlError::unsupported("a function with values of a domain"))
+            }
+            SqlType::Void => Err(SqlError::unsupported("a function that returns void")),
+            ty => Ok(ty),
+        }
+    }
+
+    /// The oids of functions, and what is told of those that may be missing.
+    pub(super) fn functions_named(
+        &mut self,
+        functions: &[FunctionName],
+        if_exists: bool,
+    ) -> SqlResult<(Vec<u32>, Vec<String>)> {
+        let (mut oids, mut notices) = (Vec::new(), Vec::new());
+        for (name, types) in functions {
+            let mut known = self.sql_functions(name);
+            let mut shown = name.name.clone();
+            if let Some(types) = types {
+                let mut wanted = Vec::with_capacity(types.len());
+                for ty in types {
+                    wanted.push(self.type_of_function(ty)?);
+                }
+                known.retain(|def| def.types() == wanted);
+                let types: Vec<&str> = wanted.iter().map(|ty| ty.info().sql_name).collect();
+                shown = format!("{}({})", name.name, types.join(","));
+            }
+            match known.as_slice() {
+                [] if if_exists => {
+                    notices.push(format!("function {shown} does not exist, skipping"));
+                }
+                [] if types.is_none() => {
+                    let message = format!("could not find a function named \"{shown}\"");
+                    return Err(SqlError::new(SqlState::UndefinedFunction, message));
+                }
+                [] => {
+                    let message = format!("function {shown} does not exist");
+                    return Err(SqlError::new(SqlState::UndefinedFunction, message));
+                }
+                [one] => oids.push(one.oid),
+                [first, ..] if types.is_some() => oids.push(first.oid),
+                _ => {
+                    let message = format!("function name \"{shown}\" is not unique");
+                    return Err(SqlError::new(SqlState::AmbiguousFunction, message).with_hint(
+                        "Specify the argument list to select the function unambiguously.",
+                    ));
+                }
+            }
+        }
+        Ok((oids, notices))
+    }
+}
+
+/// The parameters that arguments are for, if the function can be called with them.
+fn places_of(def: &FunctionDef, count: usize, names: &[String]) -> Option<Vec<usize>> {
+    let positional = count.checked_sub(names.len())?;
+    let mut places: Vec<usize> = (0..positional).collect();
+    for name in names {
+        let at = def.parameters.iter().position(|parameter| parameter.name == *name)?;
+        if places.contains(&at) {
+            return None;
+        }
+        places.push(at);
+    }
+    let is_given = |at: usize| places.contains(&at) || def.parameters[at].default.is_some();
+    let fits = count <= def.parameters.len() && (0..def.parameters.len()).all(is_given);
+    fits.then_some(places)
+}
+
+/// The parameters of a function as columns: by their names, and behind them as `$1`….
+fn scope_of(def: &FunctionDef) -> SqlResult<Scope> {
+    let column = |(at, parameter): (usize, &Parameter)| ScopeColumn {
+        name: match parameter.name.as_str() {
+            "" => format!("${}", at + 1),
+            name => name.to_owned(),
+        },
+        ty: parameter.ty,
+        typmod: -1,
+        origin: None,
+        shy: false,
+    };
+    let columns: Vec<ScopeColumn> = def.parameters.iter().enumerate().map(column).collect();
+    let table = ScopeTable { name: def.name.clone(), ..ScopeTable::default() };
+    let mut scope = Scope::default();
+    scope.add(table, columns)?;
+    Ok(scope)
+}
+
+/// The value of a query that gives one without reading anything.
+fn single_value(plan: &Logical) -> Option<Expr> {
+    match plan {
+        Logical::Project { input, exprs } if input.is_one_row() => match exprs.as_slice() {
+            [value] => Some(value.clone()),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// The number of the argument that a parameter stands for.
+fn argument_of(part: &Expr, arguments: &[MarkArgument]) -> Option<usize> {
+    match arguments.iter().find(|argument| argument.param == *part)?.value {
+        Expr::Column { index, .. } => Some(index),
+        _ => None,
+    }
+}
+
+/// Puts an argument in the place of the parameter that stands for it.
+fn put_argument(part: &mut Expr, arguments: &[MarkArgument], args: &[Expr]) {
+    if let Some(at) = argument_of(part, arguments) {
+        *part = args[at].clone();
+    }
+}
+
+/// Whether arguments may stand wherever a function's value names them: none is volatile, nor long and named twice.
+fn may_copy(value: &Expr, arguments: &[MarkArgument], args: &[Expr]) -> bool {
+    let mut uses = vec![0; args.len()];
+    value.walk(&mut |part| {
+        if let Some(at) = argument_of(part, arguments) {
+            uses[at] += 1;
+        }
+    });
+    let is_short = |arg: &Expr| arg.node_count() <= COPIED_NODES_MAX;
+    args.iter().zip(uses).all(|(arg, uses)| !arg.is_volatile() && (uses < 2 || is_short(arg)))
+}
+
+fn too_deep() -> SqlError {
+    SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
+}
+
+fn check_depth(value: Expr) -> SqlResult<Expr> {
+    if value.depth() > EXPR_DEPTH_MAX { Err(too_deep()) } else { Ok(value) }
+}
+
+/// The query of a strict function, which gives NULL, or no rows, where an argument is NULL.
+fn strict_query(plan: Logical, arguments: &[MarkArgument], is_set: bool) -> Logical {
+    let params: Vec<Expr> = arguments.iter().map(|argument| argument.param.clone()).collect();
+    match plan {
+        Logical::Project { input, exprs } if !is_set && input.is_one_row() => {
+            let or_null = |value: Expr| {
+                let ty = value.ty();
+                strict(value, &params, ty)
+            };
+            Logical::Project { input, exprs: exprs.into_iter().map(or_null).collect() }
+        }
+        plan => {
+            let is_there = |param| Expr::IsNull { input: Box::new(param), negated: true };
+            let conditions: Vec<Expr> = params.into_iter().map(is_there).collect();
+            match conditions.is_empty() {
+                true => plan,
+                false => Logical::Filter { input: Box::new(plan), conditions },
+            }
+        }
+    }
+}
+
+fn first_row(plan: Logical) -> Logical {
+    let one = Some(Expr::constant(Datum::Int8(1), SqlType::Int8));
+    Logical::Limit { input: Box::new(plan), limit: one, offset: None }
+}
+
+/// A value that is NULL where an argument is.
+fn strict(value: Expr, args: &[Expr], ty: SqlType) -> Expr {
+    let may_be_null = |arg: &&Expr| arg.as_constant().is_none_or(|value| value.is_null());
+    let is_null = |arg: &Expr| Expr::IsNull { input: Box::new(arg.clone()), negated: false };
+    let nulls: Vec<Expr> = args.iter().filter(may_be_null).map(is_null).collect();
+    let when = match nulls.len() {
+        0 => return value,
+        1 => nulls.into_iter().next().unwrap_or_else(|| Expr::bool(false)),
+        _ => Expr::Or(nulls),
+    };
+    let arms = vec![CaseArm { when, then: Expr::null(ty) }];
+    Expr::Case { operand: None, arms, otherwise: Some(Box::new(value)), ty }
+}
+
+/// `42P13`.
+fn mismatch(def: &FunctionDef, detail: &str) -> SqlError {
+    let declared = match def.returns.ty {
+        Some(ty) => ty.info().sql_name,
+        None => "record",
+    };
+    let message = format!("return type mismatch in function declared to return {declared}");
+    SqlError::new(SqlState::InvalidFunctionDefinition, message).with_detail(detail.to_owned())
+}

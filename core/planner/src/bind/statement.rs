@@ -1,0 +1,168 @@
+//! Statements: from the parsed form to a bound one that the rules can work on.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::Expr;
+use basalt_plan::{Analyze, Arbiter, Check, Logical, ResultColumn};
+use basalt_types::schema::{ColumnIndex, TableRef};
+use sqlparser::ast::{self, SetExpr, Statement, UtilityOption};
+
+use super::{Binder, BoundMerge};
+
+/// A bound statement: logical plans, before any rule.
+#[derive(Clone, Debug)]
+pub enum Bound {
+    Query {
+        plan: Logical,
+        columns: Vec<ResultColumn>,
+    },
+    Insert(BoundInsert),
+    Update(BoundUpdate),
+    Delete(BoundDelete),
+    Merge(BoundMerge),
+    /// `analyze`: the statement is to run, too.
+    Explain {
+        of: Box<Bound>,
+        analyze: Option<Analyze>,
+        buckets: bool,
+        json: bool,
+    },
+}
+
+/// Columns and expressions of RETURNING.
+pub type Returning = Option<(Vec<Expr>, Vec<ResultColumn>)>;
+
+#[derive(Clone, Debug)]
+pub struct BoundInsert {
+    pub table: TableRef,
+    pub source: Logical,
+    pub on_conflict: BoundConflict,
+    pub checks: Vec<Check>,
+    pub returning: Returning,
+}
+
+/// `ON CONFLICT`, as in [`crate::sql::plan::OnConflict`].
+#[derive(Clone, Debug)]
+pub enum BoundConflict {
+    Error,
+    Nothing(Option<Arbiter>),
+    Update { arbiter: Arbiter, change: BoundChange },
+}
+
+/// Assignments, and the condition under which they are made.
+#[derive(Clone, Debug)]
+pub struct BoundChange {
+    pub assignments: Vec<(ColumnIndex, Expr)>,
+    pub condition: Option<Expr>,
+}
+
+#[derive(Clone, Debug)]
+pub struct BoundUpdate {
+    pub table: TableRef,
+    pub source: Logical,
+    pub assignments: Vec<(ColumnIndex, Expr)>,
+    pub checks: Vec<Check>,
+    pub returning: Returning,
+}
+
+#[derive(Clone, Debug)]
+pub struct BoundDelete {
+    pub table: TableRef,
+    pub source: Logical,
+    pub returning: Returning,
+}
+
+impl Binder<'_> {
+    /// Binds a query, a change of rows, or an EXPLAIN of one.
+    pub fn statement(&mut self, statement: &Statement) -> SqlResult<Bound> {
+        match statement {
+            Statement::Query(query) => self.query_statement(query),
+            Statement::Insert(insert) => self.insert(insert).map(Bound::Insert),
+            Statement::Update(update) => self.update(update).map(Bound::Update),
+            Statement::Delete(delete) => self.delete(delete).map(Bound::Delete),
+            Statement::Merge(merge) => self.merge(merge).map(Bound::Merge),
+            Statement::Explain { analyze, verbose, statement, format, options, .. } => {
+                let _ = verbose;
+                if format.is_some() {
+                    return Err(SqlError::unsupported("this form of EXPLAIN"));
+                }
+                self.explain(*analyze, options.as_deref().unwrap_or(&[]), statement)
+            }
+            other => Err(SqlError::unsupported(statement_name(other))),
+        }
+    }
+
+    fn query_statement(&mut self, query: &ast::Query) -> SqlResult<Bound> {
+        self.with_may_change = true;
+        let inner = match query.body.as_ref() {
+            SetExpr::Insert(inner)
+            | SetExpr::Update(inner)
+            | SetExpr::Delete(inner)
+            | SetExpr::Merge(inner) => inner,
+            _ => {
+                let bound = self.query(query)?;
+                return Ok(Bound::Query { plan: bound.plan, columns: bound.columns });
+            }
+        };
+        let before = self.ctes.len();
+        self.with(query)?;
+        let bound = self.statement(inner);
+        self.ctes.truncate(before);
+        bound
+    }
+
+    fn explain(
+        &mut self,
+        analyze: bool,
+        options: &[UtilityOption],
+        statement: &Statement,
+    ) -> SqlResult<Bound> {
+        let (mut analyze, mut buckets, mut json, mut summary) = (analyze, false, false, true);
+        for option in options {
+            let name = option.name.value.to_lowercase();
+            match name.as_str() {
+                "analyze" => analyze = option_is_on(option)?,
+                "buckets" => buckets = option_is_on(option)?,
+                "format" => json = option_text(option) == "json",
+                "summary" => summary = option_is_on(option)?,
+                "buffers" | "costs" | "verbose" | "timing" | "settings" | "wal" => {
+                    option_is_on(option)?;
+                }
+                other => {
+                    let message = format!("unrecognized EXPLAIN option \"{other}\"");
+                    return Err(self.error_at(SqlState::SyntaxError, message, option.name.span));
+                }
+            }
+        }
+        let of = self.deeper(|binder| binder.statement(statement))?;
+        if matches!(of, Bound::Explain { .. }) {
+            return Err(SqlError::unsupported("EXPLAIN of this statement"));
+        }
+        let analyze = analyze.then_some(Analyze { json, buckets, summary });
+        Ok(Bound::Explain { of: Box::new(of), analyze, buckets, json })
+    }
+}
+
+fn option_text(option: &UtilityOption) -> String {
+    let text = option.arg.as_ref().map(ToString::to_string).unwrap_or_default();
+    text.trim_matches('\'').to_lowercase()
+}
+
+fn option_is_on(option: &UtilityOption) -> SqlResult<bool> {
+    match option_text(option).as_str() {
+        "" | "true" | "on" | "1" => Ok(true),
+        "false" | "off" | "0" => Ok(false),
+        _ => Err(SqlError::new(
+            SqlState::SyntaxError,
+            format!("{} requires a Boolean value", option.name.value.to_lowercase()),
+        )),
+    }
+}
+
+/// The first words of a statement, as a user knows it.
+pub(super) fn statement_name(statement: &Statement) -> String {
+    let text = statement.to_string();
+    let words: Vec<&str> = text.split_whitespace().take(2).collect();
+    let is_word = |word: &&&str| word.chars().all(|c| c.is_ascii_uppercase());
+    let words: Vec<&str> = words.iter().take_while(is_word).copied().collect();
+    if words.is_empty() { "this statement".to_owned() } else { words.join(" ") }
+}

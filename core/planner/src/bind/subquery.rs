@@ -1,0 +1,463 @@
+//! Subqueries in expressions.
+//!
+//! One that depends on nothing around it is run once, before the statement: `(SELECT …)` and
+//! `EXISTS` become a parameter ([`super::SUBQUERY_PARAM`]), `IN` a [`Mark`] column over a hash of
+//! its rows. Where a parameter's subquery fails, the error waits until something looks at the
+//! parameter: CASE may pass it by. What a volatile one does would not wait: in a branch of CASE or
+//! COALESCE it is a `Mark` as well, run for the first row that needs it.
+//!
+//! A correlated one is a `Mark` column too, run anew for each row of its input: the columns it takes
+//! from around it are parameters ([`super::OUTER_PARAM`]) that the mark sets. It is not run for rows
+//! for which CASE, COALESCE, AND or OR [pass it by](At::guard_marks).
+//!
+//! ```text
+//!   SELECT a FROM t WHERE EXISTS (SELECT 1 FROM u WHERE u.x = t.a)
+//!
+//!   Filter  #mark
+//!   └── Mark exists, sets $outer = t.a
+//!       ├── Scan t
+//!       └── Scan u  x = $outer
+//! ```
+
+use std::rc::Rc;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::aggregate::resolve_aggregate;
+use basalt_expr::{CompareOp, Expr, enums};
+use basalt_plan::logical::{AggregateCall, Group, MarkArgument, MarkKind};
+use basalt_plan::{Logical, ResultColumn, SubqueryKind};
+use basalt_types::SqlType;
+use sqlparser::ast;
+
+use super::expr::row_parts;
+use super::query::{BoundQuery, column_expr};
+use super::scope::{Found, Scope};
+use super::window::PendingWindow;
+use super::{
+    AGGREGATE_COLUMN, At, Binder, BoundSubquery, MARK_COLUMN, OUTER_PARAM, SUBQUERY_PARAM,
+    SubqueryBody, WINDOW_COLUMN,
+};
+
+/// The scope around a subquery that is being bound.
+pub(super) struct Outer {
+    scope: Rc<Scope>,
+    /// Columns of the scope that the subquery takes, and the parameters that carry them.
+    pub arguments: Vec<MarkArgument>,
+}
+
+impl Outer {
+    pub fn new(scope: &Scope) -> Outer {
+        Outer { scope: Rc::new(scope.clone()), arguments: Vec::new() }
+    }
+
+    pub fn has_table(&self, schema: Option<&str>, name: &str) -> bool {
+        self.scope.table(schema, name).is_some()
+    }
+}
+
+/// A mark not yet put over its input.
+pub(super) struct PendingMark {
+    pub subquery: Logical,
+    pub kind: MarkKind,
+    pub arguments: Vec<MarkArgument>,
+    /// As [`Mark::guard`](crate::sql::plan::logical::Mark::guard).
+    pub guard: Option<Expr>,
+    /// It is an argument of an aggregate, a window function or a set, which need it for rows that the expression around the
+    /// call is not about.
+    pub is_of_call: bool,
+    pub ty: SqlType,
+}
+
+/// A subquery and how it depends on what is around it.
+struct Inner {
+    bound: BoundQuery,
+    arguments: Vec<MarkArgument>,
+    is_correlated: bool,
+}
+
+impl Binder<'_> {
+    /// Looks a column up in the scopes around, innermost first; what is found is a parameter. `parts` are its name,
+    /// `at` is where that stands.
+    pub(super) fn outer_column(
+        &mut self,
+        parts: &[ast::Ident],
+        at: &At<'_>,
+        look: impl Fn(&Scope) -> Found,
+    ) -> SqlResult<Option<Expr>> {
+        for level in (0..self.outer.len()).rev() {
+            let index = match look(&self.outer[level].scope) {
+                Found::Nothing => continue,
+                Found::Ambiguous => {
+                    let message = "column reference to an outer query is ambiguous";
+                    return Err(SqlError::new(SqlState::AmbiguousColumn, message));
+                }
+                Found::Column(index) => index,
+            };
+            let scope = self.outer[level].scope.clone();
+            let name = scope.table_at(index).map(|table| table.name.as_str());
+            let hides = |inner: &Scope| name.is_some_and(|name| inner.table(None, name).is_some());
+            let inner = self.outer[level + 1..].iter().map(|inner| &*inner.scope);
+            if !inner.chain([at.scope]).any(hides) {
+                self.name_column_in_full(parts, &scope, index);
+            }
+            return Ok(Some(self.take_outer(level, index)));
+        }
+        Ok(None)
+    }
+
+    /// The parameter that carries a column of a scope around.
+    pub(super) fn take_outer(&mut self, level: usize, index: usize) -> Expr {
+        self.outermost = self.outermost.min(level);
+        let outer = &mut self.outer[level];
+        let column = &outer.scope.columns[index];
+        let value = Expr::Column { index, ty: column.ty, typmod: column.typmod };
+        if let Some(known) = outer.arguments.iter().find(|known| known.value == value) {
+            return known.param.clone();
+        }
+        let param = Expr::Param { index: OUTER_PARAM + self.outer_params, ty: column.ty };
+        self.outer_params += 1;
+        outer.arguments.push(MarkArgument { param: param.clone(), value });
+        param
+    }
+
+    /// `$1` in the query of a function: its parameters are around all of it.
+    pub(super) fn function_parameter(&mut self, number: usize) -> Option<Expr> {
+        let count = self.outer.first().filter(|_| !self.calls.is_empty())?.scope.columns.len();
+        (1..=count).contains(&number).then(|| self.take_outer(0, number - 1))
+    }
+
+    fn inner(&mut self, query: &ast::Query, at: &At<'_>) -> SqlResult<Inner> {
+        let around = std::mem::replace(&mut self.outermost, usize::MAX);
+        self.outer.push(Outer::new(at.scope));
+        let bound = self.deeper(|binder| binder.query(query));
+        let outer = self.outer.pop().expect("pushed above");
+        let is_correlated = self.outermost <= self.outer.len();
+        self.outermost = self.outermost.min(around);
+        Ok(Inner { bound: bound?, arguments: outer.arguments, is_correlated })
+    }
+
+    pub(super) fn scalar_subquery(
+        &mut self,
+        query: &ast::Query,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let inner = self.inner(query, at)?;
+        let [column] = inner.bound.columns.as_slice() else {
+            return Err(one_column());
+        };
+        let ty = column.ty;
+        Ok(self.value_of(inner, SubqueryKind::Scalar, ty, at))
+    }
+
+    /// The values of a query's only row, or NULL for no row. It is run once: its row comes as one value, of which they are
+    /// fields.
+    pub(super) fn row_of_query(
+        &mut self,
+        query: &ast::Query,
+        at: &mut At<'_>,
+    ) -> SqlResult<Vec<Expr>> {
+        let mut inner = self.inner(query, at)?;
+        let columns = std::mem::take(&mut inner.bound.columns);
+        let fields = (0..columns.len()).map(|index| column_expr(&columns, index));
+        let exprs = vec![self.exprs.record(fields.collect())?];
+        inner.bound.plan = Logical::Project { input: Box::new(inner.bound.plan), exprs };
+        let row = self.value_of(inner, SubqueryKind::Scalar, SqlType::Record, at);
+        let field = |(place, column): (usize, &ResultColumn)| {
+            self.exprs.field_of_record(&row, place, column.ty, column.typmod)
+        };
+        columns.iter().enumerate().map(field).collect()
+    }
+
+    /// `ARRAY(SELECT …)`: the values of the only column, an empty array for no row.
+    pub(super) fn array_of_rows(&mut self, query: &ast::Query, at: &mut At<'_>) -> SqlResult<Expr> {
+        let inner = self.inner(query, at)?;
+        self.array_of(inner, at)
+    }
+
+    /// The values of a query before ANY or ALL, to be compared one by one. An array of arrays is compared by its innermost
+    /// elements, so those are refused.
+    pub(super) fn compared_rows(&mut self, query: &ast::Query, at: &mut At<'_>) -> SqlResult<Expr> {
+        let inner = self.inner(query, at)?;
+        let ty = inner.bound.columns.first().map(|column| column.ty);
+        if ty.is_some_and(|ty| ty.element().is_some()) {
+            return Err(SqlError::unsupported("an array compared with ANY or ALL of a subquery"));
+        }
+        self.array_of(inner, at)
+    }
+
+    /// The rows of a query that is bound already, with what it takes from around it.
+    pub(super) fn array_of_bound(
+        &mut self,
+        bound: BoundQuery,
+        (arguments, is_correlated): (Vec<MarkArgument>, bool),
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        self.array_of(Inner { bound, arguments, is_correlated }, at)
+    }
+
+    /// The only value of a query that is bound already, with what it takes from around it.
+    pub(super) fn value_of_bound(
+        &mut self,
+        bound: BoundQuery,
+        (arguments, is_correlated): (Vec<MarkArgument>, bool),
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let [column] = bound.columns.as_slice() else { return Err(one_column()) };
+        let ty = column.ty;
+        let inner = Inner { bound, arguments, is_correlated };
+        Ok(self.value_of(inner, SubqueryKind::Scalar, ty, at))
+    }
+
+    fn array_of(&mut self, mut inner: Inner, at: &mut At<'_>) -> SqlResult<Expr> {
+        let [column] = inner.bound.columns.as_mut_slice() else {
+            return Err(one_column());
+        };
+        let value = Expr::Column { index: 0, ty: column.ty, typmod: column.typmod };
+        let mut args = vec![value];
+        let of_enum = enums::aggregated("array_agg", &mut args);
+        let aggregate = resolve_aggregate("array_agg", &[args[0].ty()])?;
+        let call =
+            AggregateCall { aggregate, args, distinct: false, filter: None, order: Vec::new() };
+        let no_rows = Expr::literal("{}");
+        let collected = Expr::column(0, aggregate.result);
+        let collected = match of_enum {
+            Some(ty) => enums::from_places(collected, ty),
+            None => collected,
+        };
+        let array = self.exprs.coalesce(vec![collected, no_rows])?;
+        let ty = array.ty();
+        column.ty = ty;
+        inner.bound.plan = Logical::Project {
+            input: Box::new(Logical::Aggregate(Group {
+                input: Box::new(inner.bound.plan),
+                keys: Vec::new(),
+                calls: vec![call],
+                sets: None,
+            })),
+            exprs: vec![array],
+        };
+        Ok(self.value_of(inner, SubqueryKind::Scalar, ty, at))
+    }
+
+    pub(super) fn exists(
+        &mut self,
+        query: &ast::Query,
+        negated: bool,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let mut inner = self.inner(query, at)?;
+        inner.bound.plan = without_outputs(inner.bound.plan);
+        let exists = self.value_of(inner, SubqueryKind::Exists, SqlType::Bool, at);
+        Ok(if negated { Expr::Not(Box::new(exists)) } else { exists })
+    }
+
+    /// Binds what CASE or COALESCE evaluates for some rows only.
+    pub(super) fn branch(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
+        let around = std::mem::replace(&mut self.in_branch, true);
+        let bound = self.expr(expr, at);
+        self.in_branch = around;
+        bound
+    }
+
+    fn value_of(
+        &mut self,
+        mut inner: Inner,
+        kind: SubqueryKind,
+        ty: SqlType,
+        at: &mut At<'_>,
+    ) -> Expr {
+        let waits = self.in_branch && at.takes_marks && inner.bound.plan.is_volatile();
+        if !inner.is_correlated && !waits {
+            let body = SubqueryBody::Query(inner.bound.plan);
+            self.subqueries.push(BoundSubquery { kind, body, is_shared: true });
+            return Expr::Param { index: SUBQUERY_PARAM + self.subqueries.len() - 1, ty };
+        }
+        let kind = match kind {
+            SubqueryKind::Exists => MarkKind::Exists,
+            SubqueryKind::Scalar | SubqueryKind::Rows => MarkKind::Scalar,
+        };
+        let (subquery, arguments) = (inner.bound.plan, inner.arguments);
+        at.mark(PendingMark { subquery, kind, arguments, guard: None, is_of_call: false, ty })
+    }
+
+    /// `key IN (SELECT …)`.
+    pub(super) fn in_subquery(
+        &mut self,
+        key: &ast::Expr,
+        query: &ast::Query,
+        negated: bool,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        let keys = match row_parts(key) {
+            Some(parts) => self.exprs(parts, at)?,
+            None => vec![self.expr(key, at)?],
+        };
+        let Inner { bound, arguments, .. } = self.inner(query, at)?;
+        if bound.columns.len() != keys.len() {
+            let few = bound.columns.len() < keys.len();
+            let message = format!("subquery has too {} columns", if few { "few" } else { "many" });
+            return Err(SqlError::new(SqlState::SyntaxError, message));
+        }
+        let (mut lefts, mut rights) = (Vec::new(), Vec::new());
+        for (index, (key, column)) in keys.into_iter().zip(&bound.columns).enumerate() {
+            let other = Expr::Column { index, ty: column.ty, typmod: column.typmod };
+            match self.exprs.binary("=", key, other)? {
+                Expr::Compare { op: CompareOp::Eq, left, right } => {
+                    lefts.push(*left);
+                    rights.push(*right);
+                }
+                _ => return Err(SqlError::unsupported("IN over values of this type")),
+            }
+        }
+        let kind = MarkKind::In { keys: lefts, matches: rights };
+        let (subquery, ty) = (bound.plan, SqlType::Bool);
+        let found =
+            at.mark(PendingMark { subquery, kind, arguments, guard: None, is_of_call: false, ty });
+        Ok(if negated { Expr::Not(Box::new(found)) } else { found })
+    }
+}
+
+/// The rows of a subquery of which only counts whether there are any. What it computes for them is never evaluated.
+fn without_outputs(mut plan: Logical) -> Logical {
+    fn is_sorted(plan: &Logical) -> bool {
+        match plan {
+            Logical::Sort { .. } => true,
+            Logical::Project { input, .. } => is_sorted(input),
+            _ => false,
+        }
+    }
+    while is_sorted(&plan) {
+        plan = match plan {
+            Logical::Sort { input, .. } | Logical::Project { input, .. } => *input,
+            plan => return plan,
+        };
+    }
+    match plan {
+        Logical::Project { input, exprs } if exprs.iter().any(Expr::is_volatile) => {
+            Logical::Project { input, exprs: Vec::new() }
+        }
+        plan => plan,
+    }
+}
+
+fn one_column() -> SqlError {
+    SqlError::new(SqlState::SyntaxError, "subquery must return only one column")
+}
+
+impl At<'_> {
+    /// Notes a mark; the expression stands for its column.
+    fn mark(&mut self, mark: PendingMark) -> Expr {
+        let ty = mark.ty;
+        self.marks.push(mark);
+        Expr::column(MARK_COLUMN + self.marks.len() - 1, ty)
+    }
+
+    /// Makes one of subqueries that are the same: GROUP BY may repeat one of the select list. `exprs` are all that may use
+    /// their columns, but for those noted here.
+    pub(super) fn share_marks<'e>(&mut self, exprs: impl IntoIterator<Item = &'e mut Expr>) {
+        let mut places: Vec<usize> = Vec::with_capacity(self.marks.len());
+        let mut kept: Vec<PendingMark> = Vec::with_capacity(self.marks.len());
+        for mut mark in std::mem::take(&mut self.marks) {
+            mark.exprs_mut().into_iter().for_each(|expr| move_marks(expr, &places));
+            let known = kept.iter_mut().position(|known| known.is_same(&mark));
+            places.push(known.unwrap_or(kept.len()));
+            kept.extend(known.is_none().then_some(mark));
+        }
+        self.marks = kept;
+        if self.marks.len() == places.len() {
+            return;
+        }
+        exprs.into_iter().for_each(|expr| move_marks(expr, &places));
+        let in_windows = self.windows.iter_mut().flat_map(PendingWindow::exprs_mut);
+        let noted = self.sets.iter_mut().map(|rows| &mut rows.array).chain(in_windows);
+        noted.for_each(|expr| move_marks(expr, &places));
+    }
+
+    /// Guards all marks but the first `before`: their subqueries are needed only for rows for which `condition` holds.
+    pub(super) fn guard_marks(&mut self, before: usize, condition: impl FnOnce() -> Expr) {
+        if self.marks.len() == before {
+            return;
+        }
+        let condition = condition();
+        // A guard is evaluated before the columns of window functions and sets are there.
+        let is_known = |at: usize| !(WINDOW_COLUMN..AGGREGATE_COLUMN).contains(&at);
+        if condition.is_volatile() || !condition.columns().all(is_known) {
+            return;
+        }
+        for mark in self.marks[before..].iter_mut().filter(|mark| !mark.is_of_call) {
+            let inner = mark.guard.take();
+            mark.guard = Some(Expr::and([condition.clone()].into_iter().chain(inner)));
+        }
+    }
+
+    /// The marks but the first `before` are arguments of a [call](PendingMark::is_of_call).
+    pub(super) fn marks_are_of_call(&mut self, before: usize) {
+        self.marks[before..].iter_mut().for_each(|mark| mark.is_of_call = true);
+    }
+
+    /// Refuses marks where the input cannot be widened.
+    pub(super) fn no_marks(&self) -> SqlResult<()> {
+        let what = match self.marks.first().map(|mark| &mark.kind) {
+            None => return Ok(()),
+            Some(MarkKind::In { .. }) => "IN with a subquery",
+            Some(_) => "a correlated subquery",
+        };
+        Err(SqlError::unsupported(format_args!("{what} in {}", self.clause)))
+    }
+}
+
+/// Gives the columns of marks their new places among these.
+fn move_marks(expr: &mut Expr, places: &[usize]) {
+    expr.rewrite(&mut |part| {
+        if let Expr::Column { index, .. } = part
+            && let Some(place) = index.checked_sub(MARK_COLUMN).and_then(|at| places.get(at))
+        {
+            *index = MARK_COLUMN + place;
+        }
+    });
+}
+
+impl PendingMark {
+    /// Whether it says the same as another one, which has other parameters for the columns that it takes.
+    fn is_same(&mut self, other: &PendingMark) -> bool {
+        let values = |mark: &PendingMark| {
+            mark.arguments.iter().map(|argument| argument.value.clone()).collect::<Vec<Expr>>()
+        };
+        let is_about_same = (self.ty, self.is_of_call) == (other.ty, other.is_of_call)
+            && (&self.kind, &self.guard) == (&other.kind, &other.guard)
+            && values(self) == values(other);
+        if !is_about_same || self.subquery.is_volatile() {
+            return false;
+        }
+        let mut subquery = other.subquery.clone();
+        let (mut own, mut others) = (Vec::new(), Vec::new());
+        subquery.rewrite_exprs(&mut |expr| {
+            expr.rewrite(&mut |part| {
+                let argument = other.arguments.iter().position(|argument| argument.param == *part);
+                if let Some(at) = argument {
+                    *part = self.arguments[at].param.clone();
+                }
+            });
+            others.push(expr.clone());
+        });
+        self.subquery.rewrite_exprs(&mut |expr| own.push(expr.clone()));
+        self.subquery == subquery && own.iter().zip(&others).all(|(a, b)| a.is_same(b))
+    }
+
+    /// The expressions over the input's rows.
+    pub(super) fn exprs_mut(&mut self) -> Vec<&mut Expr> {
+        let (mut all, others) = self.parts_mut();
+        all.extend(others);
+        all
+    }
+
+    /// What the subquery takes from the input's rows, and the other expressions over them.
+    pub(super) fn parts_mut(&mut self) -> (Vec<&mut Expr>, Vec<&mut Expr>) {
+        let keys = match &mut self.kind {
+            MarkKind::In { keys, .. } => keys.as_mut_slice(),
+            MarkKind::Scalar | MarkKind::Exists => &mut [],
+        };
+        let arguments = self.arguments.iter_mut().map(|argument| &mut argument.value);
+        (arguments.collect(), keys.iter_mut().chain(&mut self.guard).collect())
+    }
+}

@@ -1,0 +1,103 @@
+//! `CREATE TABLE … AS` and `SELECT … INTO`: a table with the columns of a query, and the `INSERT` that fills it.
+//!
+//! The query's text is kept as a view's is: it means the same when the table is there. A materialized view is such a
+//! table that keeps it for good: `REFRESH` deletes the rows and inserts those that the query has now.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::{CreateTableRequest, DdlRequest, TableAlteration};
+use basalt_parser::CreateTableAsStmt;
+use basalt_parser::names::QualifiedName;
+use basalt_plan::catalog::Relation;
+use basalt_plan::{Ddl, Filling};
+use basalt_types::quote_identifier;
+use basalt_types::schema::RelationKind;
+
+use super::Binder;
+use super::create_table::{already_exists, check_column_count};
+use super::view::{Edit, columns_of, named_query};
+
+const TAG: &str = "CREATE TABLE AS";
+
+impl Binder<'_> {
+    pub(super) fn create_table_as(&mut self, stmt: &CreateTableAsStmt) -> SqlResult<Ddl> {
+        let into = stmt.into.iter().map(|place| Edit { place: place.clone(), text: String::new() });
+        self.edits = Some(into.collect());
+        let bound = self.query(&stmt.query)?;
+        if !self.param_types()?.is_empty() {
+            return Err(SqlError::unsupported("a parameter in CREATE TABLE AS"));
+        }
+        let query = self.edited(stmt.text.clone());
+        let tag = if stmt.is_view { "CREATE MATERIALIZED VIEW" } else { TAG };
+        let (schema, temporary) = self.place_of_table(&stmt.name, stmt.temporary)?;
+        let name = &stmt.name.name;
+        if self.context.catalog.relation(&schema, name).is_some() {
+            return already_exists(name, stmt.if_not_exists, tag);
+        }
+        let too_many = "too many column names were specified";
+        let columns = columns_of(&bound.columns, &stmt.columns, too_many)?;
+        check_column_count(columns.len())?;
+        for (at, column) in columns.iter().enumerate() {
+            if columns[..at].iter().any(|other| other.name == column.name) {
+                let message = format!("column \"{}\" specified more than once", column.name);
+                return Err(SqlError::new(SqlState::DuplicateColumn, message));
+            }
+        }
+        let table = format!("{}.{}", quote_identifier(&schema), quote_identifier(name));
+        let request = CreateTableRequest {
+            columns,
+            unlogged: stmt.unlogged,
+            ..CreateTableRequest::new(schema, name.clone(), self.context.user)
+        };
+        let kind = if stmt.is_view { "MATERIALIZED VIEW" } else { "TABLE" };
+        let filling = stmt.with_data.then(|| Filling {
+            clear: None,
+            insert: format!("INSERT INTO {table} {query}"),
+            undo: Some(format!("DROP {kind} {table}")),
+        });
+        let request = match stmt.is_view {
+            true => {
+                let query = named_query(query, &bound.columns, &request.columns);
+                let view = self.view_def(query);
+                DdlRequest::CreateMaterializedView {
+                    table: request,
+                    view,
+                    is_populated: stmt.with_data,
+                }
+            }
+            false => DdlRequest::CreateTable(request),
+        };
+        Ok(Ddl { filling, temporary, ..Ddl::new(tag, request) })
+    }
+
+    /// `REFRESH MATERIALIZED VIEW`.
+    pub(super) fn refresh_view(&mut self, name: &QualifiedName, with_data: bool) -> SqlResult<Ddl> {
+        let relation = self.relation(name)?;
+        let table = match &relation {
+            Relation::Table(table) => Some(table),
+            Relation::Virtual(_) => None,
+        };
+        let found = table.and_then(|table| match &table.kind {
+            RelationKind::MaterializedView { view, .. } => Some((table, view)),
+            _ => None,
+        });
+        let Some((table, view)) = found else {
+            let message = format!("\"{}\" is not a materialized view", relation.name());
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        };
+        let name = format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
+        let query = if with_data { &*view.query } else { "SELECT WHERE false" };
+        let populates = with_data && !table.is_populated();
+        let filling = Filling {
+            clear: Some(format!("DELETE FROM {name}")),
+            insert: format!("INSERT INTO {name} {query}"),
+            undo: populates.then(|| format!("REFRESH MATERIALIZED VIEW {name} WITH NO DATA")),
+        };
+        let request = (with_data != table.is_populated()).then(|| {
+            self.touches.alters.push(table.id);
+            let alterations = vec![TableAlteration::SetPopulated(with_data)];
+            DdlRequest::AlterTable(self.alter_request(table, false, alterations))
+        });
+        let tag = "REFRESH MATERIALIZED VIEW";
+        Ok(Ddl { request, filling: Some(filling), ..Ddl::none(tag, Vec::new()) })
+    }
+}

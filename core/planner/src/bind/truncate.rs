@@ -1,0 +1,72 @@
+//! `TRUNCATE`. Within a transaction it is carried out as a `DELETE` from each of its tables, so they come in an order in
+//! which no foreign key is in the way.
+
+use basalt_base::{SqlError, SqlResult};
+use basalt_catalog::ddl::{DdlRequest, ObjectName, check_truncated};
+use basalt_plan::Ddl;
+use basalt_types::schema::TableRef;
+use sqlparser::ast::{CascadeOption, Truncate, TruncateIdentityOption};
+
+use super::Binder;
+
+impl Binder<'_> {
+    pub(super) fn truncate(&mut self, truncate: &Truncate) -> SqlResult<Ddl> {
+        if truncate.partitions.is_some() || truncate.on_cluster.is_some() {
+            return Err(SqlError::unsupported("this clause of TRUNCATE"));
+        }
+        let mut tables: Vec<TableRef> = Vec::with_capacity(truncate.table_names.len());
+        for target in &truncate.table_names {
+            let table = self.target(&target.name)?;
+            if tables.iter().all(|known| known.id != table.id) {
+                tables.push(table);
+            }
+        }
+        let mut notices = Vec::new();
+        if truncate.cascade == Some(CascadeOption::Cascade) {
+            self.add_children(&mut tables, &mut notices);
+        }
+        let tables = children_first(tables);
+        let name = |table: &TableRef| ObjectName {
+            schema: table.schema.clone(),
+            name: table.name.clone(),
+        };
+        let names: Vec<ObjectName> = tables.iter().map(name).collect();
+        for table in &tables {
+            check_truncated(table, &names, |id| self.context.catalog.table(id))?;
+        }
+        let restart_identity = truncate.identity == Some(TruncateIdentityOption::Restart);
+        let request = DdlRequest::Truncate { tables: names, restart_identity };
+        Ok(Ddl { notices, ..Ddl::new("TRUNCATE TABLE", request) })
+    }
+
+    /// Adds the tables that refer to those there are, and so on.
+    fn add_children(&mut self, tables: &mut Vec<TableRef>, notices: &mut Vec<String>) {
+        let mut at = 0;
+        while let Some(table) = tables.get(at).cloned() {
+            at += 1;
+            for child in &table.constraints.referenced_by {
+                if tables.iter().any(|known| known.id == *child) {
+                    continue;
+                }
+                let Some(child) = self.context.catalog.table(*child) else { continue };
+                notices.push(format!("truncate cascades to table \"{}\"", child.name));
+                self.touches.write(child.id);
+                tables.push(child);
+            }
+        }
+    }
+}
+
+/// Each table behind those that refer to it, as far as they do not refer to each other.
+fn children_first(mut tables: Vec<TableRef>) -> Vec<TableRef> {
+    let mut ordered = Vec::with_capacity(tables.len());
+    while !tables.is_empty() {
+        let is_free = |table: &TableRef| {
+            let mut children = table.constraints.referenced_by.iter();
+            !children.any(|c| *c != table.id && tables.iter().any(|other| other.id == *c))
+        };
+        let next = tables.iter().position(is_free).unwrap_or(0);
+        ordered.push(tables.remove(next));
+    }
+    ordered
+}

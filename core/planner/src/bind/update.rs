@@ -1,0 +1,67 @@
+//! UPDATE.
+
+use basalt_base::{SqlError, SqlResult};
+use basalt_plan::logical::{Join, JoinKind};
+use basalt_plan::{Check, Logical};
+use basalt_types::schema::{ColumnIndex, TableDef};
+use sqlparser::ast::{Update, UpdateTableFromKind};
+
+use super::foreign_key::Change;
+use super::statement::BoundUpdate;
+use super::updatable_view::Target;
+use super::{At, Binder};
+
+/// The columns that get new values whatever is assigned to others.
+pub(super) fn generated_columns(table: &TableDef) -> impl Iterator<Item = ColumnIndex> {
+    let columns = table.columns.iter().enumerate();
+    columns.filter(|(_, column)| column.generated.is_some()).map(|(at, _)| at as ColumnIndex)
+}
+
+impl Binder<'_> {
+    pub(super) fn update(&mut self, update: &Update) -> SqlResult<BoundUpdate> {
+        if update.or.is_some()
+            || update.output.is_some()
+            || !update.order_by.is_empty()
+            || update.limit.is_some()
+            || !update.table.joins.is_empty()
+        {
+            return Err(SqlError::unsupported("this clause of UPDATE"));
+        }
+        let (target, alias) = self.target_factor(&update.table.relation, "update")?;
+        let (mut source, mut scope) = self.target_rows(&target, alias)?;
+        let Target { table, seen, .. } = target;
+        let from = match &update.from {
+            None => &[][..],
+            Some(UpdateTableFromKind::AfterSet(from) | UpdateTableFromKind::BeforeSet(from)) => {
+                from
+            }
+        };
+        if !from.is_empty() {
+            let (right, right_scope) = self.table_list(from)?;
+            source = Logical::Join(Join::new(JoinKind::Inner, source, right, Vec::new()));
+            scope.append(right_scope)?;
+        }
+        if let Some(condition) = &update.selection {
+            self.touches.read(seen.id);
+            source = self.filter(source, &scope, condition, "WHERE")?;
+        }
+        let mut at = At::new(&scope, "UPDATE");
+        at.takes_marks = true;
+        let mut assignments = self.assignments(&seen, &update.assignments, &mut at)?;
+        if update.returning.is_some()
+            || assignments.iter().any(|(_, value)| value.columns().next().is_some())
+        {
+            self.touches.show(seen.id);
+        }
+        source = at.settle(source, assignments.iter_mut().map(|(_, value)| value));
+        let returning = match &update.returning {
+            Some(items) => Some(self.returning(items, &scope)?),
+            None => None,
+        };
+        let checks = Check::of(&table)?;
+        let assigned = assignments.iter().map(|(column, _)| *column);
+        let assigned = assigned.chain(generated_columns(&table)).collect();
+        self.changes.push((table.clone(), Change::Update(assigned)));
+        Ok(BoundUpdate { table, source, assignments, checks, returning })
+    }
+}

@@ -1,0 +1,289 @@
+//! Types of users: their names, and the statements about them.
+
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::{
+    CheckRequest, CreateDomainRequest, CreateTableRequest, DdlRequest, DomainAlteration,
+    DropRequest, ObjectName, TypeAlteration,
+};
+use basalt_expr::{CaseArm, DOMAIN_CHECK, Expr};
+use basalt_parser::names::QualifiedName;
+use basalt_parser::{DomainChange, TypeChange, TypeStmt, fold, object_name};
+use basalt_plan::{Check, Ddl};
+use basalt_types::composite::Field;
+use basalt_types::object_kind::ObjectKind;
+use basalt_types::schema::ColumnDef;
+use basalt_types::user_type::{DomainDef, TypeDef};
+use basalt_types::{Datum, SqlType, quote_identifier};
+use sqlparser::ast::{ArrayElemTypeDef, ColumnOption, ColumnOptionDef, DataType};
+use sqlparser::tokenizer::Span;
+
+use super::{Binder, types};
+use crate::optimizer::is_volatile;
+
+/// What a type's name stands for.
+pub(super) struct NamedType {
+    pub ty: SqlType,
+    pub typmod: i32,
+    pub domain: Option<Arc<DomainDef>>,
+}
+
+impl Binder<'_> {
+    /// The type and type modifier that a type's spelling stands for, those of users included, and the domain whose they
+    /// are.
+    ///
+    /// Errors: as [`types::resolve`].
+    pub(super) fn type_of(&mut self, spelled: &DataType) -> SqlResult<NamedType> {
+        let error = match types::resolve(spelled) {
+            Err(error) if error.state == SqlState::UndefinedObject => error,
+            Err(error) => return Err(error),
+            Ok((ty, typmod)) => return Ok(NamedType { ty, typmod, domain: None }),
+        };
+        let (element, is_array) = match spelled {
+            DataType::Array(
+                ArrayElemTypeDef::SquareBracket(element, _)
+                | ArrayElemTypeDef::Qualified(element, _),
+            ) => (&**element, true),
+            other => (other, false),
+        };
+        let DataType::Custom(name, arguments) = element else { return Err(error) };
+        let name = object_name(name)?;
+        let Some(def) = self.find_type(&name).filter(|_| arguments.is_empty()) else {
+            return Err(self.at(error, name.span));
+        };
+        self.touches.definitions.push(def.version);
+        if name.schema.is_none() && name.span != Span::empty() {
+            let (schema, own) = (quote_identifier(&def.schema), quote_identifier(def.name()));
+            self.edit(name.span, format!("{schema}.{own}"));
+        }
+        let ty = def.ty();
+        Ok(match def.domain() {
+            Some(_) if is_array => return Err(SqlError::unsupported("an array of a domain")),
+            Some(domain) => NamedType { ty, typmod: domain.typmod, domain: Some(domain.clone()) },
+            None if is_array && ty.array().is_none() => {
+                return Err(SqlError::unsupported("an array of a composite type"));
+            }
+            None => {
+                let ty = if is_array { ty.array().unwrap_or(ty) } else { ty };
+                NamedType { ty, typmod: types::NO_TYPMOD, domain: None }
+            }
+        })
+    }
+
+    /// A value that is made one of a domain: it fails unless it satisfies the domain's constraints.
+    pub(super) fn value_of_domain(&mut self, value: Expr, domain: &DomainDef) -> SqlResult<Expr> {
+        if is_volatile(&value) {
+            return Err(SqlError::unsupported("a volatile expression as a value of a domain"));
+        }
+        let mut conditions = Vec::new();
+        for check in Check::of_domain(domain, &value)? {
+            let text = |text: String| Expr::constant(Datum::text(text), SqlType::Text);
+            let constraint = match check.name.is_empty() {
+                true => Expr::null(SqlType::Text),
+                false => text(check.name),
+            };
+            let args = vec![check.condition, text(check.domain.unwrap_or_default()), constraint];
+            conditions.push(self.exprs.call(DOMAIN_CHECK, args)?);
+        }
+        if conditions.is_empty() {
+            return Ok(value);
+        }
+        let ty = value.ty();
+        let arms = vec![CaseArm { when: Expr::and(conditions), then: value.clone() }];
+        Ok(Expr::Case { operand: None, arms, otherwise: Some(Box::new(value)), ty })
+    }
+
+    fn find_type(&self, name: &QualifiedName) -> Option<Arc<TypeDef>> {
+        let catalog = self.context.catalog;
+        match &name.schema {
+            Some(schema) => catalog.user_type(schema, &name.name),
+            None => self.schemas().find_map(|schema| catalog.user_type(schema, &name.name)),
+        }
+    }
+
+    /// Schema and name of a type that is there, or `42704`.
+    pub(super) fn existing_type(&self, name: &QualifiedName) -> SqlResult<ObjectName> {
+        match self.find_type(name) {
+            Some(def) => Ok(ObjectName { schema: def.schema.clone(), name: def.name().to_owned() }),
+            None => {
+                let message = format!("type \"{}\" does not exist", name.display());
+                Err(SqlError::new(SqlState::UndefinedObject, message))
+            }
+        }
+    }
+
+    pub(super) fn type_statement(&mut self, stmt: &TypeStmt) -> SqlResult<Ddl> {
+        match stmt {
+            TypeStmt::CreateEnum { name, labels, if_not_exists } => {
+                let name =
+                    ObjectName { schema: self.creation_schema(name)?, name: name.name.clone() };
+                let tag = if *if_not_exists { "DO" } else { "CREATE TYPE" };
+                let known = self.context.catalog.user_type(&name.schema, &name.name);
+                if *if_not_exists && known.is_some() {
+                    return Ok(Ddl::none(tag, Vec::new()));
+                }
+                let (owner, labels) = (self.context.user, labels.clone());
+                Ok(Ddl::new(tag, DdlRequest::CreateEnum { name, owner, labels }))
+            }
+            TypeStmt::CreateComposite { name, fields } => self.create_composite(name, fields),
+            TypeStmt::CreateDomain { name, data_type, options } => {
+                self.create_domain(name, data_type, options)
+            }
+            TypeStmt::Alter { name, change, is_domain } => {
+                let name = self.existing_type(name)?;
+                let alteration = match change.clone() {
+                    TypeChange::AddValue { label, if_not_exists, next_to } => {
+                        TypeAlteration::AddValue { label, if_not_exists, next_to }
+                    }
+                    TypeChange::RenameValue { from, to } => {
+                        TypeAlteration::RenameValue { from, to }
+                    }
+                    TypeChange::Rename(to) => TypeAlteration::RenameTo(to),
+                    TypeChange::OwnerTo(owner) => TypeAlteration::OwnerTo(self.role(&owner)?),
+                    TypeChange::SetSchema(to) => TypeAlteration::SetSchema(to),
+                    TypeChange::Domain(change) => {
+                        TypeAlteration::Domain(self.domain_alteration(&name, *change)?)
+                    }
+                };
+                let tag = if *is_domain { "ALTER DOMAIN" } else { "ALTER TYPE" };
+                Ok(Ddl::new(tag, DdlRequest::AlterType { name, alteration }))
+            }
+            TypeStmt::Drop { names, if_exists, cascade, is_domain } => {
+                let tag = if *is_domain { "DROP DOMAIN" } else { "DROP TYPE" };
+                self.drop_types(names, tag, *if_exists, *cascade)
+            }
+        }
+    }
+
+    fn create_composite(
+        &mut self,
+        name: &QualifiedName,
+        fields: &[(String, DataType)],
+    ) -> SqlResult<Ddl> {
+        let name = ObjectName { schema: self.creation_schema(name)?, name: name.name.clone() };
+        let mut known: Vec<Field> = Vec::with_capacity(fields.len());
+        for (name, ty) in fields {
+            let NamedType { ty, typmod, domain } = self.type_of(ty)?;
+            if domain.is_some() || SqlType::from_oid(ty.info().oid).is_none() {
+                let what = "a composite type with a field of a type that a user made";
+                return Err(SqlError::unsupported(what));
+            }
+            if known.iter().any(|known| known.name == *name) {
+                let message = format!("column \"{name}\" specified more than once");
+                return Err(SqlError::new(SqlState::DuplicateColumn, message));
+            }
+            known.push(Field { name: name.clone(), ty, typmod });
+        }
+        Ok(Ddl::new("CREATE TYPE", DdlRequest::CreateComposite { name, fields: known }))
+    }
+
+    fn create_domain(
+        &mut self,
+        name: &QualifiedName,
+        data_type: &DataType,
+        options: &[ColumnOptionDef],
+    ) -> SqlResult<Ddl> {
+        let schema = self.creation_schema(name)?;
+        let NamedType { ty, typmod, domain } = self.type_of(data_type)?;
+        if domain.is_some() || matches!(ty, SqlType::Composite(_)) {
+            return Err(SqlError::unsupported("a domain over a domain or a composite type"));
+        }
+        // Conditions are about its value, the only column of such a table.
+        let value = ColumnDef::plain("value", ty, typmod);
+        let mut like = CreateTableRequest::new(schema, name.name.clone(), self.context.user);
+        like.columns.push(value);
+        for ColumnOptionDef { name, option } in options {
+            match option {
+                ColumnOption::Null => {}
+                ColumnOption::NotNull => like.columns[0].nullable = false,
+                ColumnOption::Default(expr) => {
+                    let default = self.default_text(expr, &like.columns[0])?;
+                    like.columns[0].default = Some(default);
+                }
+                ColumnOption::Check(check) => {
+                    let condition = |binder: &mut Self| binder.check_condition(&check.expr, &like);
+                    let (condition, calls) = self.with_calls(condition)?;
+                    let name = name.as_ref().or(check.name.as_ref()).map(fold);
+                    like.checks.push(CheckRequest { name, condition: condition.to_bytes(), calls });
+                }
+                other => return Err(SqlError::unsupported(format_args!("{other} of a domain"))),
+            }
+        }
+        let CreateTableRequest { schema, name, owner, mut columns, checks, .. } = like;
+        let value = columns.remove(0);
+        Ok(Ddl::new(
+            "CREATE DOMAIN",
+            DdlRequest::CreateDomain(CreateDomainRequest {
+                name: ObjectName { schema, name },
+                owner,
+                ty,
+                typmod,
+                nullable: value.nullable,
+                default: value.default,
+                checks,
+            }),
+        ))
+    }
+
+    fn domain_alteration(
+        &mut self,
+        name: &ObjectName,
+        change: DomainChange,
+    ) -> SqlResult<DomainAlteration> {
+        let def = self.context.catalog.user_type(&name.schema, &name.name);
+        let Some((def, domain)) = def.as_ref().and_then(|def| Some((def, def.domain()?))) else {
+            let message = format!("{} is not a domain", name.name);
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        };
+        self.touches.definitions.push(def.version);
+        let value = ColumnDef::plain("value", domain.ty, domain.typmod);
+        Ok(match change {
+            DomainChange::SetDefault(default) => {
+                let text = default.map(|default| self.default_text(&default, &value));
+                DomainAlteration::SetDefault(text.transpose()?)
+            }
+            DomainChange::SetNullable(nullable) => DomainAlteration::SetNullable(nullable),
+            DomainChange::AddCheck { name: check, condition } => {
+                let mut like =
+                    CreateTableRequest::new(name.schema.clone(), name.name.clone(), def.owner);
+                like.columns.push(value);
+                let (condition, calls) =
+                    self.with_calls(|binder| binder.check_condition(&condition, &like))?;
+                DomainAlteration::AddCheck(CheckRequest {
+                    name: check,
+                    condition: condition.to_bytes(),
+                    calls,
+                })
+            }
+            DomainChange::DropConstraint { name, if_exists } => {
+                DomainAlteration::DropConstraint { name, if_exists }
+            }
+            DomainChange::RenameConstraint { from, to } => {
+                DomainAlteration::RenameConstraint { from, to }
+            }
+        })
+    }
+
+    fn drop_types(
+        &self,
+        names: &[QualifiedName],
+        tag: &'static str,
+        if_exists: bool,
+        cascade: bool,
+    ) -> SqlResult<Ddl> {
+        let kind = ObjectKind::Type;
+        let mut request = DropRequest { kind, names: Vec::new(), if_exists, cascade };
+        let mut notices = Vec::new();
+        for name in names {
+            match self.existing_type(name) {
+                Ok(found) if request.names.contains(&found) => {}
+                Ok(found) => request.names.push(found),
+                Err(error) if if_exists => notices.push(format!("{}, skipping", error.message)),
+                Err(error) => return Err(error),
+            }
+        }
+        let request = (!request.names.is_empty()).then_some(DdlRequest::Drop(request));
+        Ok(Ddl { request, ..Ddl::none(tag, notices) })
+    }
+}

@@ -1,0 +1,258 @@
+//! Views: the text that is kept of one, and its query in the place of its name.
+//!
+//! What is kept means the same for ever. So the names of relations get their schemas, and each `*` is replaced by the
+//! columns it stands for now:
+//!
+//! ```text
+//!   CREATE VIEW v AS SELECT *, 1 AS one FROM t        kept: SELECT t.a, t.b, 1 AS one FROM public.t
+//! ```
+//!
+//! A statement that names a view binds its query as a subquery. It sees nothing of the names around it, and its
+//! relations are read with the rights of the view's owner.
+
+use std::ops::Range;
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_catalog::ddl::{CreateViewRequest, DdlRequest, TableAlteration};
+use basalt_parser::names::QualifiedName;
+use basalt_parser::{CreateViewStmt, Parsed, Stmt, ViewChange, parse_once};
+use basalt_plan::catalog::Relation;
+use basalt_plan::{Ddl, ResultColumn};
+use basalt_types::datetime::zone::TimeZone;
+use basalt_types::schema::{ColumnDef, TableRef, ViewDef};
+use basalt_types::{TextStyle, quote_identifier};
+use sqlparser::ast::{self, Query, Statement};
+use sqlparser::tokenizer::Span;
+
+use super::query::{BoundQuery, changes_rows};
+use super::scope::Scope;
+use super::{Binder, DEFAULT_SCHEMA, is_temporary};
+
+/// A part of the statement's text, and what a view keeps in its place.
+#[derive(Debug)]
+pub struct Edit {
+    pub place: Range<usize>,
+    pub text: String,
+}
+
+impl Binder<'_> {
+    /// The query of a view, bound for whoever names the view.
+    pub(super) fn view_query(
+        &mut self,
+        relation: &TableRef,
+        view: &ViewDef,
+    ) -> SqlResult<BoundQuery> {
+        let parsed = parse_once(&view.query)?;
+        let query = query_of(relation, parsed.as_deref())?;
+        let mut bound = self.within_view(relation, view, |binder| binder.query(query))?;
+        let declared: Vec<&ColumnDef> = relation.columns.iter().filter(|c| !c.hidden).collect();
+        if declared.len() != bound.columns.len() {
+            return Err(broken(relation));
+        }
+        for (k, (column, def)) in bound.columns.iter_mut().zip(declared).enumerate() {
+            column.name.clone_from(&def.name);
+            column.origin = Some((relation.id, i16::try_from(k + 1).unwrap_or(i16::MAX)));
+        }
+        Ok(bound)
+    }
+
+    /// Binds a part of a view's query. It sees nothing of the names around the view, and reads with the rights of its
+    /// owner.
+    pub(super) fn within_view<T>(
+        &mut self,
+        relation: &TableRef,
+        view: &ViewDef,
+        bind: impl FnOnce(&mut Self) -> SqlResult<T>,
+    ) -> SqlResult<T> {
+        let owner = self.view_owner.replace(relation.owner);
+        let (ctes, outer) = (std::mem::take(&mut self.ctes), std::mem::take(&mut self.outer));
+        let edits = self.edits.take();
+        let style = TextStyle {
+            zone: TimeZone::named(&view.zone).unwrap_or_else(TimeZone::utc),
+            date_order: view.date_order,
+            ..self.context.style.clone()
+        };
+        let own_style = self.exprs.change_style(style);
+        let bound = self.deeper(bind);
+        self.exprs.change_style(own_style);
+        (self.view_owner, self.ctes, self.outer, self.edits) = (owner, ctes, outer, edits);
+        bound
+    }
+
+    pub(super) fn create_view(&mut self, stmt: &CreateViewStmt) -> SqlResult<Ddl> {
+        let on_commit = stmt.is_temporary.then_some(ast::OnCommit::PreserveRows);
+        let (schema, temporary) = self.place_of_table(&stmt.name, on_commit)?;
+        let ctes = stmt.query.with.iter().flat_map(|with| &with.cte_tables);
+        if ctes.into_iter().any(|cte| changes_rows(&cte.query).is_some()) {
+            let message = "views must not contain data-modifying statements in WITH";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        }
+        self.edits = Some(Vec::new());
+        let bound = self.query(&stmt.query)?;
+        if !self.param_types()?.is_empty() {
+            return Err(SqlError::new(SqlState::UndefinedParameter, "there is no parameter $1"));
+        }
+        let query = self.edited(stmt.text.clone());
+        let too_many = "CREATE VIEW specifies more column names than columns";
+        let columns = columns_of(&bound.columns, &stmt.columns, too_many)?;
+        let query = named_query(query, &bound.columns, &columns);
+        let of_session = |id: &TableId| {
+            self.context.catalog.table(*id).is_some_and(|table| is_temporary(&table.schema))
+        };
+        if temporary.is_none() && self.touches.own_reads.iter().any(of_session) {
+            return Err(SqlError::unsupported("a view of a temporary table that is not temporary")
+                .with_hint("CREATE TEMPORARY VIEW makes one that is."));
+        }
+        let view = ViewDef { base: self.base_of(&query), ..self.view_def(query) };
+        let request = CreateViewRequest {
+            schema,
+            name: stmt.name.name.clone(),
+            or_replace: stmt.or_replace,
+            owner: self.context.user,
+            columns,
+            view,
+        };
+        Ok(Ddl { temporary, ..Ddl::new("CREATE VIEW", DdlRequest::CreateView(request)) })
+    }
+
+    pub(super) fn view_def(&self, query: String) -> ViewDef {
+        let TextStyle { zone, date_order, .. } = self.context.style;
+        let (zone, date_order) = (zone.name().to_owned(), *date_order);
+        ViewDef { query, sources: self.sources(), zone, date_order, base: None }
+    }
+
+    pub(super) fn alter_view(
+        &mut self,
+        name: &QualifiedName,
+        if_exists: bool,
+        is_materialized: bool,
+        change: &ViewChange,
+    ) -> SqlResult<Ddl> {
+        let (tag, what) = match is_materialized {
+            true => ("ALTER MATERIALIZED VIEW", "materialized view"),
+            false => ("ALTER VIEW", "view"),
+        };
+        if if_exists && self.find_relation(name).is_none() {
+            let notice = format!("relation \"{}\" does not exist, skipping", name.display());
+            return Ok(Ddl::nothing(tag, notice));
+        }
+        let relation = self.alterable(name)?;
+        if relation.query().is_none() || relation.view().is_none() != is_materialized {
+            let message = format!("\"{}\" is not a {what}", relation.name);
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        let alteration = match change.clone() {
+            ViewChange::Rename(to) => TableAlteration::RenameTo(to),
+            ViewChange::RenameColumn { from, to } => TableAlteration::RenameColumn { from, to },
+            ViewChange::OwnerTo(owner) => TableAlteration::OwnerTo(self.role(&owner)?),
+            ViewChange::SetSchema(to) => TableAlteration::SetSchema(to),
+        };
+        let request = self.alter_request(&relation, if_exists, vec![alteration]);
+        Ok(Ddl::new(tag, DdlRequest::AlterTable(request)))
+    }
+
+    /// The relations of users that the statement reads, and their functions that it calls.
+    pub(super) fn sources(&self) -> Vec<TableId> {
+        let is_of_user = |id: &&TableId| **id >= TableId::FIRST_USER;
+        let functions = self.touches.calls.iter().map(|oid| TableId(*oid));
+        self.touches.own_reads.iter().filter(is_of_user).copied().chain(functions).collect()
+    }
+
+    /// Notes the schema of a relation that a new view names without one.
+    pub(super) fn name_in_full(&mut self, name: &QualifiedName, relation: &Relation) {
+        if self.edits.is_none() || name.schema.is_some() || name.span == Span::empty() {
+            return;
+        }
+        let schema = match relation {
+            Relation::Table(table) => &table.schema,
+            Relation::Virtual(table) => &table.schema,
+        };
+        let text = format!("{}.{}", quote_identifier(schema), quote_identifier(relation.name()));
+        self.edit(name.span, text);
+    }
+
+    /// Notes the columns that a `*` of a new view stands for.
+    pub(super) fn write_star_out(&mut self, star: Span, scope: &Scope, columns: &[usize]) {
+        if self.edits.is_none() {
+            return;
+        }
+        let name = |at: &usize| {
+            let column = quote_identifier(&scope.columns[*at].name);
+            let of = scope.tables.iter().find(|t| (t.first..t.first + t.count).contains(at));
+            of.map_or_else(|| column.clone(), |t| format!("{}.{column}", quote_identifier(&t.name)))
+        };
+        let names: Vec<String> = columns.iter().map(name).collect();
+        self.edit(star, names.join(", "));
+    }
+
+    pub(super) fn edit(&mut self, span: Span, text: String) {
+        if let Some(edits) = &mut self.edits {
+            edits.push(Edit { place: self.source.bytes(span), text });
+        }
+    }
+
+    /// A part of the statement's text with what was noted in its place.
+    pub(super) fn edited(&mut self, part: Range<usize>) -> String {
+        let mut edits = self.edits.take().unwrap_or_default();
+        edits.sort_by_key(|edit| edit.place.start);
+        edits.dedup_by_key(|edit| edit.place.start);
+        let text = self.source.text();
+        let (mut kept, mut from) = (String::new(), part.start);
+        for Edit { place, text: instead } in edits {
+            if place.start < from || place.end > part.end {
+                continue;
+            }
+            kept.push_str(text.get(from..place.start).unwrap_or(""));
+            kept.push_str(&instead);
+            from = place.end;
+        }
+        kept.push_str(text.get(from..part.end).unwrap_or(""));
+        kept.trim().to_owned()
+    }
+}
+
+/// The columns of a relation that a query makes, the first ones with the `names` that were given. Error: `42601`, with
+/// the message `too_many`, for more names than columns.
+pub(super) fn columns_of(
+    bound: &[ResultColumn],
+    names: &[String],
+    too_many: &str,
+) -> SqlResult<Vec<ColumnDef>> {
+    if names.len() > bound.len() {
+        return Err(SqlError::new(SqlState::SyntaxError, too_many));
+    }
+    let named = bound.iter().enumerate().map(|(k, column)| {
+        ColumnDef::plain(names.get(k).unwrap_or(&column.name), column.ty, column.typmod)
+    });
+    Ok(named.collect())
+}
+
+/// The query of a view that gives its columns their names.
+pub(super) fn named_query(query: String, found: &[ResultColumn], columns: &[ColumnDef]) -> String {
+    let found: Vec<String> = found.iter().map(|column| column.name.clone()).collect();
+    let columns: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
+    ViewDef::with_names(query, &found, &columns)
+}
+
+/// The query in the text of a view.
+pub(super) fn query_of<'p>(
+    relation: &TableRef,
+    parsed: Option<&'p Parsed>,
+) -> SqlResult<&'p Query> {
+    match parsed.map(|parsed| &parsed.stmt) {
+        Some(Stmt::Sql(statement)) => match &**statement {
+            Statement::Query(query) => Ok(query),
+            _ => Err(broken(relation)),
+        },
+        _ => Err(broken(relation)),
+    }
+}
+
+/// A view whose query does not fit any more. What could make it so is refused.
+fn broken(relation: &TableRef) -> SqlError {
+    let name = match relation.schema.as_str() {
+        DEFAULT_SCHEMA => relation.name.clone(),
+        schema => format!("{schema}.{}", relation.name),
+    };
+    SqlError::internal(format!("the query of view {name} does not give its columns"))
+}

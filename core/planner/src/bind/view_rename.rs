@@ -1,0 +1,319 @@
+//! What the text of a view says when something that it reads gets another name.
+//!
+//! ```text
+//!   ALTER TABLE t RENAME a TO b       SELECT t.a, u.c FROM public.t, public.u
+//!                                     SELECT t.b AS a, u.c FROM public.t, public.u
+//!   ALTER TABLE t RENAME TO s         SELECT t.a, u.c FROM public.s AS t, public.u
+//! ```
+//!
+//! The new text is bound over the relation as it will be, and has to come to the plan of the old one. Where it does
+//! not, as with `USING` over the column, the name stays. That also tells whether a view can do without a column.
+
+use std::sync::Arc;
+
+use basalt_base::{CatalogVersion, IndexId, SqlError, SqlResult, TableId, UserId};
+use basalt_catalog::ddl::{AlterTableRequest, TableAlteration, ViewAfter, generated_from};
+use basalt_parser::{Stmt, object_name, parse_once};
+use basalt_plan::Logical;
+use basalt_plan::catalog::{Catalog, Relation};
+use basalt_types::function_def::FunctionDef;
+use basalt_types::quote_identifier;
+use basalt_types::schema::{ColumnIndex, TableDef, TableRef, ViewDef};
+use basalt_types::user_type::TypeDef;
+use sqlparser::ast::{self, Ident, Spanned, Statement, TableAlias};
+use sqlparser::tokenizer::Span;
+
+use super::scope::{Found, Scope, ScopeColumn, ScopeTable};
+use super::{BindContext, Binder, SubqueryBody};
+
+/// New names for a relation and its columns.
+#[derive(Clone)]
+pub(super) struct Renaming {
+    table: TableId,
+    /// `attnum` and new name.
+    columns: Vec<(i16, String)>,
+    /// The new name with its schema, as SQL writes it.
+    relation: Option<String>,
+}
+
+impl Renaming {
+    fn column(&self, table: &ScopeTable, column: &ScopeColumn) -> Option<&str> {
+        let (origin, number) = column.origin?;
+        let is_its = table.relation == Some(self.table) && origin == self.table;
+        let renamed = self.columns.iter().find(|(renamed, _)| is_its && *renamed == number);
+        renamed.map(|(_, to)| to.as_str())
+    }
+}
+
+/// A catalog in which some relations have other definitions.
+struct Changed<'a> {
+    catalog: &'a dyn Catalog,
+    relations: Vec<TableRef>,
+}
+
+impl Changed<'_> {
+    fn changed(&self, id: TableId) -> Option<&TableRef> {
+        self.relations.iter().find(|relation| relation.id == id)
+    }
+}
+
+impl Catalog for Changed<'_> {
+    fn version(&self) -> CatalogVersion {
+        self.catalog.version()
+    }
+    fn relation(&self, schema: &str, name: &str) -> Option<Relation> {
+        let is_it = |relation: &&TableRef| relation.schema == schema && relation.name == name;
+        if let Some(relation) = self.relations.iter().find(is_it) {
+            return Some(Relation::Table(relation.clone()));
+        }
+        // What has another name now is not found by the old one.
+        let known = self.catalog.relation(schema, name);
+        known.filter(|known| self.changed(known.id()).is_none())
+    }
+    fn user_type(&self, schema: &str, name: &str) -> Option<Arc<TypeDef>> {
+        self.catalog.user_type(schema, name)
+    }
+    fn functions(&self, schema: &str, name: &str) -> Vec<Arc<FunctionDef>> {
+        self.catalog.functions(schema, name)
+    }
+    fn table(&self, id: TableId) -> Option<TableRef> {
+        self.changed(id).cloned().or_else(|| self.catalog.table(id))
+    }
+    fn index(&self, schema: &str, name: &str) -> Option<(TableRef, IndexId)> {
+        self.catalog.index(schema, name)
+    }
+    fn has_schema(&self, name: &str) -> bool {
+        self.catalog.has_schema(name)
+    }
+    fn has_tier(&self, name: &str) -> bool {
+        self.catalog.has_tier(name)
+    }
+    fn user(&self, name: &str) -> Option<UserId> {
+        self.catalog.user(name)
+    }
+    fn table_bytes(&self, id: TableId) -> Option<u64> {
+        self.catalog.table_bytes(id)
+    }
+    fn is_spread(&self) -> bool {
+        self.catalog.is_spread()
+    }
+}
+
+/// What the text of a view comes to.
+#[derive(PartialEq)]
+struct Meaning {
+    plan: Logical,
+    subqueries: Vec<Logical>,
+}
+
+/// A text that was bound.
+struct BoundText {
+    meaning: Meaning,
+    columns: Vec<String>,
+    /// With what was noted in its place.
+    text: String,
+}
+
+impl Binder<'_> {
+    /// `ALTER TABLE`, with what becomes of the views that read the table.
+    pub(super) fn alter_request(
+        &self,
+        table: &TableRef,
+        if_exists: bool,
+        alterations: Vec<TableAlteration>,
+    ) -> AlterTableRequest {
+        let views = self.views_after(table, &alterations);
+        AlterTableRequest {
+            schema: table.schema.clone(),
+            name: table.name.clone(),
+            if_exists,
+            planned_with: (!views.is_empty()).then_some(table.version),
+            alterations,
+            views,
+        }
+    }
+
+    fn views_after(&self, table: &TableRef, alterations: &[TableAlteration]) -> Vec<ViewAfter> {
+        let mut after = TableDef::clone(table);
+        let (mut columns, mut lost) = (Vec::new(), Vec::new());
+        for alteration in alterations {
+            match alteration {
+                TableAlteration::RenameTo(to) => after.name.clone_from(to),
+                TableAlteration::SetSchema(to) => after.schema.clone_from(to),
+                TableAlteration::RenameColumn { from, to } => {
+                    let Some(at) = table.column(from) else { continue };
+                    after.columns[usize::from(at)].name.clone_from(to);
+                    columns.push((i16::try_from(at + 1).unwrap_or(i16::MAX), to.clone()));
+                }
+                TableAlteration::DropColumn { column, .. } => lost.extend(table.column(column)),
+                TableAlteration::SetType(new) => lost.extend(table.column(&new.column)),
+                _ => {}
+            }
+        }
+        let is_moved = (&after.schema, &after.name) != (&table.schema, &table.name);
+        if !is_moved && columns.is_empty() && lost.is_empty() {
+            return Vec::new();
+        }
+        let full_name =
+            || format!("{}.{}", quote_identifier(&after.schema), quote_identifier(&after.name));
+        let relation = is_moved.then(full_name);
+        let renaming = Renaming { table: table.id, columns, relation };
+        let catalog = self.context.catalog;
+        let views = catalog.views_of(table.id);
+        let new_text = |view: &TableRef| {
+            let bound = self.bound_text(catalog, &view.query()?.query, Some(&renaming));
+            Some(with_query(view, bound.ok()?.text))
+        };
+        let new: Vec<Option<TableRef>> = views.iter().map(new_text).collect();
+        let relations = new.iter().flatten().cloned().chain([Arc::new(after)]).collect();
+        let changed = Changed { catalog, relations };
+        let after = |(view, new): (&TableRef, Option<TableRef>)| {
+            let before = view.query().map(|view| self.bound_text(catalog, &view.query, None));
+            let before = before.and_then(Result::ok).map(|bound| bound.meaning);
+            let reads = |column: &ColumnIndex| {
+                let without = Changed { catalog, relations: vec![without(table, *column)] };
+                before.is_none() || self.meaning(&without, table, view) != before
+            };
+            let reads = lost.iter().filter(|column| reads(column));
+            let reads = reads.map(|column| table.columns[usize::from(*column)].name.clone());
+            let new =
+                new.filter(|new| before.is_some() && self.meaning(&changed, table, new) == before);
+            let query = new.and_then(|new| self.named_text(&changed, &new));
+            ViewAfter { id: view.id, version: view.version, query, reads: reads.collect() }
+        };
+        views.iter().zip(new).map(after).collect()
+    }
+
+    /// What a view comes to in another catalog, but for the definition of a table that differs there.
+    fn meaning(&self, catalog: &dyn Catalog, table: &TableRef, view: &TableDef) -> Option<Meaning> {
+        let mut meaning = self.bound_text(catalog, &view.query()?.query, None).ok()?.meaning;
+        let Meaning { plan, subqueries } = &mut meaning;
+        for plan in subqueries.iter_mut().chain([plan]) {
+            put_table(plan, table);
+        }
+        Some(meaning)
+    }
+
+    /// The text of a view whose query gives its columns their names.
+    fn named_text(&self, catalog: &dyn Catalog, view: &TableDef) -> Option<String> {
+        let text = &view.query()?.query;
+        let found = self.bound_text(catalog, text, None).ok()?.columns;
+        let declared = view.columns.iter().filter(|column| !column.hidden);
+        let declared: Vec<&str> = declared.map(|column| column.name.as_str()).collect();
+        Some(ViewDef::with_names(text.clone(), &found, &declared))
+    }
+
+    fn bound_text(
+        &self,
+        catalog: &dyn Catalog,
+        text: &str,
+        renaming: Option<&Renaming>,
+    ) -> SqlResult<BoundText> {
+        let parsed = parse_once(text)?;
+        let parsed = parsed.ok_or_else(|| SqlError::internal("a view without a query"))?;
+        let Stmt::Sql(statement) = &parsed.stmt else { return Err(no_query()) };
+        let Statement::Query(query) = &**statement else { return Err(no_query()) };
+        let source = parsed.source(text);
+        let context = BindContext { catalog, ..self.context };
+        let mut binder = Binder::new(context, &source, Vec::new());
+        binder.renaming = renaming.cloned();
+        binder.edits = renaming.map(|_| Vec::new());
+        let bound = binder.query(query)?;
+        let text = binder.edited(0..source.text().len());
+        let subqueries = binder.subqueries.into_iter().filter_map(|subquery| match subquery.body {
+            SubqueryBody::Query(plan) => Some(plan),
+            SubqueryBody::Change { .. } => None,
+        });
+        let meaning = Meaning { plan: bound.plan, subqueries: subqueries.collect() };
+        let columns = bound.columns.into_iter().map(|column| column.name).collect();
+        Ok(BoundText { meaning, columns, text })
+    }
+
+    /// Notes what a column is called in full where a new view names it, or by its new name: another column of the same
+    /// name that comes later changes nothing then.
+    pub(super) fn name_column_in_full(&mut self, parts: &[Ident], scope: &Scope, index: usize) {
+        let (Some(first), Some(last)) = (parts.first(), parts.last()) else { return };
+        let Some(table) = scope.table_at(index) else { return };
+        let column = &scope.columns[index];
+        let renamed = self.renaming.as_ref().and_then(|renaming| renaming.column(table, column));
+        if self.edits.is_none() || (renamed.is_none() && parts.len() == 2) {
+            return;
+        }
+        let is_found = scope.table(None, &table.name).is_some_and(|t| t.first == table.first)
+            && scope.column_of(table, &column.name) == Found::Column(index);
+        if is_found && first.span != Span::empty() {
+            let name = quote_identifier(renamed.unwrap_or(&column.name));
+            let text = format!("{}.{name}", quote_identifier(&table.name));
+            self.edit(Span { start: first.span.start, end: last.span.end }, text);
+        }
+    }
+
+    /// Notes the name that an output column has from a column which gets another one.
+    pub(super) fn keep_output_name(&mut self, expr: &ast::Expr, scope: &Scope, index: usize) {
+        let Some(renaming) = &self.renaming else { return };
+        let last = match expr {
+            ast::Expr::Identifier(ident) => Some(ident),
+            ast::Expr::CompoundIdentifier(parts) => parts.last(),
+            _ => None,
+        };
+        let table = scope.table_at(index);
+        let is_renamed = |table| renaming.column(table, &scope.columns[index]).is_some();
+        if let Some(last) = last.filter(|_| table.is_some_and(is_renamed)) {
+            let name = format!(" AS {}", quote_identifier(&scope.columns[index].name));
+            self.edit(Span { start: last.span.end, end: last.span.end }, name);
+        }
+    }
+
+    /// Notes the new name of a relation in FROM, where the old one becomes its alias.
+    pub(super) fn rename_in_from(
+        &mut self,
+        name: &ast::ObjectName,
+        alias: Option<&TableAlias>,
+    ) -> SqlResult<()> {
+        let Some(renaming) = &self.renaming else { return Ok(()) };
+        let found = self.find_relation(&object_name(name)?);
+        let found = found.filter(|found| found.id() == renaming.table && name.0.len() > 1);
+        let (Some(relation), Some(new)) = (found, &renaming.relation) else { return Ok(()) };
+        let text = match alias {
+            Some(_) => new.clone(),
+            None => format!("{new} AS {}", quote_identifier(relation.name())),
+        };
+        self.edit(name.span(), text);
+        Ok(())
+    }
+}
+
+fn no_query() -> SqlError {
+    SqlError::internal("the text of a view is no query")
+}
+
+fn with_query(view: &TableRef, query: String) -> TableRef {
+    let mut view = TableDef::clone(view);
+    if let Some(def) = view.kind.query_mut() {
+        def.query = query;
+    }
+    Arc::new(view)
+}
+
+/// A table with a column that nobody can name.
+fn without(table: &TableRef, column: ColumnIndex) -> TableRef {
+    let mut without = TableDef::clone(table);
+    for at in [column].into_iter().chain(generated_from(table, column)) {
+        let column = &mut without.columns[usize::from(at)];
+        column.name = format!("\0{at}");
+        column.hidden = true;
+    }
+    Arc::new(without)
+}
+
+/// Puts the definition of a table in the place of another one of it.
+fn put_table(plan: &mut Logical, table: &TableRef) {
+    if let Logical::Scan(scan) = plan
+        && scan.relation.id() == table.id
+    {
+        scan.relation = Relation::Table(table.clone());
+    }
+    for input in plan.inputs_mut() {
+        put_table(input, table);
+    }
+}

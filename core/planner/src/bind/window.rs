@@ -1,0 +1,433 @@
+//! Window functions: `sum(b) OVER (PARTITION BY a ORDER BY t)`.
+//!
+//! A call becomes a column of the rows it is over; [`super::settle`] puts the node that makes it below the expression.
+//! Windows may be named, and extend named ones:
+//!
+//! ```text
+//!   SELECT rank() OVER (w ORDER BY b) FROM t WINDOW w AS (PARTITION BY a)
+//!          rank() OVER (PARTITION BY a ORDER BY b)
+//! ```
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::aggregate::is_aggregate;
+use basalt_expr::cast::can_coerce;
+use basalt_expr::window::{WindowFunction, is_window_function, resolve_window};
+use basalt_expr::{CastContext, Expr, enums};
+use basalt_parser::names::QualifiedName;
+use basalt_parser::{Exclusion, excluded_from_frame, fold};
+use basalt_plan::logical::SortKey;
+use basalt_plan::window::{Frame, FrameBound, FrameOffset, FrameUnit, WindowCall, WindowKind};
+use basalt_types::SqlType;
+use sqlparser::ast::{
+    self, Ident, NamedWindowDefinition, NamedWindowExpr, OrderByExpr, WindowFrameBound,
+    WindowFrameUnits, WindowSpec, WindowType,
+};
+
+use super::arguments::Arguments;
+use super::select::sort_key;
+use super::{At, Binder, WINDOW_COLUMN};
+use crate::optimizer::is_volatile;
+
+/// A call not yet put over its input.
+#[derive(PartialEq)]
+pub(super) struct PendingWindow {
+    pub partition: Vec<Expr>,
+    pub order: Vec<SortKey>,
+    pub call: WindowCall,
+}
+
+impl PendingWindow {
+    /// The expressions over the input's rows.
+    pub fn exprs_mut(&mut self) -> Vec<&mut Expr> {
+        let order = self.order.iter_mut().map(|key| &mut key.expr);
+        self.partition.iter_mut().chain(order).chain(self.call.exprs_mut()).collect()
+    }
+
+    /// As [`Expr::is_same`].
+    fn is_same(&mut self, other: &mut PendingWindow) -> bool {
+        *self == *other && self.exprs_mut().iter().zip(other.exprs_mut()).all(|(a, b)| a.is_same(b))
+    }
+}
+
+/// The clauses of a window, as written.
+#[derive(Clone, Copy)]
+struct Clauses<'q> {
+    partition: &'q [ast::Expr],
+    order: &'q [OrderByExpr],
+    frame: Option<&'q ast::WindowFrame>,
+    exclusion: Exclusion,
+}
+
+fn windowing(message: impl Into<String>) -> SqlError {
+    SqlError::new(SqlState::WindowingError, message)
+}
+
+impl Binder<'_> {
+    /// Checks the WINDOW clause, also the windows that nothing names.
+    pub(super) fn check_windows(&mut self, at: &At<'_>) -> SqlResult<()> {
+        for (place, NamedWindowDefinition(name, _)) in at.named_windows.iter().enumerate() {
+            let folded = fold(name);
+            if at.named_windows[..place].iter().any(|other| fold(&other.0) == folded) {
+                let error = windowing(format!("window \"{folded}\" is already defined"));
+                return Err(self.at(error, name.span));
+            }
+            let clauses = self.named_window(name, &at.named_windows[..=place])?;
+            let mut apart = At::new(at.scope, "SELECT");
+            apart.aggregates = Some(Vec::new());
+            let (_, order) = self.window_keys(clauses, &mut apart)?;
+            self.frame(clauses, &order, &apart)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn window_call(
+        &mut self,
+        call: &ast::Function,
+        name: &QualifiedName,
+        over: &WindowType,
+        at: &mut At<'_>,
+    ) -> SqlResult<Expr> {
+        if at.in_aggregate {
+            let message = "aggregate function calls cannot contain window function calls";
+            return Err(SqlError::new(SqlState::GroupingError, message));
+        }
+        if at.in_window {
+            return Err(windowing("window function calls cannot be nested"));
+        }
+        if !matches!(at.clause, "SELECT" | "ORDER BY" | "DISTINCT ON") || at.aggregates.is_none() {
+            let place = match at.clause {
+                "JOIN/ON" => "JOIN conditions",
+                "FROM" => "functions in FROM",
+                clause => clause,
+            };
+            return Err(windowing(format!("window functions are not allowed in {place}")));
+        }
+        at.in_window = true;
+        let marks = at.marks.len();
+        let bound = self.windowed_function(call, name, at);
+        at.in_window = false;
+        let (mut call, of_enum) = bound?;
+        let clauses = match over {
+            WindowType::NamedWindow(name) => self.named_window(name, at.named_windows)?,
+            WindowType::WindowSpec(spec) => self.window_spec(spec, at.named_windows)?,
+        };
+        let (partition, order) = self.window_keys(clauses, at)?;
+        call.frame = self.frame(clauses, &order, at)?;
+        at.marks_are_of_call(marks);
+        let ty = call.ty;
+        let mut pending = PendingWindow { partition, order, call };
+        let is_volatile = pending.exprs_mut().iter().any(|expr| is_volatile(expr));
+        let known =
+            at.windows.iter_mut().position(|known| !is_volatile && known.is_same(&mut pending));
+        let place = known.unwrap_or_else(|| {
+            at.windows.push(pending);
+            at.windows.len() - 1
+        });
+        let value = Expr::column(WINDOW_COLUMN + place, ty);
+        Ok(match of_enum {
+            Some(ty) => enums::from_places(value, ty),
+            None => value,
+        })
+    }
+
+    /// A call without its window; the type of its value if that is an enum, of which an aggregate sees the places.
+    fn windowed_function(
+        &mut self,
+        call: &ast::Function,
+        name: &QualifiedName,
+        at: &mut At<'_>,
+    ) -> SqlResult<(WindowCall, Option<SqlType>)> {
+        let wrong = |message: String| Err(SqlError::new(SqlState::WrongObjectType, message));
+        let refused = |message: &str| Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        let arguments = Arguments::of(&call.args)?;
+        // The whole partition, until the window is known.
+        let frame = Frame {
+            unit: FrameUnit::Rows,
+            start: FrameBound::Unbounded,
+            end: FrameBound::Unbounded,
+            exclusion: Exclusion::Nothing,
+        };
+        if arguments.distinct {
+            return refused("DISTINCT is not implemented for window functions");
+        }
+        if !arguments.order.is_empty() {
+            return refused("aggregate ORDER BY is not implemented for window functions");
+        }
+        if is_aggregate(&name.name) {
+            let (call, of_enum) = self.aggregate_call(call, name, &arguments, at)?;
+            let (args, filter, ty) = (call.args, call.filter, call.aggregate.result);
+            let kind = WindowKind::Aggregate(call.aggregate);
+            return Ok((WindowCall { kind, args, filter, frame, ty }, of_enum));
+        }
+        if !is_window_function(&name.name) {
+            return wrong(format!(
+                "OVER specified, but {} is not a window function nor an aggregate function",
+                name.name
+            ));
+        }
+        if call.filter.is_some() {
+            return refused("FILTER is not implemented for non-aggregate window functions");
+        }
+        let mut args = Vec::with_capacity(arguments.exprs.len());
+        for arg in &arguments.exprs {
+            args.push(self.expr(arg, at)?);
+        }
+        let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
+        let (function, _) = resolve_window(&name.name, &types)?;
+        self.convert_arguments(function, &name.name, &mut args)?;
+        let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
+        let (_, ty) = resolve_window(&name.name, &types)?;
+        let kind = WindowKind::Function(function);
+        Ok((WindowCall { kind, args, filter: None, frame, ty }, None))
+    }
+
+    /// Gives the arguments their types: counts are integers, and a default has the type of the value.
+    fn convert_arguments(
+        &mut self,
+        function: WindowFunction,
+        name: &str,
+        args: &mut [Expr],
+    ) -> SqlResult<()> {
+        let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
+        let count = match function {
+            WindowFunction::Ntile => args.first_mut(),
+            _ => args.get_mut(1),
+        };
+        if let Some(count) = count {
+            let taken = std::mem::replace(count, Expr::bool(true));
+            *count = self.exprs.coerce(taken, SqlType::Int4, -1, CastContext::Implicit).map_err(
+                |error| match error.state {
+                    SqlState::CannotCoerce => basalt_expr::overload::no_function(name, &types),
+                    _ => error,
+                },
+            )?;
+        }
+        match args {
+            [value, _, default] => drop(self.exprs.unify(name, &mut [value, default])?),
+            [value, ..] if value.ty() == SqlType::Unknown => self.sortable(value)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The clauses of a named window, of which `named` are known.
+    fn named_window<'q>(
+        &mut self,
+        name: &Ident,
+        named: &'q [NamedWindowDefinition],
+    ) -> SqlResult<Clauses<'q>> {
+        let folded = fold(name);
+        let Some(place) = named.iter().position(|known| fold(&known.0) == folded) else {
+            let message = format!("window \"{folded}\" does not exist");
+            return Err(self.error_at(SqlState::UndefinedObject, message, name.span));
+        };
+        // A window extends those defined before it.
+        self.deeper(|binder| match &named[place].1 {
+            NamedWindowExpr::NamedWindow(other) => binder.named_window(other, &named[..place]),
+            NamedWindowExpr::WindowSpec(spec) => binder.window_spec(spec, &named[..place]),
+        })
+    }
+
+    fn window_spec<'q>(
+        &mut self,
+        spec: &'q WindowSpec,
+        named: &'q [NamedWindowDefinition],
+    ) -> SqlResult<Clauses<'q>> {
+        let (order, exclusion) = excluded_from_frame(&spec.order_by);
+        let partition = spec.partition_by.as_slice();
+        let own = Clauses { partition, order, frame: spec.window_frame.as_ref(), exclusion };
+        let Some(name) = &spec.window_name else { return Ok(own) };
+        let base = self.named_window(name, named)?;
+        let folded = fold(name);
+        let refused = |message: String| Err(self.at(windowing(message), name.span));
+        if !own.partition.is_empty() {
+            return refused(format!("cannot override PARTITION BY clause of window \"{folded}\""));
+        }
+        if !own.order.is_empty() && !base.order.is_empty() {
+            return refused(format!("cannot override ORDER BY clause of window \"{folded}\""));
+        }
+        if base.frame.is_some() {
+            let message = format!("cannot copy window \"{folded}\" because it has a frame clause");
+            let mut error = windowing(message);
+            if own.order.is_empty() && own.frame.is_none() {
+                error = error.with_hint("Omit the parentheses in this OVER clause.");
+            }
+            return Err(self.at(error, name.span));
+        }
+        let order = if own.order.is_empty() { base.order } else { own.order };
+        Ok(Clauses { partition: base.partition, order, ..own })
+    }
+
+    /// What PARTITION BY and ORDER BY name.
+    fn window_keys(
+        &mut self,
+        clauses: Clauses<'_>,
+        at: &mut At<'_>,
+    ) -> SqlResult<(Vec<Expr>, Vec<SortKey>)> {
+        let clause = std::mem::replace(&mut at.clause, "window definitions");
+        let mut keys = || {
+            let mut partition = Vec::with_capacity(clauses.partition.len());
+            for expr in clauses.partition {
+                let mut key = self.expr(expr, at)?;
+                self.sortable(&mut key)?;
+                if !partition.contains(&key) {
+                    partition.push(key);
+                }
+            }
+            let mut order = Vec::with_capacity(clauses.order.len());
+            for item in clauses.order {
+                let mut key = self.expr(&item.expr, at)?;
+                self.sortable(&mut key)?;
+                order.push(sort_key(key, item)?);
+            }
+            Ok((partition, order))
+        };
+        let keys = keys();
+        at.clause = clause;
+        keys
+    }
+
+    fn frame(&mut self, clauses: Clauses<'_>, order: &[SortKey], at: &At<'_>) -> SqlResult<Frame> {
+        let exclusion = clauses.exclusion;
+        let Some(written) = clauses.frame else {
+            let (start, end) = (FrameBound::Unbounded, FrameBound::Current);
+            return Ok(Frame { unit: FrameUnit::Range, start, end, exclusion });
+        };
+        check_bounds(written)?;
+        let unit = match written.units {
+            WindowFrameUnits::Rows => FrameUnit::Rows,
+            WindowFrameUnits::Range => FrameUnit::Range,
+            WindowFrameUnits::Groups => FrameUnit::Groups,
+        };
+        if unit == FrameUnit::Groups && order.is_empty() {
+            return Err(windowing("GROUPS mode requires an ORDER BY clause"));
+        }
+        let start = self.frame_bound(&written.start_bound, unit, order, at)?;
+        let end = match &written.end_bound {
+            Some(bound) => self.frame_bound(bound, unit, order, at)?,
+            None => FrameBound::Current,
+        };
+        Ok(Frame { unit, start, end, exclusion })
+    }
+
+    fn frame_bound(
+        &mut self,
+        bound: &WindowFrameBound,
+        unit: FrameUnit,
+        order: &[SortKey],
+        at: &At<'_>,
+    ) -> SqlResult<FrameBound> {
+        let (distance, follows) = match bound {
+            WindowFrameBound::CurrentRow => return Ok(FrameBound::Current),
+            WindowFrameBound::Preceding(None) | WindowFrameBound::Following(None) => {
+                return Ok(FrameBound::Unbounded);
+            }
+            WindowFrameBound::Preceding(Some(distance)) => (distance, false),
+            WindowFrameBound::Following(Some(distance)) => (distance, true),
+        };
+        let distance = untyped_string(distance);
+        let clause = match unit {
+            FrameUnit::Rows => "ROWS",
+            FrameUnit::Groups => "GROUPS",
+            FrameUnit::Range => return self.value_bound(distance, follows, order, at),
+        };
+        let distance = self.row_count(Some(distance), clause, at.scope)?;
+        let distance = distance.ok_or_else(|| SqlError::internal("a frame without its offset"))?;
+        Ok(FrameBound::Offset(FrameOffset { distance, follows, limit: None }))
+    }
+
+    /// `RANGE 5 PRECEDING`: up to the value that is 5 before the sort key.
+    fn value_bound(
+        &mut self,
+        distance: &ast::Expr,
+        follows: bool,
+        order: &[SortKey],
+        at: &At<'_>,
+    ) -> SqlResult<FrameBound> {
+        let [key] = order else {
+            return Err(windowing(
+                "RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column",
+            ));
+        };
+        let mut apart = At::new(at.scope, "window RANGE");
+        let distance = self.expr(distance, &mut apart)?;
+        if let Some((_, span)) = apart.columns.first() {
+            let message = "argument of RANGE must not contain variables";
+            return Err(self.error_at(SqlState::InvalidColumnReference, message, *span));
+        }
+        apart.no_marks()?;
+        let ty = offset_type(key.expr.ty(), distance.ty())?;
+        let distance = self.exprs.coerce(distance, ty, -1, CastContext::Implicit)?;
+        let operator = if follows == key.descending { "-" } else { "+" };
+        let limit = Some(self.exprs.binary(operator, key.expr.clone(), distance.clone())?);
+        Ok(FrameBound::Offset(FrameOffset { distance, follows, limit }))
+    }
+}
+
+/// sqlparser takes a string in this place for an interval.
+fn untyped_string(distance: &ast::Expr) -> &ast::Expr {
+    match distance {
+        ast::Expr::Interval(interval)
+            if interval.leading_field.is_none() && interval.last_field.is_none() =>
+        {
+            &interval.value
+        }
+        other => other,
+    }
+}
+
+/// Refuses frames that begin behind their end, as far as their words tell.
+fn check_bounds(frame: &ast::WindowFrame) -> SqlResult<()> {
+    use WindowFrameBound::{CurrentRow, Following, Preceding};
+    let message = match (&frame.start_bound, &frame.end_bound) {
+        (Following(None), _) => "frame start cannot be UNBOUNDED FOLLOWING",
+        (_, Some(Preceding(None))) => "frame end cannot be UNBOUNDED PRECEDING",
+        (Following(_), None) => "frame starting from following row cannot end with current row",
+        (CurrentRow, Some(Preceding(_))) => {
+            "frame starting from current row cannot have preceding rows"
+        }
+        (Following(_), Some(Preceding(_) | CurrentRow)) => {
+            "frame starting from following row cannot have preceding rows"
+        }
+        _ => return Ok(()),
+    };
+    Err(windowing(message))
+}
+
+/// The type of an offset from a sort key, where a value of type `given` is written.
+///
+/// Errors: 0A000 where the types have no such offsets.
+fn offset_type(key: SqlType, given: SqlType) -> SqlResult<SqlType> {
+    let refused = |what: String| {
+        let message = format!("RANGE with offset PRECEDING/FOLLOWING {what}");
+        SqlError::new(SqlState::FeatureNotSupported, message)
+    };
+    let (key_name, given_name) = (key.info().sql_name, given.info().sql_name);
+    let candidates: &[SqlType] = match key {
+        SqlType::Int2 | SqlType::Int4 => &[SqlType::Int2, SqlType::Int4, SqlType::Int8],
+        SqlType::Int8 => &[SqlType::Int8],
+        SqlType::Float4 | SqlType::Float8 => &[SqlType::Float8],
+        SqlType::Numeric => &[SqlType::Numeric],
+        SqlType::Date | SqlType::Timestamp | SqlType::TimestampTz | SqlType::Interval => {
+            &[SqlType::Interval]
+        }
+        _ => return Err(refused(format!("is not supported for column type {key_name}"))),
+    };
+    let preferred = if given == SqlType::Unknown { key } else { given };
+    if candidates.contains(&preferred) {
+        return Ok(preferred);
+    }
+    let mut fitting = candidates.iter().filter(|ty| can_coerce(given, **ty, CastContext::Implicit));
+    match (fitting.next(), fitting.next()) {
+        (Some(only), None) => Ok(*only),
+        (None, _) => {
+            let what =
+                format!("is not supported for column type {key_name} and offset type {given_name}");
+            Err(refused(what).with_hint("Cast the offset value to an appropriate type."))
+        }
+        _ => Err(refused(format!(
+            "has multiple interpretations for column type {key_name} and offset type {given_name}"
+        ))
+        .with_hint("Cast the offset value to the exact intended type.")),
+    }
+}

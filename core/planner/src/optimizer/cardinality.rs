@@ -1,0 +1,279 @@
+//! How many rows a plan gives, roughly: enough to tell a thousand from a million.
+//!
+//! Known are the sizes of tables and which columns are unique; everything else is guessed, with PostgreSQL's guesses
+//! for what it has no statistics about.
+
+use basalt_expr::{CompareOp, Expr};
+use basalt_plan::Logical;
+use basalt_plan::catalog::{Catalog, Relation};
+use basalt_plan::logical::{Join, JoinKind, Scan};
+use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
+use basalt_types::{Datum, SqlType};
+
+/// Rows of what nobody knows anything about.
+const UNKNOWN: f64 = 1_000.0;
+/// Different values of a column that is not unique.
+const DISTINCT: f64 = 200.0;
+/// Different values of a column of one character.
+const DISTINCT_CHARACTERS: f64 = 5.0;
+/// Rows of a key's first column for each of its values.
+const ROWS_A_PREFIX: f64 = 4.0;
+
+/// Bytes of a row that is of middling length, with its key and what an index has of it.
+const ROW_BYTES: u64 = 100;
+
+/// Rows that are scanned in the time that one is looked up in.
+pub const ROWS_A_LOOKUP: f64 = 8.0;
+/// The same where the rows are at other instances: each look-up of an index is a message to all of them.
+const ROWS_A_REMOTE_LOOKUP: f64 = 1_000.0;
+
+/// What a LIMIT is taken for that is a parameter.
+const UNKNOWN_LIMIT: f64 = 100.0;
+
+/// How many rows a LIMIT takes, with those that it passes over.
+pub fn wanted_rows(limit: &Expr, offset: Option<&Expr>) -> f64 {
+    let count = |expr: &Expr| match expr.as_constant() {
+        Some(Datum::Int8(count)) => *count as f64,
+        _ => UNKNOWN_LIMIT,
+    };
+    count(limit) + offset.map_or(0.0, count)
+}
+
+/// A side of a join, and where a column of the joined rows is among its own.
+pub type Side<'a> = (&'a Logical, &'a dyn Fn(usize) -> Option<usize>);
+
+/// The sizes of tables at the moment.
+#[derive(Clone, Copy)]
+pub struct Sizes<'a>(pub &'a dyn Catalog);
+
+impl Sizes<'_> {
+    pub fn table(&self, table: &TableDef) -> f64 {
+        let bytes = self.0.table_bytes(table.id);
+        bytes.map_or(UNKNOWN, |bytes| (bytes / ROW_BYTES).max(1) as f64)
+    }
+
+    /// Rows that are scanned in the time that one is looked up in.
+    pub fn rows_a_lookup(&self) -> f64 {
+        if self.0.is_spread() { ROWS_A_REMOTE_LOOKUP } else { ROWS_A_LOOKUP }
+    }
+
+    /// Rows of a plan, at least one.
+    pub fn rows(&self, plan: &Logical) -> f64 {
+        let rows = match plan {
+            Logical::Scan(scan) => self.scan(scan),
+            Logical::Series(_) | Logical::Shared(_) | Logical::Recursion(_) => UNKNOWN,
+            Logical::Values { rows, .. } => rows.len() as f64,
+            Logical::Filter { input, conditions } => {
+                let share =
+                    |condition| self.share(condition, &|column| self.distinct(input, column));
+                self.rows(input) * conditions.iter().map(share).product::<f64>()
+            }
+            Logical::Project { input, .. }
+            | Logical::Window { input, .. }
+            | Logical::Sort { input, .. }
+            | Logical::LockRows { input, .. } => self.rows(input),
+            Logical::Mark(mark) => self.rows(&mark.input),
+            Logical::Expand(expand) => self.rows(&expand.input) * 10.0,
+            Logical::Join(join) => self.join(join),
+            Logical::Aggregate(group) if group.keys.is_empty() => 1.0,
+            Logical::Aggregate(group) => {
+                let rows = self.rows(&group.input);
+                let columns = group.keys.iter().map(|key| self.distinct_of(&group.input, key));
+                rows.min(columns.product())
+            }
+            Logical::Distinct { input, .. } => self.rows(input) / 2.0,
+            Logical::Limit { input, limit, .. } => {
+                let limit = limit.as_ref().and_then(|limit| match limit.as_constant() {
+                    Some(Datum::Int8(count)) => Some(*count as f64),
+                    _ => None,
+                });
+                self.rows(input).min(limit.unwrap_or(f64::MAX))
+            }
+            Logical::SetOperation { left, right, .. } => self.rows(left) + self.rows(right),
+        };
+        rows.max(1.0)
+    }
+
+    fn scan(&self, scan: &Scan) -> f64 {
+        let rows = match &scan.relation {
+            Relation::Table(table) => self.table(table),
+            Relation::Virtual(_) => UNKNOWN,
+        };
+        let distinct = |column| self.distinct_in(&scan.relation, column);
+        rows * scan
+            .conditions
+            .iter()
+            .map(|condition| self.share(condition, &distinct))
+            .product::<f64>()
+    }
+
+    fn join(&self, join: &Join) -> f64 {
+        let (left, right) = (self.rows(&join.left), self.rows(&join.right));
+        match join.kind {
+            JoinKind::Semi => self.pairs(join, left, right).min(left / 2.0),
+            JoinKind::Anti => left / 2.0,
+            JoinKind::Left => self.pairs(join, left, right).max(left),
+            JoinKind::Full => self.pairs(join, left, right).max(left + right),
+            JoinKind::Inner => self.pairs(join, left, right),
+        }
+    }
+
+    fn pairs(&self, join: &Join, left: f64, right: f64) -> f64 {
+        let width = join.left.width();
+        let distinct = |column: usize| match column.checked_sub(width) {
+            None => self.distinct(&join.left, column),
+            Some(column) => self.distinct(&join.right, column),
+        };
+        let on: Vec<&Expr> = join.on.iter().collect();
+        let of_left = |column: usize| (column < width).then_some(column);
+        let of_right = |column: usize| column.checked_sub(width);
+        let sides: [Side<'_>; 2] = [(&join.left, &of_left), (&join.right, &of_right)];
+        left * right * self.share_of_pairs(&on, &distinct, sides)
+    }
+
+    /// The share of pairs of rows for which all conditions hold.
+    ///
+    /// Each condition counts by itself, but for equalities with all columns of a key: together these leave a row one
+    /// partner, however many values each column has.
+    pub fn share_of_pairs(
+        &self,
+        on: &[&Expr],
+        distinct: &dyn Fn(usize) -> f64,
+        sides: [Side<'_>; 2],
+    ) -> f64 {
+        let (equalities, others): (Vec<&Expr>, Vec<&Expr>) =
+            on.iter().partition(|on| matches!(on, Expr::Compare { op: CompareOp::Eq, .. }));
+        let share = |on: &[&Expr]| on.iter().map(|on| self.share(on, distinct)).product::<f64>();
+        let columns: Vec<usize> = equalities.iter().flat_map(|on| on.columns()).collect();
+        let keys = sides.iter().filter_map(|(plan, place)| {
+            let columns: Vec<usize> = columns.iter().filter_map(|column| place(*column)).collect();
+            Some(1.0 / self.rows_of_key(plan, &columns)?)
+        });
+        share(&equalities).max(keys.fold(0.0, f64::max)) * share(&others)
+    }
+
+    /// The rows of a plan's table if these columns have all of its primary key.
+    fn rows_of_key(&self, plan: &Logical, columns: &[usize]) -> Option<f64> {
+        match plan {
+            Logical::Scan(Scan { relation: Relation::Table(table), columns: places, .. }) => {
+                let is_there =
+                    |key: &ColumnIndex| columns.iter().any(|at| places[*at] == usize::from(*key));
+                let has_key =
+                    !table.primary_key.is_empty() && table.primary_key.iter().all(is_there);
+                has_key.then(|| self.table(table))
+            }
+            Logical::Filter { input, .. } => self.rows_of_key(input, columns),
+            _ => None,
+        }
+    }
+
+    /// The share of rows for which a condition holds. `distinct` tells how many values a column has.
+    pub fn share(&self, condition: &Expr, distinct: &dyn Fn(usize) -> f64) -> f64 {
+        let values = |expr: &Expr| match expr {
+            Expr::Column { index, .. } => distinct(*index),
+            _ => 1.0,
+        };
+        let share = match condition {
+            Expr::Compare { op: CompareOp::Eq, left, right } => {
+                let most = values(left).max(values(right));
+                1.0 / if most > 1.0 { most } else { DISTINCT }
+            }
+            Expr::Compare { op: CompareOp::Ne, .. } | Expr::Not(_) => 0.9,
+            Expr::InList { input, list, negated: false } => {
+                list.len() as f64 / values(input).max(DISTINCT)
+            }
+            Expr::Like { negated: false, .. } => 0.05,
+            Expr::IsNull { negated, .. } => {
+                if *negated {
+                    0.95
+                } else {
+                    0.05
+                }
+            }
+            Expr::And(all) => all.iter().map(|part| self.share(part, distinct)).product(),
+            Expr::Or(any) => any.iter().map(|part| self.share(part, distinct)).sum(),
+            _ => 1.0 / 3.0,
+        };
+        share.clamp(0.0, 1.0)
+    }
+
+    fn distinct_of(&self, plan: &Logical, expr: &Expr) -> f64 {
+        match expr {
+            Expr::Column { index, .. } => self.distinct(plan, *index),
+            _ => DISTINCT,
+        }
+    }
+
+    /// How many values a column of a plan has, or of the table that it comes from.
+    pub fn distinct(&self, plan: &Logical, column: usize) -> f64 {
+        match plan {
+            Logical::Scan(scan) => self.distinct_in(&scan.relation, scan.columns[column]),
+            Logical::Filter { input, .. }
+            | Logical::Window { input, .. }
+            | Logical::Sort { input, .. }
+            | Logical::LockRows { input, .. }
+            | Logical::Limit { input, .. }
+            | Logical::Distinct { input, .. }
+                if column < input.width() =>
+            {
+                self.distinct(input, column)
+            }
+            Logical::Project { input, exprs } => self.distinct_of(input, &exprs[column]),
+            Logical::Mark(mark) if column < mark.input.width() => {
+                self.distinct(&mark.input, column)
+            }
+            Logical::Join(join) => match column.checked_sub(join.left.width()) {
+                None => self.distinct(&join.left, column),
+                Some(column) => self.distinct(&join.right, column),
+            },
+            // The only key is unique.
+            Logical::Aggregate(group) if group.keys.len() == 1 && column == 0 => {
+                self.distinct_of(&group.input, &group.keys[0])
+            }
+            _ => DISTINCT,
+        }
+    }
+
+    /// The values of a column that is a key of its table by itself; `None` for another one.
+    pub fn key_values(&self, plan: &Logical, column: usize) -> Option<f64> {
+        match plan {
+            Logical::Scan(Scan { relation: Relation::Table(table), columns, .. }) => {
+                is_key(table, columns[column]).then(|| self.table(table))
+            }
+            Logical::Filter { input, .. } => self.key_values(input, column),
+            _ => None,
+        }
+    }
+
+    fn distinct_in(&self, relation: &Relation, column: usize) -> f64 {
+        let Relation::Table(table) = relation else { return DISTINCT };
+        let rows = self.table(table);
+        if is_key(table, column) {
+            return rows;
+        }
+        if table.primary_key.first().is_some_and(|first| usize::from(*first) == column) {
+            return (rows / ROWS_A_PREFIX).max(1.0);
+        }
+        rows.min(values_of_type(&table.columns[column]))
+    }
+}
+
+/// Whether a column is a key of its table by itself.
+fn is_key(table: &TableDef, column: usize) -> bool {
+    let is_it = |other: ColumnIndex| usize::from(other) == column;
+    let mut unique = table.indexes.iter().filter(|index| index.unique);
+    matches!(table.primary_key[..], [only] if is_it(only))
+        || unique.any(|index| matches!(index.columns[..], [only] if is_it(only.column)))
+}
+
+/// How many values a column may have, as far as its type tells.
+fn values_of_type(column: &ColumnDef) -> f64 {
+    /// `char(1)` and `varchar(1)`.
+    const ONE_CHARACTER: i32 = 5;
+    match column.ty {
+        SqlType::Bool => 2.0,
+        SqlType::Enum(ty) => ty.def().labels.len().max(1) as f64,
+        SqlType::Bpchar | SqlType::Varchar if column.typmod == ONE_CHARACTER => DISTINCT_CHARACTERS,
+        _ => DISTINCT,
+    }
+}

@@ -1,0 +1,328 @@
+//! Subqueries about each row as joins, which look at all rows at once.
+//!
+//! ```text
+//!   Filter #mark                                   Semi join  b.y = a.k
+//!   └── Mark exists, sets $1 = a.k         ──►     ├── Scan a
+//!       ├── Scan a                                 └── Scan b
+//!       └── Scan b  y = $1
+//!
+//!   Mark value, sets $1 = a.k                      Project  a's columns, avg
+//!   ├── Scan a                             ──►     └── Left join  b.y = a.k
+//!   └── Aggregate avg(x)                               ├── Scan a
+//!       └── Scan b  y = $1                             └── Aggregate avg(x), a group for each y
+//!                                                          └── Scan b
+//! ```
+//!
+//! A subquery stays as it is where what it takes from the row stands anywhere but in its WHERE, and `NOT IN`, which
+//! NULLs make no join. Columns keep their places: that of the mark becomes a constant.
+
+use basalt_expr::aggregate::Accumulator;
+use basalt_expr::tree::{CaseArm, Truth};
+use basalt_expr::{CompareOp, Expr};
+use basalt_plan::logical::{Group, Join, JoinKind, Mark, MarkArgument, MarkKind};
+use basalt_plan::{Logical, is_hashable};
+use basalt_types::{Datum, SqlType};
+
+use super::cardinality::{Sizes, wanted_rows};
+use super::{index_join, is_volatile};
+
+/// Makes joins of the subqueries that can be joins.
+pub fn unnest(plan: Logical, sizes: Sizes<'_>) -> Logical {
+    unnest_for(plan, f64::INFINITY, sizes)
+}
+
+/// The same for a plan of which only the first `wanted` rows are taken.
+fn unnest_for(plan: Logical, wanted: f64, sizes: Sizes<'_>) -> Logical {
+    match plan {
+        Logical::Limit { input, limit: Some(limit), offset } => {
+            let wanted = wanted.min(wanted_rows(&limit, offset.as_ref()));
+            let input = Box::new(unnest_for(*input, wanted, sizes));
+            Logical::Limit { input, limit: Some(limit), offset }
+        }
+        Logical::Project { input, exprs } => {
+            Logical::Project { input: Box::new(unnest_for(*input, wanted, sizes)), exprs }
+        }
+        Logical::Filter { input, conditions } => {
+            let (input, conditions) = unnest_marks(*input, conditions, f64::INFINITY, sizes);
+            match conditions.is_empty() {
+                true => input,
+                false => Logical::Filter { input: Box::new(input), conditions },
+            }
+        }
+        mark @ Logical::Mark(_) => unnest_marks(mark, Vec::new(), wanted, sizes).0,
+        mut other => {
+            for input in other.inputs_mut() {
+                let taken = std::mem::replace(input, Logical::one_row());
+                *input = unnest(taken, sizes);
+            }
+            other
+        }
+    }
+}
+
+/// The marks that a plan begins with, under conditions of which those are dropped that joins ensure.
+fn unnest_marks(
+    mut plan: Logical,
+    mut conditions: Vec<Expr>,
+    wanted: f64,
+    sizes: Sizes<'_>,
+) -> (Logical, Vec<Expr>) {
+    let mut marks = Vec::new();
+    while let Logical::Mark(mut mark) = plan {
+        plan = std::mem::replace(&mut *mark.input, Logical::one_row());
+        marks.push(mark);
+    }
+    plan = unnest_for(plan, wanted, sizes);
+    // What was put behind a sort is for few rows, and joins need not keep their order.
+    let is_late = wanted.is_finite() && matches!(plan, Logical::Sort { .. });
+    while let Some(mut mark) = marks.pop() {
+        mark.input = Box::new(plan);
+        *mark.subquery = unnest(std::mem::replace(&mut *mark.subquery, Logical::one_row()), sizes);
+        plan = match as_semi_join(&mark, &conditions) {
+            Some((join, condition)) => {
+                conditions.remove(condition);
+                join
+            }
+            None if is_late => Logical::Mark(mark),
+            None => as_left_join(&mark, wanted, sizes).unwrap_or(Logical::Mark(mark)),
+        };
+    }
+    (plan, conditions)
+}
+
+/// A subquery's rows without what they are compared with the outer row by.
+struct Apart {
+    plan: Logical,
+    /// Over the plan's row; parameters stand for the outer one.
+    conditions: Vec<Expr>,
+    /// The subquery's columns over the plan's row.
+    outputs: Vec<Expr>,
+}
+
+fn depends_on(expr: &Expr, arguments: &[MarkArgument]) -> bool {
+    let mut depends = false;
+    expr.walk(&mut |part| depends |= arguments.iter().any(|argument| argument.param == *part));
+    depends
+}
+
+/// Takes the conditions about the outer row out of a subquery of which only counts which rows it has.
+fn apart(mut plan: Logical, arguments: &[MarkArgument]) -> Option<Apart> {
+    let columns = plan.types().into_iter().enumerate();
+    let mut outputs: Vec<Expr> = columns.map(|(at, ty)| Expr::column(at, ty)).collect();
+    let mut conditions = Vec::new();
+    while !arguments.is_empty() {
+        plan = match plan {
+            Logical::Project { input, exprs } => {
+                if exprs.iter().any(is_volatile) {
+                    return None;
+                }
+                for output in &mut outputs {
+                    output.rewrite(&mut |part| {
+                        if let Expr::Column { index, .. } = part {
+                            *part = exprs[*index].clone();
+                        }
+                    });
+                }
+                *input
+            }
+            Logical::Sort { input, .. } => *input,
+            Logical::Distinct { input, columns } if columns.len() == input.width() => *input,
+            Logical::Filter { input, conditions: all } => {
+                let (outer, own): (Vec<Expr>, Vec<Expr>) =
+                    all.into_iter().partition(|condition| depends_on(condition, arguments));
+                conditions = outer;
+                plan = match own.is_empty() {
+                    true => *input,
+                    false => Logical::Filter { input, conditions: own },
+                };
+                break;
+            }
+            other => {
+                plan = other;
+                break;
+            }
+        };
+    }
+    let mut depends = false;
+    plan.rewrite_exprs(&mut |expr| depends |= depends_on(expr, arguments) || is_volatile(expr));
+    (!depends).then_some(Apart { plan, conditions, outputs })
+}
+
+/// An expression over the subquery's row as one over the row of a join with it.
+fn joined(mut expr: Expr, shift: usize, arguments: &[MarkArgument]) -> Expr {
+    expr.rewrite(&mut |part| {
+        if let Expr::Column { index, .. } = part {
+            *index += shift;
+        } else if let Some(argument) = arguments.iter().find(|argument| argument.param == *part) {
+            *part = argument.value.clone();
+        }
+    });
+    expr
+}
+
+/// EXISTS and IN, where a condition asks for nothing else: the join, and the position of that condition.
+fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
+    let width = mark.input.width();
+    let is_mark = |expr: &Expr| matches!(expr, Expr::Column { index, .. } if *index == width);
+    let is_negated = |expr: &Expr| matches!(expr, Expr::Not(operand) if is_mark(operand));
+    let at = conditions.iter().position(|expr| is_mark(expr) || is_negated(expr))?;
+    let kind = if is_mark(&conditions[at]) { JoinKind::Semi } else { JoinKind::Anti };
+    let (keys, matches) = match (&mark.kind, kind) {
+        (MarkKind::Exists, _) => (&[][..], &[][..]),
+        (MarkKind::In { keys, matches }, JoinKind::Semi) => (keys.as_slice(), matches.as_slice()),
+        _ => return None,
+    };
+    if matches!(mark.kind, MarkKind::Exists) && mark.arguments.is_empty() {
+        return None;
+    }
+    let Apart { plan, conditions, outputs } = apart((*mark.subquery).clone(), &mark.arguments)?;
+    let mut on: Vec<Expr> =
+        conditions.into_iter().map(|expr| joined(expr, width, &mark.arguments)).collect();
+    for (key, found) in keys.iter().zip(matches) {
+        let mut found = found.clone();
+        found.rewrite(&mut |part| {
+            if let Expr::Column { index, .. } = part {
+                *part = outputs[*index].clone();
+            }
+        });
+        let right = Box::new(joined(found, width, &mark.arguments));
+        on.push(Expr::Compare { op: CompareOp::Eq, left: Box::new(key.clone()), right });
+    }
+    // Without equal keys a join would look at every pair, and the subquery ends at the first row.
+    if !on.iter().any(|on| matches!(on, Expr::Compare { op: CompareOp::Eq, .. })) {
+        return None;
+    }
+    let join = Logical::Join(Join::new(kind, (*mark.input).clone(), plan, on));
+    Some((with_column(join, width, Expr::bool(kind == JoinKind::Semi)), at))
+}
+
+/// The first columns of a plan, and another one.
+fn with_column(plan: Logical, width: usize, column: Expr) -> Logical {
+    let columns = plan.types().into_iter().take(width).enumerate();
+    let exprs = columns.map(|(at, ty)| Expr::column(at, ty)).chain([column]).collect();
+    Logical::Project { input: Box::new(plan), exprs }
+}
+
+/// The value of an aggregate over the rows that equal something of the outer row. `None` as well where it is better
+/// computed for each of the `wanted` rows.
+pub fn as_left_join(mark: &Mark, wanted: f64, sizes: Sizes<'_>) -> Option<Logical> {
+    if mark.kind != MarkKind::Scalar || mark.arguments.is_empty() {
+        return None;
+    }
+    let (value, aggregate) = match &*mark.subquery {
+        Logical::Project { input, exprs } => (exprs.first()?.clone(), &**input),
+        aggregate => (Expr::column(0, mark.ty), aggregate),
+    };
+    let Logical::Aggregate(Group { input, keys, calls, sets: None }) = aggregate else {
+        return None;
+    };
+    let Logical::Filter { input: rows, conditions } = &**input else { return None };
+    if !keys.is_empty() || is_volatile(&value) {
+        return None;
+    }
+    let mut calls = calls.clone();
+    let mut calls_depend = false;
+    for expr in calls.iter_mut().flat_map(|call| call.exprs_mut()) {
+        calls_depend |= depends_on(expr, &mark.arguments) || is_volatile(expr);
+    }
+    let (outer, own): (Vec<Expr>, Vec<Expr>) =
+        conditions.iter().cloned().partition(|condition| depends_on(condition, &mark.arguments));
+    let mut rows = (**rows).clone();
+    let mut rows_depend = false;
+    rows.rewrite_exprs(&mut |e| rows_depend |= depends_on(e, &mark.arguments) || is_volatile(e));
+    // Groups are made that no outer row asks for: they must not fail.
+    let computed =
+        own.iter().chain(calls.iter().flat_map(|call| call.args.iter().chain(&call.filter)));
+    if calls_depend || rows_depend || outer.is_empty() || computed.into_iter().any(can_fail) {
+        return None;
+    }
+    let (keys, values) = equal_keys(&outer, &mark.arguments)?;
+    let looked_at = sizes.rows(&mark.input).min(wanted) * sizes.rows_a_lookup();
+    let work = index_join::finds(&rows, &keys);
+    if work.is_some_and(|work| looked_at * work < sizes.rows(&rows)) {
+        return None;
+    }
+    if !own.is_empty() {
+        rows = Logical::Filter { input: Box::new(rows), conditions: own };
+    }
+    let width = mark.input.width();
+    let first_call = width + keys.len();
+    let on = keys.iter().zip(values).enumerate().map(|(at, (key, value))| Expr::Compare {
+        op: CompareOp::Eq,
+        left: Box::new(value),
+        right: Box::new(Expr::column(width + at, key.ty())),
+    });
+    let on = on.collect();
+    // Outer rows without a group get what the aggregates give for no rows.
+    let mut results = Vec::with_capacity(calls.len());
+    for (at, call) in calls.iter().enumerate() {
+        let ty = call.aggregate.result;
+        let column = Expr::column(first_call + at, ty);
+        results.push(match Accumulator::new(call.aggregate).finish().ok()? {
+            Datum::Null => column,
+            none => Expr::Coalesce { args: vec![column, Expr::constant(none, ty)], ty },
+        });
+    }
+    let mut value = value;
+    value.rewrite(&mut |part| {
+        if let Expr::Column { index, .. } = part {
+            *part = results[*index].clone();
+        } else if let Some(argument) = mark.arguments.iter().find(|a| a.param == *part) {
+            *part = argument.value.clone();
+        }
+    });
+    if let Some(guard) = mark.guard.clone().filter(|_| can_fail(&value)) {
+        let (ty, input) = (value.ty(), Box::new(guard));
+        let when = Expr::IsTruth { input, truth: Truth::False, negated: true };
+        let arms = vec![CaseArm { when, then: value }];
+        value = Expr::Case { operand: None, arms, otherwise: None, ty };
+    }
+    let groups = Logical::Aggregate(Group { input: Box::new(rows), keys, calls, sets: None });
+    let join = Logical::Join(Join::new(JoinKind::Left, (*mark.input).clone(), groups, on));
+    Some(with_column(join, width, value))
+}
+
+/// Whether an expression may raise an error, as a division does by zero. Overflow does not count: aggregates over products
+/// are too common to be run row by row for its sake.
+fn can_fail(expr: &Expr) -> bool {
+    let itself = match expr {
+        Expr::Call { function, .. } => {
+            let is_arithmetic = |name: &str| {
+                ["pl", "mi", "mul", "_add", "_sub"].iter().any(|end| name.ends_with(end))
+            };
+            let is_safe = ["lower", "upper", "abs", "textcat"].contains(&function.name);
+            !is_safe && !is_arithmetic(function.name)
+        }
+        Expr::Cast { input, ty, .. } => {
+            let is_number = |ty: SqlType| {
+                use SqlType::{Float4, Float8, Int2, Int4, Int8, Numeric};
+                matches!(ty, Int2 | Int4 | Int8 | Float4 | Float8 | Numeric)
+            };
+            !(is_number(input.ty()) && is_number(*ty)) && *ty != SqlType::Text
+        }
+        _ => false,
+    };
+    itself || expr.children().into_iter().any(can_fail)
+}
+
+/// The sides of conditions `inner = outer`; `None` if there is another one.
+fn equal_keys(conditions: &[Expr], arguments: &[MarkArgument]) -> Option<(Vec<Expr>, Vec<Expr>)> {
+    let (mut inner, mut outer) = (Vec::new(), Vec::new());
+    for condition in conditions {
+        let Expr::Compare { op: CompareOp::Eq, left, right } = condition else { return None };
+        let (key, value) = match (depends_on(left, arguments), depends_on(right, arguments)) {
+            (false, true) => (left, right),
+            (true, false) => (right, left),
+            _ => return None,
+        };
+        if value.reads_columns()
+            || !is_hashable(key.ty(), value.ty())
+            || key.ty() == SqlType::Bpchar
+        {
+            return None;
+        }
+        inner.push((**key).clone());
+        outer.push(joined((**value).clone(), 0, arguments));
+    }
+    Some((inner, outer))
+}

@@ -1,0 +1,167 @@
+//! Joins of few rows with a large table that has an index for them: each row looks its partners up.
+//!
+//! ```text
+//!   Join  b.id = a.b                          Join, sets $1 = a.b
+//!   ├── Scan a  id = 5          ──►           ├── Scan a  id = 5
+//!   └── Scan b                                └── Scan b  id = $1
+//! ```
+
+use std::cell::Cell;
+
+use basalt_expr::{CompareOp, Expr};
+use basalt_plan::catalog::Relation;
+use basalt_plan::logical::{Join, JoinKind, MarkArgument, Scan};
+use basalt_plan::{Logical, is_hashable, lookup_work};
+use basalt_types::SqlType;
+
+use super::cardinality::Sizes;
+
+/// Where `params` begins, parameters are free.
+pub fn look_up(mut plan: Logical, sizes: Sizes<'_>, params: &Cell<usize>) -> Logical {
+    for input in plan.inputs_mut() {
+        let taken = std::mem::replace(input, Logical::one_row());
+        *input = look_up(taken, sizes, params);
+    }
+    match plan {
+        Logical::Join(join) if is_worth_it(&join, sizes) => Logical::Join(by_lookup(join, params)),
+        Logical::Join(join) => {
+            looked_up_by_subquery(&join, sizes, params).unwrap_or(Logical::Join(join))
+        }
+        other => other,
+    }
+}
+
+/// A semi-join of a large table with a subquery of few rows: each different key of these looks its rows up.
+///
+/// ```text
+///   Semi join  b.id = a.b                     Join, sets $1 = a.b
+///   ├── Scan b                    ──►         ├── Distinct a.b
+///   └── Scan a                                │   └── Scan a
+///                                             └── Scan b  id = $1
+/// ```
+fn looked_up_by_subquery(join: &Join, sizes: Sizes<'_>, params: &Cell<usize>) -> Option<Logical> {
+    let Logical::Scan(scan) = &*join.left else { return None };
+    if join.kind != JoinKind::Semi || !join.arguments.is_empty() || scan.index.is_some() {
+        return None;
+    }
+    let (width, count) = (join.left.width(), join.on.len());
+    let (mut keys, mut on) = (Vec::new(), Vec::new());
+    for condition in &join.on {
+        let Expr::Compare { op: CompareOp::Eq, left, right } = condition else { return None };
+        let is_left = |e: &Expr| matches!(e, Expr::Column { index, .. } if *index < width);
+        let (column, key) = if is_left(left) { (left, right) } else { (right, left) };
+        let Expr::Column { index, ty, .. } = **column else { return None };
+        if index >= width || key.is_volatile() || key.columns().any(|at| at < width) {
+            return None;
+        }
+        // Values that are different keys could find the same row: as varchar 'a' and 'a ' differ, as char(n) they do not.
+        if !is_hashable(ty, key.ty()) {
+            return None;
+        }
+        let mut key = Expr::clone(key);
+        key.rewrite(&mut |part| {
+            if let Expr::Column { index, .. } = part {
+                *index -= width;
+            }
+        });
+        on.push(Expr::Compare {
+            op: CompareOp::Eq,
+            left: Box::new(Expr::column(keys.len(), key.ty())),
+            right: Box::new(Expr::column(count + index, ty)),
+        });
+        keys.push(key);
+    }
+    let few = Logical::Project { input: join.right.clone(), exprs: keys };
+    let few = Logical::Distinct { input: Box::new(few), columns: (0..count).collect() };
+    let join = Join::new(JoinKind::Inner, few, (*join.left).clone(), on);
+    if !is_worth_it(&join, sizes) {
+        return None;
+    }
+    let types = join.right.types().into_iter().enumerate();
+    let exprs = types.map(|(at, ty)| Expr::column(count + at, ty)).collect();
+    Some(Logical::Project { input: Box::new(Logical::Join(by_lookup(join, params))), exprs })
+}
+
+/// Whether the left rows of a join should look up those of the right side.
+pub fn is_worth_it(join: &Join, sizes: Sizes<'_>) -> bool {
+    let Logical::Scan(scan) = &*join.right else { return false };
+    let Relation::Table(table) = &scan.relation else { return false };
+    if join.kind == JoinKind::Full || !join.arguments.is_empty() {
+        return false;
+    }
+    let looked_at = sizes.rows(&join.left) * sizes.rows_a_lookup();
+    looked_at < sizes.table(table)
+        && lookup_work_of(join).is_some_and(|work| looked_at * work < sizes.table(table))
+}
+
+/// The work of looking up the partners of one left row, as [`lookup_work`] tells it; `None` where that is a look at others.
+pub fn lookup_work_of(join: &Join) -> Option<f64> {
+    let Logical::Scan(scan) = &*join.right else { return None };
+    let width = join.left.width();
+    let keys = join.on.iter().filter_map(|on| equal_column(on, width));
+    finds_in(scan, keys.map(|(column, value)| (column, value.ty())))
+}
+
+/// `left = right` where the right side is a column of the right rows: that column, and the left side.
+fn equal_column(on: &Expr, width: usize) -> Option<(Expr, &Expr)> {
+    let Expr::Compare { op: CompareOp::Eq, left, right } = on else { return None };
+    let sides = [(left, right), (right, left)];
+    sides.into_iter().find_map(|(value, column)| match &**column {
+        Expr::Column { index, ty, typmod }
+            if *index >= width && value.columns().all(|at| at < width) =>
+        {
+            Some((Expr::Column { index: index - width, ty: *ty, typmod: *typmod }, &**value))
+        }
+        _ => None,
+    })
+}
+
+/// Whether the rows of a scan that have values of these types in these of its columns are found without looking at
+/// others: the work, as [`lookup_work`] tells it.
+fn finds_in(scan: &Scan, columns: impl Iterator<Item = (Expr, SqlType)>) -> Option<f64> {
+    let Relation::Table(table) = &scan.relation else { return None };
+    let mut conditions = scan.conditions.clone();
+    let before = conditions.len();
+    conditions.extend(columns.filter_map(|(column, value)| {
+        let Expr::Column { index, ty, typmod } = column else { return None };
+        let column = Expr::Column { index: scan.columns[index], ty, typmod };
+        let (left, right) = (Box::new(column), Box::new(Expr::Param { index: 0, ty: value }));
+        Some(Expr::Compare { op: CompareOp::Eq, left, right })
+    }));
+    if conditions.len() > before { lookup_work(table, &conditions) } else { None }
+}
+
+/// Whether the rows of a plan for which expressions over them have certain values are found so, too, and the work of
+/// that.
+pub fn finds(plan: &Logical, keys: &[Expr]) -> Option<f64> {
+    match plan {
+        Logical::Filter { input, .. } => finds(input, keys),
+        Logical::Scan(scan) => finds_in(scan, keys.iter().map(|key| (key.clone(), key.ty()))),
+        _ => None,
+    }
+}
+
+/// The join with a right side that is looked up for each left row. Where `params` begins, parameters are free.
+pub fn by_lookup(join: Join, params: &Cell<usize>) -> Join {
+    let width = join.left.width();
+    let Join { kind, left, mut right, on, mut arguments } = join;
+    let mut rest = Vec::new();
+    for condition in on {
+        let (Some((column, value)), Logical::Scan(scan)) =
+            (equal_column(&condition, width), &mut *right)
+        else {
+            rest.push(condition);
+            continue;
+        };
+        let param = Expr::Param { index: params.get(), ty: value.ty() };
+        params.set(params.get() + 1);
+        arguments.push(MarkArgument { param: param.clone(), value: value.clone() });
+        let mut column = column;
+        if let Expr::Column { index, .. } = &mut column {
+            *index = scan.columns[*index];
+        }
+        let (left, right) = (Box::new(column), Box::new(param));
+        scan.conditions.push(Expr::Compare { op: CompareOp::Eq, left, right });
+    }
+    Join { kind, left, right, on: rest, arguments }
+}

@@ -1,0 +1,265 @@
+//! The order of inner joins: those with the smallest results first.
+//!
+//! ```text
+//!   FROM a, b, c WHERE a.k = c.k AND b.k = c.k
+//!
+//!   Join                                   Join  b.k = c.k
+//!   ├── Join  (every a with every b)  ──►  ├── Join  a.k = c.k
+//!   │   ├── a                              │   ├── a
+//!   │   └── b                              │   └── c
+//!   └── c                                  └── b
+//! ```
+//!
+//! Two of the inputs are joined at a time, of all pairs the one with the fewest rows, until one plan is left. The
+//! larger side is the left one: the right one is what a hash join keeps. Few rows that [look up](super::lookup) those
+//! of a large table are on the left, too. Pairs without a condition come last.
+//!
+//! A column that is compared with a key refers to it, if only by way of others: it has as many values as the key. So
+//! customers and suppliers of one nation are many pairs, as there are few nations.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use basalt_expr::{CompareOp, Expr};
+use basalt_plan::Logical;
+use basalt_plan::logical::{Join, JoinKind};
+
+use super::cardinality::{Side, Sizes};
+use super::index_join;
+
+/// With more inputs joins stay in the order written.
+const INPUTS_MAX: usize = 40;
+
+/// Inputs of inner joins and the conditions between them.
+#[derive(Default)]
+pub struct Region {
+    /// Each with where its columns are among those of all inputs.
+    pub inputs: Vec<(Logical, Vec<usize>)>,
+    /// Over the columns of all inputs.
+    pub conditions: Vec<Expr>,
+}
+
+impl Region {
+    /// The inputs under a join, left to right; `first` is the place of its first column.
+    pub fn gather(&mut self, plan: Logical, first: usize) {
+        match plan {
+            Logical::Join(Join { kind: JoinKind::Inner, left, right, on, arguments })
+                if arguments.is_empty() =>
+            {
+                let width = left.width();
+                self.gather(*left, first);
+                self.gather(*right, first + width);
+                self.conditions.extend(on.into_iter().map(|mut on| {
+                    on.rewrite(&mut |part| {
+                        if let Expr::Column { index, .. } = part {
+                            *index += first;
+                        }
+                    });
+                    on
+                }));
+            }
+            input => {
+                let columns = (first..first + input.width()).collect();
+                self.inputs.push((input, columns));
+            }
+        }
+    }
+
+    /// The joins, and where each column of the inputs is in their rows.
+    pub fn join(self, sizes: Sizes<'_>) -> (Logical, Vec<usize>) {
+        let values = self.values_of_references(sizes);
+        let Region { mut inputs, mut conditions } = self;
+        let mut rows: Vec<f64> = inputs.iter().map(|(input, _)| sizes.rows(input)).collect();
+        while inputs.len() > 1 {
+            let (left, right, result) = match inputs.len() <= INPUTS_MAX {
+                true => smallest_pair(&inputs, &rows, &conditions, (sizes, &values)),
+                false => (0, 1, rows[0].max(rows[1])),
+            };
+            rows.remove(left.max(right));
+            rows[left.min(right)] = result.max(1.0);
+            let (second, first) = if left < right {
+                (inputs.remove(right), inputs.remove(left))
+            } else {
+                let first = inputs.remove(left);
+                (inputs.remove(right), first)
+            };
+            let joined = pair(first, second, &mut conditions, sizes);
+            inputs.insert(left.min(right), joined);
+        }
+        inputs.pop().unwrap_or((Logical::one_row(), Vec::new()))
+    }
+
+    /// How many values the columns have that refer to a key.
+    fn values_of_references(&self, sizes: Sizes<'_>) -> BTreeMap<usize, f64> {
+        let mut classes: Vec<BTreeSet<usize>> = Vec::new();
+        for condition in &self.conditions {
+            let Expr::Compare { op: CompareOp::Eq, left, right } = condition else { continue };
+            let (Expr::Column { index: left, .. }, Expr::Column { index: right, .. }) =
+                (&**left, &**right)
+            else {
+                continue;
+            };
+            let mut class = BTreeSet::from([*left, *right]);
+            classes.retain(|other| {
+                let is_apart = other.is_disjoint(&class);
+                if !is_apart {
+                    class.extend(other);
+                }
+                is_apart
+            });
+            classes.push(class);
+        }
+        let key = |column: &usize| {
+            let at = |columns: &[usize]| columns.iter().position(|known| known == column);
+            let (input, at) =
+                self.inputs.iter().find_map(|(input, columns)| Some((input, at(columns)?)))?;
+            sizes.key_values(input, at)
+        };
+        let mut values = BTreeMap::new();
+        for class in classes {
+            let fewest = class.iter().filter_map(key).reduce(f64::min);
+            let references = class.iter().filter(|column| key(column).is_none());
+            values.extend(references.filter_map(|column| Some((*column, fewest?))));
+        }
+        values
+    }
+}
+
+/// Whether a condition is over these columns only.
+fn is_over(condition: &Expr, columns: [&[usize]; 2]) -> bool {
+    condition.columns().all(|at| columns.iter().any(|known| known.contains(&at)))
+}
+
+/// The inputs to be joined next, as left and right side, and how many rows that gives. `rows` are those of the inputs.
+fn smallest_pair(
+    inputs: &[(Logical, Vec<usize>)],
+    rows: &[f64],
+    conditions: &[Expr],
+    (sizes, values): (Sizes<'_>, &BTreeMap<usize, f64>),
+) -> (usize, usize, f64) {
+    let mut best = (f64::INFINITY, true, (0, 1));
+    for left in 0..inputs.len() {
+        for right in left + 1..inputs.len() {
+            let columns = [inputs[left].1.as_slice(), &inputs[right].1];
+            let between: Vec<&Expr> =
+                conditions.iter().filter(|condition| is_over(condition, columns)).collect();
+            let place = |side: usize| {
+                move |column: usize| columns[side].iter().position(|known| *known == column)
+            };
+            let distinct = |column: usize| {
+                if let Some(values) = values.get(&column) {
+                    return *values;
+                }
+                let side = usize::from(!columns[0].contains(&column));
+                let input = &inputs[[left, right][side]].0;
+                place(side)(column).map_or(1.0, |at| sizes.distinct(input, at))
+            };
+            let sides: [Side<'_>; 2] =
+                [(&inputs[left].0, &place(0)), (&inputs[right].0, &place(1))];
+            let share = sizes.share_of_pairs(&between, &distinct, sides);
+            let result = rows[left] * rows[right] * share;
+            let is_cross = between.is_empty();
+            if (is_cross, result) < (best.1, best.0) {
+                let sides = if rows[left] < rows[right] { (right, left) } else { (left, right) };
+                best = (result, is_cross, sides);
+            }
+        }
+    }
+    let (result, _, (left, right)) = best;
+    (left, right, result)
+}
+
+/// The join of two inputs, with all conditions that it can check.
+fn pair(
+    (left, mut columns): (Logical, Vec<usize>),
+    (right, right_columns): (Logical, Vec<usize>),
+    conditions: &mut Vec<Expr>,
+    sizes: Sizes<'_>,
+) -> (Logical, Vec<usize>) {
+    columns.extend(right_columns);
+    let (mut on, rest): (Vec<Expr>, Vec<Expr>) =
+        std::mem::take(conditions).into_iter().partition(|c| is_over(c, [&columns, &[]]));
+    *conditions = rest;
+    for condition in &mut on {
+        condition.rewrite(&mut |part| {
+            if let Expr::Column { index, .. } = part {
+                let at = columns.iter().position(|known| known == index);
+                *index = at.expect("a column of one of the sides");
+            }
+        });
+    }
+    let mut join = Join::new(JoinKind::Inner, left, right, on);
+    flip(&mut join, &mut columns);
+    if !index_join::is_worth_it(&join, sizes) {
+        flip(&mut join, &mut columns);
+    }
+    (Logical::Join(join), columns)
+}
+
+/// Exchanges the sides of a join.
+fn flip(join: &mut Join, columns: &mut [usize]) {
+    let (left_width, right_width) = (join.left.width(), join.right.width());
+    std::mem::swap(&mut join.left, &mut join.right);
+    columns.rotate_left(left_width);
+    renumber(&mut join.on, |at| if at < left_width { at + right_width } else { at - left_width });
+}
+
+/// Moves a semi-join below the join that its left rows come from, where there are fewer rows to look at; else it comes
+/// back as it was.
+pub fn sink(mut join: Join, sizes: Sizes<'_>) -> Result<Logical, Join> {
+    let width = join.left.width();
+    let columns: Vec<usize> =
+        join.on.iter().flat_map(Expr::columns).filter(|column| *column < width).collect();
+    match *join.left {
+        // What a subquery before it has left.
+        Logical::Project { input, exprs }
+            if columns.iter().all(|at| matches!(exprs[*at], Expr::Column { .. })) =>
+        {
+            let inner_width = input.width();
+            renumber(&mut join.on, |column| match (column.checked_sub(width), exprs.get(column)) {
+                (None, Some(Expr::Column { index, .. })) => *index,
+                (right, _) => inner_width + right.unwrap_or(0),
+            });
+            join.left = input;
+            Ok(Logical::Project { input: Box::new(Logical::Join(join)), exprs })
+        }
+        // One of two semi-joins does not sink below the other: they would change places for ever.
+        Logical::Join(mut inner)
+            if inner.kind != JoinKind::Full
+                && !inner.kind.is_left_only()
+                && inner.arguments.is_empty() =>
+        {
+            let split = inner.left.width();
+            let to_left = columns.iter().all(|column| *column < split);
+            let to_right = inner.kind == JoinKind::Inner && columns.iter().all(|at| *at >= split);
+            let rows = sizes.rows(&Logical::Join(inner.clone()));
+            let is_worth_it = |side: &Logical| sizes.rows(side) <= rows;
+            if to_left && is_worth_it(&inner.left) {
+                renumber(&mut join.on, |at| if at < width { at } else { at - width + split });
+                join.left = inner.left;
+                inner.left = Box::new(Logical::Join(join));
+            } else if to_right && !to_left && is_worth_it(&inner.right) {
+                renumber(&mut join.on, |column| column - split);
+                join.left = inner.right;
+                inner.right = Box::new(Logical::Join(join));
+            } else {
+                join.left = Box::new(Logical::Join(inner));
+                return Err(join);
+            }
+            Ok(Logical::Join(inner))
+        }
+        left => {
+            join.left = Box::new(left);
+            Err(join)
+        }
+    }
+}
+
+fn renumber(exprs: &mut [Expr], place: impl Fn(usize) -> usize) {
+    for expr in exprs {
+        expr.rewrite(&mut |part| {
+            if let Expr::Column { index, .. } = part {
+                *index = place(*index);
+            }
+        });
+    }
+}

@@ -1,0 +1,171 @@
+//! What need not be known to sort rows is computed behind the sort: in its order, and only for rows that are wanted.
+//!
+//! ```text
+//!   Limit 20                                        Limit 20
+//!   └─ Sort by created                              └─ Project  id, name, created
+//!      └─ Project  id, #mark, created                  └─ Mark name, sets $1 = author
+//!         └─ Mark name, sets $1 = author     ──►          └─ Sort by created
+//!            ├─ Scan post                                    └─ Project  id, NULL, created, author
+//!            └─ Scan author  id = $1                            └─ Scan post
+//! ```
+//!
+//! So does PostgreSQL with subqueries under a LIMIT. Volatile functions come behind the sort with any ORDER BY, as the
+//! binder sees to: `SELECT nextval('s') … ORDER BY name` numbers the rows by their names.
+
+use basalt_expr::Expr;
+use basalt_plan::Logical;
+use basalt_plan::logical::{Mark, SortKey};
+use basalt_types::SqlType;
+
+use super::cardinality::{Sizes, wanted_rows};
+use super::decorrelate::as_left_join;
+use super::mark_columns;
+
+/// The second step of a projection: over rows of the first one, whatever was done with them in between.
+pub struct LateColumns {
+    marks: Vec<Mark>,
+    exprs: Vec<Expr>,
+}
+
+impl LateColumns {
+    /// Divides a projection over rows of `types`. Its first step has all columns at their places, NULL for late ones, and
+    /// behind them what these are computed from. The columns of `marks` follow those of the input; only late ones read them.
+    pub fn divide(
+        exprs: Vec<Expr>,
+        is_late: &[bool],
+        types: &[SqlType],
+        mut marks: Vec<Mark>,
+    ) -> (Vec<Expr>, LateColumns) {
+        let mut needed = vec![false; types.len() + marks.len()];
+        let late = exprs.iter().zip(is_late).filter(|(_, is_late)| **is_late);
+        late.for_each(|(expr, _)| mark_columns(expr, &mut needed));
+        let in_marks = marks.iter_mut().flat_map(Mark::input_exprs_mut);
+        in_marks.for_each(|expr| mark_columns(expr, &mut needed));
+        needed[types.len()..].fill(true);
+        let mut next = exprs.len();
+        let places = needed.iter().map(|needed| {
+            next += usize::from(*needed);
+            next - 1
+        });
+        let places: Vec<usize> = places.collect();
+        marks.iter_mut().flat_map(Mark::input_exprs_mut).for_each(|expr| renumber(expr, &places));
+
+        let (mut first, mut second) = (Vec::with_capacity(next), Vec::with_capacity(exprs.len()));
+        for (index, (mut expr, is_late)) in exprs.into_iter().zip(is_late).enumerate() {
+            let (ty, typmod) = (expr.ty(), expr.typmod());
+            if *is_late {
+                renumber(&mut expr, &places);
+                first.push(Expr::null(ty));
+                second.push(expr);
+            } else {
+                first.push(expr);
+                second.push(Expr::Column { index, ty, typmod });
+            }
+        }
+        let passed = types.iter().enumerate().filter(|(at, _)| needed[*at]);
+        first.extend(passed.map(|(at, ty)| Expr::column(at, *ty)));
+        (first, LateColumns { marks, exprs: second })
+    }
+
+    /// The second step, over a plan with the rows of the first one.
+    pub fn over(self, plan: Logical) -> Logical {
+        let input = Box::new(self.marks.into_iter().fold(plan, with_mark));
+        Logical::Project { input, exprs: self.exprs }
+    }
+}
+
+fn with_mark(input: Logical, mark: Mark) -> Logical {
+    Logical::Mark(Mark { input: Box::new(input), ..mark })
+}
+
+fn renumber(expr: &mut Expr, places: &[usize]) {
+    expr.rewrite(&mut |part| {
+        if let Expr::Column { index, .. } = part {
+            *index = places[*index];
+        }
+    });
+}
+
+/// Applies the rule to the subqueries under each LIMIT of a plan.
+pub fn postpone_subqueries(mut plan: Logical, sizes: Sizes<'_>) -> Logical {
+    for input in plan.inputs_mut() {
+        let taken = std::mem::replace(input, Logical::one_row());
+        *input = postpone_subqueries(taken, sizes);
+    }
+    if let Logical::Limit { input, limit: Some(limit), offset } = &mut plan {
+        let wanted = wanted_rows(limit, offset.as_ref());
+        let taken = std::mem::replace(&mut **input, Logical::one_row());
+        **input = below_limit(taken, wanted, sizes);
+    }
+    plan
+}
+
+/// A plan of which only the first `wanted` rows are taken.
+fn below_limit(plan: Logical, wanted: f64, sizes: Sizes<'_>) -> Logical {
+    match plan {
+        Logical::Project { input, exprs } => {
+            Logical::Project { input: Box::new(below_limit(*input, wanted, sizes)), exprs }
+        }
+        Logical::Sort { input, keys } => match *input {
+            Logical::Project { input, exprs } if matches!(*input, Logical::Mark(_)) => {
+                behind_sort(*input, exprs, keys, (wanted, sizes))
+            }
+            input => Logical::Sort { input: Box::new(input), keys },
+        },
+        other => other,
+    }
+}
+
+/// A sorted projection, with those of the subqueries it begins with behind the sort that no key needs. What is better a
+/// join for so few rows stays, too.
+fn behind_sort(
+    mut plan: Logical,
+    mut exprs: Vec<Expr>,
+    keys: Vec<SortKey>,
+    (wanted, sizes): (f64, Sizes<'_>),
+) -> Logical {
+    let mut marks = Vec::new();
+    while let Logical::Mark(mut mark) = plan {
+        let is_join = as_left_join(&mark, wanted, sizes).is_some();
+        plan = std::mem::replace(&mut *mark.input, Logical::one_row());
+        marks.push((mark, !is_join));
+    }
+    marks.reverse();
+    let width = plan.width();
+    // Which columns are there before the sort, those of subqueries by what was said about them.
+    let mut is_early = vec![true; width];
+    is_early.extend(marks.iter().map(|(_, is_late)| !is_late));
+    let of_keys = keys.iter().flat_map(|key| key.expr.columns());
+    of_keys.for_each(|column| mark_columns(&exprs[column], &mut is_early));
+    for (at, (mark, _)) in marks.iter_mut().enumerate().rev() {
+        if is_early[width + at] {
+            mark.input_exprs_mut().iter().for_each(|expr| mark_columns(expr, &mut is_early));
+        }
+    }
+    let early = is_early.iter().filter(|is_early| **is_early).count();
+    let (mut next_early, mut next_late) = (0, early);
+    let places = is_early.iter().map(|is_early| {
+        let next = if *is_early { &mut next_early } else { &mut next_late };
+        *next += 1;
+        *next - 1
+    });
+    let places: Vec<usize> = places.collect();
+    let is_late: Vec<bool> =
+        exprs.iter().map(|expr| expr.columns().any(|column| !is_early[column])).collect();
+    exprs.iter_mut().for_each(|expr| renumber(expr, &places));
+    let mut late = Vec::new();
+    for (at, (mut mark, _)) in marks.into_iter().enumerate() {
+        mark.input_exprs_mut().into_iter().for_each(|expr| renumber(expr, &places));
+        match is_early[width + at] {
+            true => plan = with_mark(plan, mark),
+            false => late.push(mark),
+        }
+    }
+    if late.is_empty() {
+        let input = Box::new(Logical::Project { input: Box::new(plan), exprs });
+        return Logical::Sort { input, keys };
+    }
+    let (first, late) = LateColumns::divide(exprs, &is_late, &plan.types(), late);
+    let input = Box::new(Logical::Project { input: Box::new(plan), exprs: first });
+    late.over(Logical::Sort { input, keys })
+}

@@ -1,0 +1,214 @@
+//! Queries that want the first rows of an order only: where a key has them in that order, few rows are read.
+//!
+//! ```text
+//!   Limit 20                                       Limit 20
+//!   └─ Sort by post.created                        └─ Sort by post.created
+//!      └─ Join  author.id = post.author   ──►         └─ Join, sets $1 = post.author
+//!         ├─ Scan post                                   ├─ Scan post, by its index on created
+//!         └─ Scan author                                 └─ Scan author  id = $1
+//! ```
+//! The sort stays: it tells the scan what is no longer wanted. `min` and `max` are the first rows of an order, too.
+
+use std::cell::Cell;
+
+use basalt_expr::Expr;
+use basalt_plan::Logical;
+use basalt_plan::access_path::{self, matching_key_order};
+use basalt_plan::catalog::Relation;
+use basalt_plan::logical::{AggregateCall, Group, Join, JoinKind, Scan, SortKey};
+use basalt_plan::physical::{Access, TOP_ROWS_MAX};
+use basalt_types::{Datum, KeyOrder, SqlType};
+
+use super::cardinality::{ROWS_A_LOOKUP, Sizes, wanted_rows};
+use super::index_join::{by_lookup, lookup_work_of};
+
+/// Applies the rule to each top-N, `min` and `max` of a plan. `params` is the next free parameter.
+pub fn read_first_rows(mut plan: Logical, sizes: Sizes<'_>, params: &Cell<usize>) -> Logical {
+    for input in plan.inputs_mut() {
+        let taken = std::mem::replace(input, Logical::one_row());
+        *input = read_first_rows(taken, sizes, params);
+    }
+    match plan {
+        Logical::Limit { mut input, limit: Some(limit), offset } => {
+            if let Some((input, keys)) = sorted(&mut input) {
+                let wanted = wanted_rows(&limit, offset.as_ref());
+                if wanted <= TOP_ROWS_MAX as f64 {
+                    let first = FirstRows::new(input, wanted, sizes);
+                    keys.first().and_then(|key| first.read(input, column_of(key)?, params));
+                }
+            }
+            Logical::Limit { input, limit: Some(limit), offset }
+        }
+        Logical::Aggregate(group) => extremes(group, sizes, params),
+        other => other,
+    }
+}
+
+/// What is sorted to have the rows of a plan in their order, and its keys.
+fn sorted(plan: &mut Logical) -> Option<(&mut Logical, &[SortKey])> {
+    match plan {
+        Logical::Sort { input, keys } => Some((&mut **input, keys.as_slice())),
+        Logical::Project { input, .. } => sorted(input),
+        Logical::Mark(mark) => sorted(&mut mark.input),
+        _ => None,
+    }
+}
+
+/// A column, and how rows are ordered by it.
+type OrderedColumn = (usize, KeyOrder);
+
+fn column_of(key: &SortKey) -> Option<OrderedColumn> {
+    match key.expr {
+        Expr::Column { index, .. } => Some((index, key.order())),
+        _ => None,
+    }
+}
+
+/// A top-N over a plan.
+struct FirstRows<'a> {
+    wanted: f64,
+    /// `wanted` as a fraction of the plan's estimated rows.
+    share: f64,
+    sizes: Sizes<'a>,
+}
+
+impl<'a> FirstRows<'a> {
+    fn new(plan: &Logical, wanted: f64, sizes: Sizes<'a>) -> FirstRows<'a> {
+        FirstRows { wanted, share: (wanted / sizes.rows(plan)).min(1.0), sizes }
+    }
+
+    /// Has the plan read its table in the order of `column`, if a key has that order. Returns the estimated number of rows
+    /// read; `None` if there is no such key, and the plan is unchanged.
+    fn read(&self, plan: &mut Logical, column: OrderedColumn, params: &Cell<usize>) -> Option<f64> {
+        match plan {
+            Logical::Scan(scan) => self.read_scan(scan, column),
+            Logical::Filter { input, conditions } if !conditions.iter().any(Expr::is_volatile) => {
+                self.read(input, column, params)
+            }
+            Logical::Project { input, exprs } => match exprs[column.0] {
+                Expr::Column { index, .. } => self.read(input, (index, column.1), params),
+                _ => None,
+            },
+            Logical::Mark(mark) => {
+                let may_pass = column.0 < mark.input.width() && !mark.subquery.is_volatile();
+                if may_pass { self.read(&mut mark.input, column, params) } else { None }
+            }
+            Logical::Join(join) => {
+                let is_left = column.0 < join.left.width() && join.kind != JoinKind::Full;
+                if !is_left || self.sizes.0.is_spread() {
+                    return None;
+                }
+                let looked_at = self.read(&mut join.left, column, params)?;
+                let work = lookup_work_of(join).filter(|_| join.arguments.is_empty());
+                let right = self.sizes.rows(&join.right);
+                if work.is_some_and(|work| looked_at * work * ROWS_A_LOOKUP < right) {
+                    let none = Join::new(join.kind, Logical::one_row(), Logical::one_row(), vec![]);
+                    *join = by_lookup(std::mem::replace(join, none), params);
+                }
+                Some(looked_at)
+            }
+            _ => None,
+        }
+    }
+
+    fn read_scan(&self, scan: &mut Scan, (column, order): OrderedColumn) -> Option<f64> {
+        let Relation::Table(table) = &scan.relation else { return None };
+        if scan.conditions.iter().any(Expr::is_volatile) {
+            return None;
+        }
+        let rows = self.sizes.table(table);
+        let looked_at = (rows * self.share).max(self.wanted);
+        let conditions = access_path::over_expressions(table, scan.conditions.clone());
+        let path = access_path::choose(table, &conditions).access;
+        let column = || [(scan.columns[column] as u16, order)].into_iter();
+        if matching_key_order(table, &path, column()).is_some() {
+            return Some(looked_at);
+        }
+        let equal = match &path {
+            Access::Full => 0,
+            Access::Index { range, .. } | Access::KeyRange { range, .. } => range.equal.len(),
+            Access::Get { .. } => return None,
+        };
+        if equal == 0 && (path != Access::Full || looked_at * ROWS_A_LOOKUP >= rows) {
+            return None;
+        }
+        // One that finds as few rows as the path that was chosen, and has them in order.
+        let in_order = |index: &usize| {
+            let def = &table.indexes[*index];
+            if !def.is_tree() || def.predicate().is_some() {
+                return false;
+            }
+            let access = access_path::in_order_of(table, *index, &conditions).access;
+            let finds =
+                matches!(&access, Access::Index { range, .. } if range.equal.len() >= equal);
+            finds && matching_key_order(table, &access, column()).is_some()
+        };
+        scan.index = Some((0..table.indexes.len()).find(in_order)?);
+        Some(looked_at)
+    }
+}
+
+/// Computes `min` and `max` from one row each, where keys have the orders of all their columns.
+fn extremes(group: Group, sizes: Sizes<'_>, params: &Cell<usize>) -> Logical {
+    if !group.keys.is_empty() || group.sets.is_some() {
+        return Logical::Aggregate(group);
+    }
+    let parts = group.calls.iter().map(|call| extreme(&group.input, call, sizes, params));
+    let parts = parts.collect::<Option<Vec<Logical>>>();
+    let pair = |left, right| Logical::Join(Join::new(JoinKind::Inner, left, right, vec![]));
+    let joined = parts.and_then(|parts| parts.into_iter().reduce(pair));
+    joined.unwrap_or(Logical::Aggregate(group))
+}
+
+/// `SELECT min(a) FROM (… WHERE a IS NOT NULL ORDER BY a LIMIT 1)`; `None` if it is another call, or no key has the order.
+fn extreme(
+    input: &Logical,
+    call: &AggregateCall,
+    sizes: Sizes<'_>,
+    params: &Cell<usize>,
+) -> Option<Logical> {
+    let descending = match call.aggregate.name {
+        "min" => false,
+        "max" => true,
+        _ => return None,
+    };
+    let [Expr::Column { index, ty, .. }] = call.args[..] else { return None };
+    if call.filter.is_some() {
+        return None;
+    }
+    let mut input = Box::new(input.clone());
+    let key = SortKey { expr: Expr::column(index, ty), descending, nulls_first: descending };
+    FirstRows::new(&input, 1.0, sizes).read(&mut input, (index, key.order()), params)?;
+    leave_out_nulls(&mut input, index);
+    let input = Box::new(Logical::Limit {
+        input: Box::new(Logical::Sort { input, keys: vec![key] }),
+        limit: Some(Expr::constant(Datum::Int8(1), SqlType::Int8)),
+        offset: None,
+    });
+    let calls = vec![call.clone()];
+    Some(Logical::Aggregate(Group { input, keys: Vec::new(), calls, sets: None }))
+}
+
+/// Drops the rows of a [plan that was read](FirstRows::read) in which a column is NULL.
+fn leave_out_nulls(plan: &mut Logical, column: usize) {
+    match plan {
+        Logical::Scan(scan) => {
+            let at = scan.columns[column];
+            if let Relation::Table(table) = &scan.relation
+                && table.columns[at].nullable
+            {
+                let input = Box::new(Expr::column(at, table.columns[at].ty));
+                scan.conditions.push(Expr::IsNull { input, negated: true });
+            }
+        }
+        Logical::Project { input, exprs } => {
+            if let Expr::Column { index, .. } = exprs[column] {
+                leave_out_nulls(input, index);
+            }
+        }
+        Logical::Filter { input, .. } => leave_out_nulls(input, column),
+        Logical::Mark(mark) => leave_out_nulls(&mut mark.input, column),
+        Logical::Join(join) => leave_out_nulls(&mut join.left, column),
+        _ => {}
+    }
+}

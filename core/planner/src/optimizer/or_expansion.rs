@@ -1,0 +1,65 @@
+//! `a = 1 OR b = 2` where each side finds its rows by a key: a look-up for each.
+//!
+//! ```text
+//!   Scan t  a = 1 OR b = 2         ──►        Union all
+//!                                             ├── Scan t  a = 1
+//!                                             └── Scan t  b = 2, and not a = 1
+//! ```
+
+use basalt_expr::Expr;
+use basalt_expr::tree::Truth;
+use basalt_plan::access_path::over_expressions;
+use basalt_plan::catalog::Relation;
+use basalt_plan::logical::{Scan, SetKind};
+use basalt_plan::{Logical, lookup_work};
+
+/// Most operands of an OR that are looked up each.
+const BRANCHES_MAX: usize = 8;
+
+/// Splits the scans of a plan that are worth it.
+pub fn split_scans(mut plan: Logical) -> Logical {
+    for input in plan.inputs_mut() {
+        let taken = std::mem::replace(input, Logical::one_row());
+        *input = split_scans(taken);
+    }
+    match plan {
+        Logical::Scan(scan) => split(&scan).unwrap_or(Logical::Scan(scan)),
+        other => other,
+    }
+}
+
+fn split(scan: &Scan) -> Option<Logical> {
+    let Relation::Table(table) = &scan.relation else { return None };
+    if scan.index.is_some() || scan.skips_locked {
+        return None;
+    }
+    let is_or = |condition: &Expr| matches!(condition, Expr::Or(any) if any.len() <= BRANCHES_MAX);
+    let at = scan.conditions.iter().position(is_or)?;
+    let finds = |conditions: &[Expr]| {
+        lookup_work(table, &over_expressions(table, conditions.to_vec())) == Some(1.0)
+    };
+    if finds(&scan.conditions) || scan.conditions[at].is_volatile() {
+        return None;
+    }
+    let Expr::Or(branches) = &scan.conditions[at] else { return None };
+    let mut earlier: Vec<Expr> = Vec::new();
+    let mut scans = Vec::with_capacity(branches.len());
+    for branch in branches {
+        let mut conditions = scan.conditions.clone();
+        conditions.splice(at..=at, branch.clone().conjuncts());
+        if !finds(&conditions) {
+            return None;
+        }
+        // No row comes twice.
+        conditions.extend(earlier.iter().cloned());
+        let input = Box::new(branch.clone());
+        earlier.push(Expr::IsTruth { input, truth: Truth::True, negated: true });
+        scans.push(Logical::Scan(Scan { conditions, ..scan.clone() }));
+    }
+    scans.into_iter().reduce(|left, right| Logical::SetOperation {
+        kind: SetKind::Union,
+        all: true,
+        left: Box::new(left),
+        right: Box::new(right),
+    })
+}

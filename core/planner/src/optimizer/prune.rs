@@ -1,0 +1,278 @@
+//! Column pruning: a scan gives only the columns that something above it reads.
+//!
+//! Going down, each node is told which of its columns are needed; coming up, it says where they
+//! went. Inner joins are [ordered](super::order) on the way, which moves columns, too.
+
+use basalt_expr::Expr;
+use basalt_plan::logical::{Expand, Group, Join, JoinKind, Mark, MarkKind};
+use basalt_plan::window::Windows;
+use basalt_plan::{Logical, plain_columns};
+use basalt_types::SqlType;
+
+use super::cardinality::Sizes;
+use super::join_order::{Region, sink};
+use super::{is_volatile, mark_columns};
+
+/// Where each old column is now; `None` for a dropped one.
+type Moves = Vec<Option<usize>>;
+
+/// Drops the columns that are not needed for the plan's result, which stays as it is.
+pub fn prune(plan: Logical, sizes: Sizes<'_>) -> Logical {
+    let types = plan.types();
+    let (plan, moves) = Pruning { sizes }.prune_to(plan, &vec![true; types.len()]);
+    if plan.width() == types.len() && moves.iter().enumerate().all(|(at, to)| *to == Some(at)) {
+        return plan;
+    }
+    let column = |(to, ty): (&Option<usize>, SqlType)| {
+        Expr::column(to.expect("a column that is needed was kept"), ty)
+    };
+    let exprs = moves.iter().zip(types).map(column).collect();
+    Logical::Project { input: Box::new(plan), exprs }
+}
+
+struct Pruning<'a> {
+    sizes: Sizes<'a>,
+}
+
+impl Pruning<'_> {
+    fn prune_to(&self, plan: Logical, needed: &[bool]) -> (Logical, Moves) {
+        match plan {
+            Logical::Scan(mut scan) => {
+                let moves = compact(needed);
+                let mut at = needed.iter();
+                scan.columns.retain(|_| at.next() == Some(&true));
+                (Logical::Scan(scan), moves)
+            }
+            Logical::Project { input, mut exprs } => {
+                // A call of `nextval` is there for what it does as well.
+                let is_kept = exprs.iter().zip(needed).map(|(e, needed)| *needed || is_volatile(e));
+                let is_kept: Vec<bool> = is_kept.collect();
+                let moves = compact(&is_kept);
+                let mut kept = is_kept.iter();
+                exprs.retain(|_| kept.next() == Some(&true));
+                let mut below = vec![false; input.width()];
+                exprs.iter().for_each(|e| mark_columns(e, &mut below));
+                let (input, moved) = self.prune_to(*input, &below);
+                exprs.iter_mut().for_each(|e| relocate(e, &moved));
+                match (input, plain_columns(&exprs)) {
+                    // So that joins see the table.
+                    (Logical::Scan(mut scan), Some(columns)) if !columns.is_empty() => {
+                        scan.columns = columns.into_iter().map(|at| scan.columns[at]).collect();
+                        (Logical::Scan(scan), moves)
+                    }
+                    (input, _) => (Logical::Project { input: Box::new(input), exprs }, moves),
+                }
+            }
+            Logical::Filter { input, mut conditions } => {
+                let mut below = needed.to_vec();
+                conditions.iter().for_each(|e| mark_columns(e, &mut below));
+                let (input, moves) = self.prune_to(*input, &below);
+                conditions.iter_mut().for_each(|e| relocate(e, &moves));
+                (Logical::Filter { input: Box::new(input), conditions }, moves)
+            }
+            Logical::Sort { input, mut keys } => {
+                let mut below = needed.to_vec();
+                keys.iter().for_each(|key| mark_columns(&key.expr, &mut below));
+                let (input, moves) = self.prune_to(*input, &below);
+                keys.iter_mut().for_each(|key| relocate(&mut key.expr, &moves));
+                (Logical::Sort { input: Box::new(input), keys }, moves)
+            }
+            Logical::LockRows { input, mut tables } => {
+                let mut below = needed.to_vec();
+                tables.iter().flat_map(|table| &table.key).for_each(|column| below[*column] = true);
+                let (input, moves) = self.prune_to(*input, &below);
+                for column in tables.iter_mut().flat_map(|table| &mut table.key) {
+                    *column = moves[*column].expect("the column of a key was kept");
+                }
+                (Logical::LockRows { input: Box::new(input), tables }, moves)
+            }
+            Logical::Limit { input, limit, offset } => {
+                let (input, moves) = self.prune_to(*input, needed);
+                (Logical::Limit { input: Box::new(input), limit, offset }, moves)
+            }
+            Logical::Join(join) if join.kind == JoinKind::Inner && join.arguments.is_empty() => {
+                self.prune_region(join, needed)
+            }
+            Logical::Join(join) if join.kind.is_left_only() => match sink(join, self.sizes) {
+                Ok(other) => self.prune_to(other, needed),
+                Err(join) => self.prune_join(join, needed),
+            },
+            Logical::Join(join) => self.prune_join(join, needed),
+            Logical::Mark(mark) => self.prune_mark(mark, needed),
+            Logical::Expand(expand) => self.prune_expand(expand, needed),
+            Logical::Aggregate(group) => self.prune_group(group, needed),
+            Logical::Window { input, windows } => self.prune_windows(*input, windows, needed),
+            Logical::Distinct { input, mut columns } => {
+                let mut below = needed.to_vec();
+                columns.iter().for_each(|column| below[*column] = true);
+                let (input, moves) = self.prune_to(*input, &below);
+                for column in &mut columns {
+                    *column = moves[*column].expect("a column that is compared was kept");
+                }
+                (Logical::Distinct { input: Box::new(input), columns }, moves)
+            }
+            Logical::SetOperation { kind, all, left, right } => {
+                let width = left.width();
+                let (left, right) =
+                    (Box::new(prune(*left, self.sizes)), Box::new(prune(*right, self.sizes)));
+                (Logical::SetOperation { kind, all, left, right }, unmoved(width))
+            }
+            Logical::Recursion(mut recursion) => {
+                let width = recursion.first.width();
+                recursion.first = Box::new(prune(*recursion.first, self.sizes));
+                recursion.next = Box::new(prune(*recursion.next, self.sizes));
+                (Logical::Recursion(recursion), unmoved(width))
+            }
+            leaf @ (Logical::Values { .. } | Logical::Series(_) | Logical::Shared(_)) => {
+                let width = leaf.width();
+                (leaf, unmoved(width))
+            }
+        }
+    }
+
+    fn prune_join(&self, join: Join, needed: &[bool]) -> (Logical, Moves) {
+        let Join { kind, left, right, mut on, mut arguments } = join;
+        let mut below = needed.to_vec();
+        below.resize(left.width() + right.width(), false);
+        on.iter().for_each(|e| mark_columns(e, &mut below));
+        arguments.iter().for_each(|argument| mark_columns(&argument.value, &mut below));
+        let (left_needed, right_needed) = below.split_at(left.width());
+        let (left, mut moves) = self.prune_to(*left, left_needed);
+        let (right, right_moves) = self.prune_to(*right, right_needed);
+        let shift = left.width();
+        moves.extend(right_moves.into_iter().map(|to| to.map(|to| to + shift)));
+        on.iter_mut().for_each(|e| relocate(e, &moves));
+        arguments.iter_mut().for_each(|argument| relocate(&mut argument.value, &moves));
+        moves.truncate(needed.len());
+        let (left, right) = (Box::new(left), Box::new(right));
+        (Logical::Join(Join { kind, left, right, on, arguments }), moves)
+    }
+
+    /// Inner joins, in the order that looks best.
+    fn prune_region(&self, join: Join, needed: &[bool]) -> (Logical, Moves) {
+        let mut region = Region::default();
+        region.gather(Logical::Join(join), 0);
+        let mut below = needed.to_vec();
+        region.conditions.iter().for_each(|e| mark_columns(e, &mut below));
+        let inputs = region.inputs.into_iter().map(|(input, columns)| {
+            let needed: Vec<bool> = columns.iter().map(|at| below[*at]).collect();
+            let (input, moves) = self.prune_to(input, &needed);
+            let mut kept = vec![usize::MAX; input.width()];
+            for (column, to) in columns.into_iter().zip(moves) {
+                to.into_iter().for_each(|to| kept[to] = column);
+            }
+            (input, kept)
+        });
+        region.inputs = inputs.collect();
+        let (plan, columns) = region.join(self.sizes);
+        let place = |column| columns.iter().position(|known| *known == column);
+        (plan, (0..needed.len()).map(place).collect())
+    }
+
+    /// A subquery about which nobody asks goes, unless it does something.
+    fn prune_mark(&self, mut mark: Mark, needed: &[bool]) -> (Logical, Moves) {
+        let column = mark.input.width();
+        let mut below = needed[..column].to_vec();
+        if !needed[column] && !mark.subquery.is_volatile() {
+            let (input, mut moves) = self.prune_to(*mark.input, &below);
+            moves.push(None);
+            return (input, moves);
+        }
+        mark.input_exprs_mut().iter().for_each(|e| mark_columns(e, &mut below));
+        let (input, mut moves) = self.prune_to(*mark.input, &below);
+        moves.push(Some(input.width()));
+        let mut inner = vec![mark.kind == MarkKind::Scalar; mark.subquery.width()];
+        if let MarkKind::In { matches, .. } = &mark.kind {
+            matches.iter().for_each(|e| mark_columns(e, &mut inner));
+        }
+        let (subquery, inner_moves) = self.prune_to(*mark.subquery, &inner);
+        (mark.input, mark.subquery) = (Box::new(input), Box::new(subquery));
+        mark.input_exprs_mut().into_iter().for_each(|e| relocate(e, &moves));
+        mark.matches_mut().iter_mut().for_each(|e| relocate(e, &inner_moves));
+        (Logical::Mark(mark), moves)
+    }
+
+    fn prune_expand(&self, mut expand: Expand, needed: &[bool]) -> (Logical, Moves) {
+        let added = expand.added();
+        let mut below = needed[..expand.input.width()].to_vec();
+        expand.rows.iter().for_each(|rows| mark_columns(&rows.array, &mut below));
+        let (input, mut moves) = self.prune_to(*expand.input, &below);
+        expand.rows.iter_mut().for_each(|rows| relocate(&mut rows.array, &moves));
+        moves.extend((0..added).map(|at| Some(input.width() + at)));
+        expand.input = Box::new(input);
+        (Logical::Expand(expand), moves)
+    }
+
+    fn prune_group(&self, group: Group, needed: &[bool]) -> (Logical, Moves) {
+        let Group { input, mut keys, calls, sets } = group;
+        let mut kept = vec![true; keys.len()];
+        kept.extend(&needed[keys.len()..keys.len() + calls.len()]);
+        kept.extend(sets.as_ref().map(|_| true));
+        let moves = compact(&kept);
+        let mut calls: Vec<_> = calls
+            .into_iter()
+            .zip(&kept[keys.len()..])
+            .filter(|(_, n)| **n)
+            .map(|(c, _)| c)
+            .collect();
+        let mut below = vec![false; input.width()];
+        keys.iter().for_each(|e| mark_columns(e, &mut below));
+        for call in &mut calls {
+            call.exprs_mut().iter().for_each(|e| mark_columns(e, &mut below));
+        }
+        let (input, moved) = self.prune_to(*input, &below);
+        keys.iter_mut().for_each(|e| relocate(e, &moved));
+        for call in &mut calls {
+            call.exprs_mut().into_iter().for_each(|e| relocate(e, &moved));
+        }
+        (Logical::Aggregate(Group { input: Box::new(input), keys, calls, sets }), moves)
+    }
+
+    /// Without calls that are needed, the node goes.
+    fn prune_windows(
+        &self,
+        input: Logical,
+        mut windows: Windows,
+        needed: &[bool],
+    ) -> (Logical, Moves) {
+        let (mut below, calls) = (needed[..input.width()].to_vec(), &needed[input.width()..]);
+        let mut kept = calls.iter();
+        windows.calls.retain(|_| kept.next() == Some(&true));
+        if windows.calls.is_empty() {
+            let (input, mut moves) = self.prune_to(input, &below);
+            moves.extend(calls.iter().map(|_| None));
+            return (input, moves);
+        }
+        windows.exprs_mut().iter().for_each(|e| mark_columns(e, &mut below));
+        let (input, mut moves) = self.prune_to(input, &below);
+        windows.exprs_mut().into_iter().for_each(|e| relocate(e, &moves));
+        let width = input.width();
+        moves.extend(compact(calls).into_iter().map(|to| to.map(|to| width + to)));
+        (Logical::Window { input: Box::new(input), windows }, moves)
+    }
+}
+
+fn compact(needed: &[bool]) -> Moves {
+    let mut next = 0;
+    needed
+        .iter()
+        .map(|needed| {
+            needed.then(|| {
+                next += 1;
+                next - 1
+            })
+        })
+        .collect()
+}
+
+fn unmoved(width: usize) -> Moves {
+    (0..width).map(Some).collect()
+}
+
+fn relocate(expr: &mut Expr, moves: &Moves) {
+    expr.rewrite(&mut |e| {
+        if let Expr::Column { index, .. } = e {
+            *index = moves[*index].expect("a column that is read was kept");
+        }
+    });
+}

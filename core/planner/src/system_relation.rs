@@ -1,0 +1,19 @@
+//! Resolves the names of system catalogs and views to relations.
+
+use std::sync::Arc;
+
+use basalt_base::TableId;
+use basalt_plan::catalog::{Relation, VirtualColumn, VirtualTable};
+use basalt_sysviews::virtual_table;
+
+/// The virtual table of this name.
+pub fn built_in_relation(schema: &str, name: &str) -> Option<Relation> {
+    let found = virtual_table::find(Some(schema), name)?;
+    let column = |(name, ty): &(&str, _)| VirtualColumn { name: (*name).to_owned(), ty: *ty };
+    Some(Relation::Virtual(Arc::new(VirtualTable {
+        id: TableId(found.oid),
+        schema: found.schema.to_owned(),
+        name: found.name.to_owned(),
+        columns: found.columns.iter().map(column).collect(),
+    })))
+}

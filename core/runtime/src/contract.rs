@@ -1,0 +1,189 @@
+//! What crosses the seam, held against what [`Event`] and [`Effect`] promise.
+//!
+//! A [`Contract`] is told every event and effect of one process, of whatever machine, and names the first event that
+//! no shell may send. What a shell must send and does not is found by the [`exam`](super::exam).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use basalt_base::{ConnId, OpId};
+
+use super::effect::Effect;
+use super::event::{Event, PeerAddr};
+use super::time::{Mono, Now};
+
+/// The state of one process's dealings with its shell.
+#[derive(Debug, Default)]
+pub struct Contract {
+    has_booted: bool,
+    /// The machine asked to stop in an earlier turn.
+    has_stopped: bool,
+    is_stopping: bool,
+    last: Mono,
+    /// Open connections, and how many written bytes of each are not reported as flushed.
+    open: BTreeMap<ConnId, usize>,
+    closed: BTreeSet<ConnId>,
+    /// Peers whose link is up.
+    links: BTreeSet<PeerAddr>,
+    disk: BTreeSet<OpId>,
+    inspections: BTreeSet<u64>,
+}
+
+impl Contract {
+    /// Bytes written to an open connection that the shell has not reported as flushed.
+    pub fn unreported(&self, conn: ConnId) -> usize {
+        self.open.get(&conn).copied().unwrap_or(0)
+    }
+
+    pub fn is_up(&self, peer: &PeerAddr) -> bool {
+        self.links.contains(peer)
+    }
+
+    /// Takes the next event.
+    ///
+    /// # Errors
+    /// The promise that it breaks.
+    pub fn event<M>(&mut self, now: Now, event: &Event<M>) -> Result<(), String> {
+        let before = std::mem::replace(&mut self.last, now.mono);
+        keep(now.mono >= before, || {
+            format!("the clock went back from {before:?} to {:?}", now.mono)
+        })?;
+        keep(!self.has_stopped, || "an event after the machine stopped".into())?;
+        let is_boot = matches!(event, Event::Boot);
+        keep(is_boot != self.has_booted, || "`Boot` is the first event, and comes once".into())?;
+        self.has_booted = true;
+        match event {
+            Event::Boot | Event::Tick | Event::Memory(_) | Event::Shutdown | Event::Peer { .. } => {
+                Ok(())
+            }
+            Event::Accepted { conn, .. } => {
+                let is_new = !self.closed.contains(conn) && self.open.insert(*conn, 0).is_none();
+                keep(is_new, || format!("{conn:?} was accepted before"))
+            }
+            Event::Bytes { conn, bytes } => {
+                keep(self.open.contains_key(conn), || {
+                    format!("bytes of {conn:?}, which is not open")
+                })?;
+                keep(!bytes.is_empty(), || format!("no bytes of {conn:?}"))
+            }
+            Event::Flushed { conn, bytes } => {
+                let Some(unreported) = self.open.get_mut(conn) else {
+                    return Err(format!("{conn:?} is not open and flushed"));
+                };
+                let (written, flushed) = (*unreported, *bytes);
+                *unreported = written.saturating_sub(flushed);
+                keep(flushed <= written, || {
+                    format!("{flushed} of {written} bytes of {conn:?} flushed")
+                })
+            }
+            Event::Closed { conn } => {
+                self.closed.insert(*conn);
+                keep(self.open.remove(conn).is_some(), || format!("{conn:?} closed and not open"))
+            }
+            Event::LinkUp { peer } => {
+                keep(self.links.insert(peer.clone()), || format!("the link to {} up twice", peer.0))
+            }
+            Event::LinkDown { peer } => {
+                keep(self.links.remove(peer), || format!("the link to {} down and not up", peer.0))
+            }
+            Event::DiskDone { op, .. } => {
+                keep(self.disk.remove(op), || format!("{op:?} done and not under way"))
+            }
+            Event::Inspect { request, .. } => {
+                keep(self.inspections.insert(*request), || format!("inspection {request} twice"))
+            }
+        }
+    }
+
+    /// Takes the next effect of the turn.
+    pub fn effect<M>(&mut self, effect: &Effect<M>) {
+        match effect {
+            Effect::Write { conn, bytes } => {
+                if let Some(unreported) = self.open.get_mut(conn) {
+                    *unreported += bytes.len();
+                }
+            }
+            Effect::Disk { op, .. } => {
+                self.disk.insert(*op);
+            }
+            Effect::Stop(_) => self.is_stopping = true,
+            _ => {}
+        }
+    }
+
+    /// The turn is over.
+    pub fn end_turn(&mut self) {
+        self.has_stopped = self.is_stopping;
+    }
+}
+
+fn keep(is_kept: bool, breach: impl FnOnce() -> String) -> Result<(), String> {
+    if is_kept { Ok(()) } else { Err(breach()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::{ConnKind, StopReason, Wall};
+
+    const CONN: ConnId = ConnId(1);
+
+    fn now(at: u64) -> Now {
+        Now { mono: Mono(at), wall: Wall(0) }
+    }
+
+    fn booted() -> Contract {
+        let mut contract = Contract::default();
+        contract.event::<()>(now(1), &Event::Boot).unwrap();
+        let accepted =
+            Event::<()>::Accepted { conn: CONN, kind: ConnKind::Admin, remote: "".into() };
+        contract.event(now(1), &accepted).unwrap();
+        contract.effect::<()>(&Effect::Write { conn: CONN, bytes: Bytes::from_static(b"abc") });
+        contract
+    }
+
+    /// Each list of events ends with a breach, and only there.
+    #[test]
+    fn every_breach_is_named() {
+        let flushed = |bytes| Event::<()>::Flushed { conn: CONN, bytes };
+        let bytes =
+            |text: &'static [u8]| Event::Bytes { conn: CONN, bytes: Bytes::from_static(text) };
+        let (closed, peer) = (Event::Closed { conn: CONN }, PeerAddr::new("a:1"));
+        let (up, down) = (Event::LinkUp { peer: peer.clone() }, Event::LinkDown { peer });
+        let accepted = || Event::Accepted { conn: CONN, kind: ConnKind::Admin, remote: "".into() };
+        let inspect = || Event::Inspect { request: 1, what: crate::Inspect::Health };
+        let done = Event::DiskDone { op: OpId(1), result: Ok(crate::DiskOk::Done) };
+        let cases: Vec<Vec<Event<()>>> = vec![
+            vec![Event::Boot],
+            vec![accepted()],
+            vec![flushed(1), flushed(2), flushed(1)],
+            vec![bytes(b"x"), bytes(b"")],
+            vec![closed.clone(), bytes(b"x")],
+            vec![closed.clone(), flushed(1)],
+            vec![closed.clone(), closed.clone()],
+            vec![closed, accepted()],
+            vec![up.clone(), up.clone()],
+            vec![up, down.clone(), down],
+            vec![inspect(), inspect()],
+            vec![done],
+        ];
+        for events in cases {
+            let mut contract = booted();
+            let (last, before) = events.split_last().unwrap();
+            before.iter().for_each(|event| contract.event(now(2), event).unwrap());
+            assert!(contract.event(now(2), last).is_err(), "{events:?}");
+        }
+        assert!(booted().event::<()>(now(0), &Event::Tick).is_err(), "time runs backwards");
+        assert!(Contract::default().event::<()>(now(0), &Event::Tick).is_err(), "before `Boot`");
+    }
+
+    #[test]
+    fn a_machine_that_stopped_is_left_alone_from_the_next_turn_on() {
+        let mut contract = booted();
+        contract.effect::<()>(&Effect::Stop(StopReason::Shutdown));
+        contract.event::<()>(now(2), &Event::Tick).unwrap();
+        contract.end_turn();
+        assert!(contract.event::<()>(now(3), &Event::Tick).is_err());
+    }
+}

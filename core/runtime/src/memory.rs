@@ -1,0 +1,139 @@
+//! What rows cost, and when more are refused.
+//!
+//! Bytes are counted as jemalloc, the server's allocator, hands them out. A leader refuses growth at 85 % of
+//! the limit and lets deletes through up to 95 %, so that a full table can still be emptied; what is in the
+//! log is always applied.
+
+use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
+
+/// Bytes jemalloc takes for a block of `len` bytes: the next of its size classes. These are multiples of 16
+/// up to 128, and from there on four between a power of two and the next.
+pub const fn allocation_bytes(len: usize) -> u64 {
+    let len = len as u64;
+    match len {
+        0 => 0,
+        1..=8 => 8,
+        9..=128 => len.next_multiple_of(16),
+        _ => len.next_multiple_of(len.next_power_of_two() / 8),
+    }
+}
+
+/// What a statement wants memory for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Demand {
+    Growth,
+    /// What is given back soon: the tombstones of a delete, until garbage collection, and what a statement holds
+    /// while it runs.
+    Delete,
+}
+
+impl Demand {
+    /// The part of the limit that may be in use with it.
+    fn percent(self) -> u64 {
+        match self {
+            Demand::Growth => 85,
+            Demand::Delete => 95,
+        }
+    }
+}
+
+/// An instance with less than 1/64 of its memory limit left is nearly full.
+const SPARE_PART: u64 = 64;
+
+/// What a write asks for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Wanted {
+    pub bytes: u64,
+    pub demand: Demand,
+}
+
+impl Wanted {
+    /// Both together.
+    pub fn and(self, other: Wanted) -> Wanted {
+        let grows = self.demand == Demand::Growth || other.demand == Demand::Growth;
+        let demand = if grows { Demand::Growth } else { Demand::Delete };
+        Wanted { bytes: self.bytes + other.bytes, demand }
+    }
+}
+
+/// The memory of an instance, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct MemoryUse {
+    pub limit: u64,
+    /// What the instance counts: rows, logs, statements.
+    pub counted: u64,
+    /// What is allocated; at least `counted`.
+    pub held: u64,
+    /// What is in physical memory; 0 if nobody measures it.
+    pub resident: u64,
+}
+
+wire_struct!(MemoryUse { limit, counted, held, resident });
+
+impl MemoryUse {
+    /// Whether so much may be added. 53200 if not; only leaders ask.
+    pub fn admit(self, Wanted { bytes: extra, demand }: Wanted) -> SqlResult<()> {
+        let MemoryUse { limit, held, resident, .. } = self;
+        let fragmented = resident > limit && demand == Demand::Growth;
+        if extra <= self.room(demand) && !fragmented {
+            return Ok(());
+        }
+        crate::sometimes!("memory: refused by the leader");
+        let detail = if fragmented {
+            format!("The process takes {resident} bytes, {held} of them in use, of {limit}.")
+        } else {
+            let percent = demand.percent();
+            format!("{held} of {limit} bytes are in use; {extra} more exceed {percent} %")
+        };
+        Err(SqlError::new(SqlState::OutOfMemory, "out of memory")
+            .with_detail(detail)
+            .with_hint("Delete rows, or start the instances with more --memory."))
+    }
+
+    /// Whether buckets moved here could be refused for want of memory, though small writes may still fit.
+    pub fn is_nearly_full(self) -> bool {
+        let MemoryUse { limit, resident, .. } = self;
+        limit > 0 && (self.room(Demand::Growth) < limit / SPARE_PART || resident > limit)
+    }
+
+    /// Bytes that may be added.
+    pub fn room(self, demand: Demand) -> u64 {
+        let allowed = u128::from(self.limit) * u128::from(demand.percent()) / 100;
+        (allowed as u64).saturating_sub(self.held)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_are_counted_in_size_classes() {
+        let classes = [0, 1, 9, 17, 128, 129, 161, 257, 456, 513, 20_000].map(allocation_bytes);
+        assert_eq!(classes, [0, 8, 16, 32, 128, 160, 192, 320, 512, 640, 20_480]);
+    }
+
+    fn wanted(bytes: u64, demand: Demand) -> Wanted {
+        Wanted { bytes, demand }
+    }
+
+    #[test]
+    fn growth_stops_at_85_percent_and_deletes_at_95() {
+        let held = |held| MemoryUse { limit: 1000, held, ..MemoryUse::default() };
+        assert!(held(800).admit(wanted(50, Demand::Growth)).is_ok());
+        let refused = held(800).admit(wanted(51, Demand::Growth)).unwrap_err();
+        assert_eq!(refused.state, SqlState::OutOfMemory);
+        assert!(held(900).admit(wanted(50, Demand::Delete)).is_ok());
+        assert!(held(900).admit(wanted(51, Demand::Delete)).is_err());
+        assert!(held(u64::MAX).admit(wanted(1, Demand::Growth)).is_err());
+    }
+
+    #[test]
+    fn a_process_that_has_grown_to_its_limit_in_holes_only_deletes() {
+        let full = MemoryUse { limit: 1000, counted: 300, held: 400, resident: 1001 };
+        let refused = full.admit(wanted(1, Demand::Growth)).unwrap_err();
+        assert!(refused.fields.detail.unwrap().contains("1001 bytes, 400 of them in use"));
+        assert!(full.admit(wanted(1, Demand::Delete)).is_ok());
+        assert!(MemoryUse { resident: 1000, ..full }.admit(wanted(1, Demand::Growth)).is_ok());
+    }
+}

@@ -1,0 +1,152 @@
+//! What a session shows of itself to others: its row of `pg_stat_activity`.
+//!
+//! The task of the session notes what it begins and ends; the owner reads it between two turns. Texts are kept
+//! in memory only and never logged: they may hold secrets.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::Rc;
+
+use basalt_base::UserId;
+use basalt_cluster::activity::{Backend, BackendState, CopyProgress, QUERY_BYTES_MAX, WaitEvent};
+use basalt_types::text_format;
+
+use super::engine::Transaction;
+use super::settings::Settings;
+
+/// Times are microseconds since 2000-01-01 UTC.
+#[derive(Debug)]
+pub(super) struct Status {
+    /// Address and port; `None` over a unix socket.
+    client: Option<(String, u16)>,
+    started: i64,
+    login: OnceCell<Login>,
+    state: Cell<BackendState>,
+    changed: Cell<i64>,
+    query: RefCell<String>,
+    query_started: Cell<Option<i64>>,
+    /// The transaction of a block; a statement by itself is its own.
+    transaction: RefCell<Option<Rc<Transaction>>>,
+    copy: Cell<Option<CopyProgress>>,
+}
+
+#[derive(Debug)]
+struct Login {
+    pid: u32,
+    user: UserId,
+    settings: Rc<RefCell<Settings>>,
+}
+
+impl Status {
+    /// `remote`: where the client is, as `host:port`, or anything else for a unix socket.
+    pub fn new(remote: &str, started: i64) -> Status {
+        Status {
+            client: client_of(remote),
+            started,
+            login: OnceCell::new(),
+            state: Cell::new(BackendState::Active),
+            changed: Cell::new(started),
+            query: RefCell::default(),
+            query_started: Cell::new(None),
+            transaction: RefCell::default(),
+            copy: Cell::new(None),
+        }
+    }
+
+    /// The client has logged in.
+    pub fn logged_in(&self, pid: u32, user: UserId, settings: Rc<RefCell<Settings>>) {
+        let first = self.login.set(Login { pid, user, settings });
+        assert!(first.is_ok(), "a session logs in once");
+    }
+
+    pub fn user(&self) -> Option<UserId> {
+        self.login.get().map(|login| login.user)
+    }
+
+    /// The client has sent this text, or asks to have it executed now.
+    pub fn begin(&self, text: &str, now: i64) {
+        let mut query = self.query.borrow_mut();
+        query.clear();
+        query.push_str(text_format::cut(text, QUERY_BYTES_MAX));
+        self.query_started.set(Some(now));
+        self.change(BackendState::Active, now);
+    }
+
+    /// The client has its answer.
+    pub fn change(&self, state: BackendState, now: i64) {
+        self.state.set(state);
+        self.changed.set(now);
+    }
+
+    /// A transaction block begins or ends.
+    pub fn within(&self, transaction: Option<Rc<Transaction>>) {
+        *self.transaction.borrow_mut() = transaction;
+    }
+
+    /// A `COPY` begins or ends.
+    pub fn copying(&self, progress: Option<CopyProgress>) {
+        self.copy.set(progress);
+    }
+
+    /// Counts what the `COPY` under way has done.
+    pub fn count_copied(&self, count: impl FnOnce(&mut CopyProgress)) {
+        let Some(mut progress) = self.copy.get() else { return };
+        count(&mut progress);
+        self.copy.set(Some(progress));
+    }
+
+    /// The row; `None` before the login. `is_writing`: it waits for the client to read.
+    pub fn backend(&self, is_writing: bool) -> Option<Backend> {
+        let login = self.login.get()?;
+        let state = self.state.get();
+        let is_active = state == BackendState::Active;
+        let transaction = self.transaction.borrow().as_ref().map(|of| (of.id(), of.began()));
+        let query_started = self.query_started.get();
+        let settings = login.settings.borrow();
+        let application_name = settings
+            .show("application_name")
+            .map_or_else(|_| String::new(), |(_, name)| name.into_owned());
+        Some(Backend {
+            pid: login.pid.cast_signed(),
+            user: login.user,
+            application_name,
+            client: self.client.clone(),
+            started: self.started,
+            state,
+            state_changed: self.changed.get(),
+            waits_for: match (is_active, is_writing) {
+                (false, _) => Some(WaitEvent::ClientRead),
+                (true, true) => Some(WaitEvent::ClientWrite),
+                (true, false) => None,
+            },
+            query: self.query.borrow().clone(),
+            query_started,
+            transaction: transaction.map(|(id, _)| id),
+            transaction_started: transaction
+                .map(|(_, began)| began)
+                .or(query_started.filter(|_| is_active)),
+            copy: self.copy.get(),
+        })
+    }
+}
+
+/// Address and port in `host:port`; an IPv4 client of a socket for both versions is shown as such.
+fn client_of(remote: &str) -> Option<(String, u16)> {
+    let (host, port) = remote.rsplit_once(':')?;
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let host = host.strip_prefix("::ffff:").unwrap_or(host);
+    Some((host.to_owned(), port.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn where_a_client_is() {
+        let client = |remote| client_of(remote).map(|(host, port)| format!("{host} {port}"));
+        assert_eq!(client("10.0.0.1:40000").as_deref(), Some("10.0.0.1 40000"));
+        assert_eq!(client("[fe80::1]:1").as_deref(), Some("fe80::1 1"));
+        assert_eq!(client("[::ffff:10.0.0.1]:1").as_deref(), Some("10.0.0.1 1"));
+        assert_eq!(client("unix"), None);
+    }
+}

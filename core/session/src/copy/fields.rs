@@ -1,0 +1,134 @@
+//! A line, cut into the values of its columns.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_plan::copy::{CopyFormat, CopyKind};
+use memchr::memchr2;
+
+/// The fields of a line. Kept for the next one, so that lines cost no memory of their own.
+#[derive(Debug, Default)]
+pub struct Fields {
+    /// One behind the other, without quotes and backslashes.
+    bytes: Vec<u8>,
+    /// Where each ends, and whether it is what stands for NULL.
+    ends: Vec<(usize, bool)>,
+}
+
+impl Fields {
+    pub fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    /// The bytes of a field, also of one that stands for NULL, and whether it does.
+    pub fn get(&self, at: usize) -> (&[u8], bool) {
+        let start = if at == 0 { 0 } else { self.ends[at - 1].0 };
+        let (end, is_null) = self.ends[at];
+        (&self.bytes[start..end], is_null)
+    }
+
+    /// Takes the fields of a line.
+    ///
+    /// # Errors
+    /// `22P04` where quotes are left open.
+    pub fn cut(&mut self, line: &[u8], format: &CopyFormat) -> SqlResult<()> {
+        self.bytes.clear();
+        self.ends.clear();
+        let mut rest = Some(line);
+        while let Some(field) = rest {
+            let (raw, was_quoted) = match format.kind {
+                CopyKind::Csv => self.csv(field, format)?,
+                _ => (self.text(field, format.delimiter)?, false),
+            };
+            let is_null = !was_quoted && field[..raw] == *format.null.as_bytes();
+            self.ends.push((self.bytes.len(), is_null));
+            rest = field.get(raw + 1..);
+        }
+        Ok(())
+    }
+
+    /// Takes a field of text; how many bytes of the line it is.
+    fn text(&mut self, line: &[u8], delimiter: u8) -> SqlResult<usize> {
+        let mut at = 0;
+        while let Some(next) = memchr2(delimiter, b'\\', &line[at..]) {
+            self.bytes.extend_from_slice(&line[at..at + next]);
+            at += next;
+            if line[at] == delimiter {
+                return Ok(at);
+            }
+            at += 1 + self.escaped(&line[at + 1..])?;
+        }
+        self.bytes.extend_from_slice(&line[at..]);
+        Ok(line.len())
+    }
+
+    /// Takes what stands behind a backslash; how many bytes it is.
+    fn escaped(&mut self, rest: &[u8]) -> SqlResult<usize> {
+        let Some(first) = rest.first().copied() else { return Ok(0) };
+        let number = |from: usize, most: usize, radix: u32| {
+            let digits =
+                rest[from..].iter().take(most).map_while(|b| char::from(*b).to_digit(radix));
+            digits.fold((0, from), |(value, length), digit| (value * radix + digit, length + 1))
+        };
+        let (byte, length) = match first {
+            b'b' => (0x08, 1),
+            b'f' => (0x0c, 1),
+            b'n' => (b'\n', 1),
+            b'r' => (b'\r', 1),
+            b't' => (b'\t', 1),
+            b'v' => (0x0b, 1),
+            b'0'..=b'7' => {
+                let (value, length) = number(0, 3, 8);
+                (value as u8, length)
+            }
+            b'x' => match number(1, 2, 16) {
+                (_, 1) => (b'x', 1),
+                (value, length) => (value as u8, length),
+            },
+            b'.' => {
+                let message = "end-of-copy marker corrupt";
+                return Err(SqlError::new(SqlState::BadCopyFileFormat, message));
+            }
+            other => (other, 1),
+        };
+        self.bytes.push(byte);
+        Ok(length)
+    }
+
+    /// Takes a field of CSV; how many bytes of the line it is, and whether any of it was quoted.
+    fn csv(&mut self, line: &[u8], format: &CopyFormat) -> SqlResult<(usize, bool)> {
+        let (mut at, mut was_quoted) = (0, false);
+        while let Some(next) = memchr2(format.delimiter, format.quote, &line[at..]) {
+            self.bytes.extend_from_slice(&line[at..at + next]);
+            at += next;
+            if line[at] == format.delimiter {
+                return Ok((at, was_quoted));
+            }
+            was_quoted = true;
+            at += 1 + self.quoted(&line[at + 1..], format)?;
+        }
+        self.bytes.extend_from_slice(&line[at..]);
+        Ok((line.len(), was_quoted))
+    }
+
+    /// Takes what stands behind a quote; how many bytes it is, with the quote that ends it.
+    fn quoted(&mut self, rest: &[u8], format: &CopyFormat) -> SqlResult<usize> {
+        let CopyFormat { quote, escape, .. } = *format;
+        let mut at = 0;
+        while let Some(next) = memchr2(quote, escape, &rest[at..]) {
+            self.bytes.extend_from_slice(&rest[at..at + next]);
+            at += next;
+            let behind = rest.get(at + 1).copied().filter(|b| *b == quote || *b == escape);
+            match (rest[at], behind) {
+                (byte, Some(meant)) if byte == escape => {
+                    self.bytes.push(meant);
+                    at += 2;
+                }
+                (byte, _) if byte == quote => return Ok(at + 1),
+                (byte, _) => {
+                    self.bytes.push(byte);
+                    at += 1;
+                }
+            }
+        }
+        Err(SqlError::new(SqlState::BadCopyFileFormat, "unterminated CSV quoted field"))
+    }
+}

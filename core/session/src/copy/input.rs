@@ -1,0 +1,399 @@
+//! Rows of a client: values of the columns that a COPY fills.
+//!
+//! The binary form is, after a signature, flags and a header extension, for each row the count of its fields and for
+//! each of them its length and its bytes, as in `DataRow`; -1 in the place of a count ends it.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_pgwire::Encoding;
+use basalt_pgwire::frontend::utf8;
+use basalt_plan::copy::{CopyHeader, CopyIn, CopyKind};
+use basalt_types::{Datum, TextContext, binary_format, text_format, typmod};
+
+use super::fields::Fields;
+use super::lines::Lines;
+use crate::extended_query::decode_binary;
+use crate::rows::may_have_text;
+
+/// What begins the binary form.
+pub const SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0";
+/// Flags that a reader has to know, or refuse the data; PostgreSQL sets none of them.
+const CRITICAL_FLAGS: u32 = 0xffff_0000;
+const FLAG_OIDS: u32 = 1 << 16;
+/// Most bytes of a row of the binary form (54000).
+const ROW_BYTES_MAX: usize = 32 << 20;
+/// Characters of a line or value that an error shows.
+const SHOWN_MAX: usize = 100;
+
+/// Rows about to be inserted.
+#[derive(Debug, Default)]
+pub struct Batch {
+    /// One row behind the other.
+    pub values: Vec<Datum>,
+    /// Where each of them came from.
+    pub places: Vec<Place>,
+    /// Bytes they were read from.
+    pub text_bytes: usize,
+}
+
+/// Where a row came from.
+#[derive(Debug)]
+pub struct Place {
+    line: u64,
+    /// The beginning of the line; `None` for a row in the binary form.
+    text: Option<Box<str>>,
+}
+
+impl Place {
+    /// The error that this row brought about.
+    pub fn blame(&self, relation: &str, error: SqlError) -> SqlError {
+        // PostgreSQL looks for duplicates when it has forgotten the line.
+        let text = self.text.as_ref().filter(|_| error.state != SqlState::UniqueViolation);
+        let text = text.map_or_else(String::new, |text| format!(": \"{text}\""));
+        error.with_context(format!("COPY {relation}, line {}{text}", self.line))
+    }
+}
+
+/// The beginning of a text, for people.
+fn shown(bytes: &[u8]) -> Box<str> {
+    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 * SHOWN_MAX + 4)]);
+    match text.char_indices().nth(SHOWN_MAX) {
+        Some((end, _)) => format!("{}...", &text[..end]).into(),
+        None => text.into(),
+    }
+}
+
+#[derive(Debug)]
+pub struct Input {
+    relation: String,
+    encoding: Encoding,
+    source: Source,
+}
+
+#[derive(Debug)]
+enum Source {
+    Lines { lines: Lines, fields: Fields, header: CopyHeader },
+    Binary(Binary),
+}
+
+#[derive(Debug, Default)]
+struct Binary {
+    buffer: Vec<u8>,
+    at: usize,
+    has_begun: bool,
+    is_complete: bool,
+    is_over: bool,
+    rows: u64,
+    /// So many more bytes have to come before the row that is being read can go on.
+    lacks: usize,
+}
+
+impl Input {
+    pub fn new(copy: &CopyIn, encoding: Encoding) -> Input {
+        let source = match copy.format.kind {
+            CopyKind::Binary => Source::Binary(Binary::default()),
+            _ => {
+                let (lines, fields) = (Lines::new(), Fields::default());
+                Source::Lines { lines, fields, header: copy.format.header }
+            }
+        };
+        Input { relation: copy.relation.clone(), encoding, source }
+    }
+
+    pub fn push(&mut self, bytes: &[u8]) {
+        match &mut self.source {
+            Source::Lines { lines, .. } => lines.push(bytes),
+            Source::Binary(binary) => {
+                binary.buffer.drain(..std::mem::take(&mut binary.at));
+                binary.buffer.extend_from_slice(bytes);
+                binary.lacks = binary.lacks.saturating_sub(bytes.len());
+            }
+        }
+    }
+
+    /// Nothing more will come.
+    pub fn finish(&mut self) {
+        match &mut self.source {
+            Source::Lines { lines, .. } => lines.finish(),
+            Source::Binary(binary) => binary.is_complete = true,
+        }
+    }
+
+    /// An error with the place where reading has come to.
+    pub fn place(&self, error: SqlError) -> SqlError {
+        let line = match &self.source {
+            Source::Lines { lines, .. } => lines.number + 1,
+            Source::Binary(binary) => binary.rows + 1,
+        };
+        error.with_context(format!("COPY {}, line {line}", self.relation))
+    }
+
+    /// Adds the next row to a batch; `false` until it is complete, and at the end.
+    ///
+    /// # Errors
+    /// Those of the data, with the line and the column.
+    pub fn next_row(
+        &mut self,
+        copy: &CopyIn,
+        context: &TextContext<'_>,
+        batch: &mut Batch,
+    ) -> SqlResult<bool> {
+        let Input { encoding, source, .. } = self;
+        match source {
+            Source::Binary(binary) => binary.next_row(copy, *encoding, batch),
+            Source::Lines { lines, fields, header } => loop {
+                let line = match lines.next(&copy.format) {
+                    Ok(Some(line)) => line,
+                    Ok(None) => return Ok(false),
+                    Err(error) => {
+                        let line = lines.number + 1;
+                        let place = format!("COPY {}, line {line}", copy.relation);
+                        return Err(error.with_context(place));
+                    }
+                };
+                let line = Line { number: lines.number, bytes: lines.bytes(line) };
+                match std::mem::replace(header, CopyHeader::None) {
+                    CopyHeader::None => {
+                        line.take(copy, fields, (*encoding, context), batch)?;
+                        return Ok(true);
+                    }
+                    CopyHeader::Names => {}
+                    CopyHeader::Match => line.check_header(copy, fields)?,
+                }
+            },
+        }
+    }
+}
+
+/// A line with its number.
+struct Line<'a> {
+    number: u64,
+    bytes: &'a [u8],
+}
+
+impl Line<'_> {
+    fn error(&self, copy: &CopyIn, error: SqlError) -> SqlError {
+        let (relation, number, text) = (&copy.relation, self.number, shown(self.bytes));
+        error.with_context(format!("COPY {relation}, line {number}: \"{text}\""))
+    }
+
+    fn corrupt(&self, copy: &CopyIn, message: String) -> SqlError {
+        self.error(copy, SqlError::new(SqlState::BadCopyFileFormat, message))
+    }
+
+    fn take(
+        &self,
+        copy: &CopyIn,
+        fields: &mut Fields,
+        (encoding, context): (Encoding, &TextContext<'_>),
+        batch: &mut Batch,
+    ) -> SqlResult<()> {
+        let decoded = encoding.decode(self.bytes).map_err(|error| self.error(copy, error))?;
+        fields.cut(&decoded, &copy.format).map_err(|error| self.error(copy, error))?;
+        if fields.len() > copy.columns.len() {
+            return Err(self.corrupt(copy, "extra data after last expected column".into()));
+        }
+        if let Some(missing) = copy.columns.get(fields.len()) {
+            let message = format!("missing data for column \"{}\"", missing.name);
+            return Err(self.corrupt(copy, message));
+        }
+        for (at, column) in copy.columns.iter().enumerate() {
+            let (bytes, is_null) = fields.get(at);
+            let is_null = match is_null {
+                true => !column.force_not_null,
+                false => column.force_null && bytes == copy.format.null.as_bytes(),
+            };
+            if is_null {
+                batch.values.push(Datum::Null);
+                continue;
+            }
+            let text = utf8(bytes).map_err(|error| self.error(copy, error))?;
+            let value = text_format::parse_in(column.ty, column.typmod, text, context);
+            batch.values.push(value.map_err(|error| {
+                let (relation, line) = (&copy.relation, self.number);
+                let (name, text) = (&column.name, shown(bytes));
+                let place = format!("COPY {relation}, line {line}, column {name}: \"{text}\"");
+                error.with_context(place)
+            })?);
+        }
+        batch.places.push(Place { line: self.number, text: Some(shown(self.bytes)) });
+        batch.text_bytes += self.bytes.len();
+        Ok(())
+    }
+
+    fn check_header(&self, copy: &CopyIn, fields: &mut Fields) -> SqlResult<()> {
+        fields.cut(self.bytes, &copy.format).map_err(|error| self.error(copy, error))?;
+        let (got, expected) = (fields.len(), copy.columns.len());
+        if got != expected {
+            let message =
+                format!("wrong number of fields in header line: got {got}, expected {expected}");
+            return Err(self.corrupt(copy, message));
+        }
+        for (at, column) in copy.columns.iter().enumerate() {
+            let (name, is_null) = fields.get(at);
+            let got = String::from_utf8_lossy(name);
+            if !is_null && got == column.name {
+                continue;
+            }
+            let got = match is_null {
+                true => format!("null value (\"{got}\")"),
+                false => format!("\"{got}\""),
+            };
+            let (at, expected) = (at + 1, &column.name);
+            return Err(self.corrupt(
+                copy,
+                format!("column name mismatch in header line field {at}: got {got}, expected \"{expected}\""),
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Binary {
+    /// The next bytes, if so many have come.
+    fn take(&mut self, length: usize) -> Option<Vec<u8>> {
+        let end = self.at.checked_add(length)?;
+        self.lacks = end.saturating_sub(self.buffer.len());
+        let bytes = self.buffer.get(self.at..end)?.to_vec();
+        self.at = end;
+        Some(bytes)
+    }
+
+    fn number<const N: usize>(&mut self) -> Option<[u8; N]> {
+        self.take(N)?.try_into().ok()
+    }
+
+    fn next_row(
+        &mut self,
+        copy: &CopyIn,
+        encoding: Encoding,
+        batch: &mut Batch,
+    ) -> SqlResult<bool> {
+        let begin = self.at;
+        if self.lacks > 0 && !self.is_complete && self.buffer.len() - begin <= ROW_BYTES_MAX {
+            return Ok(false);
+        }
+        let line = self.rows + 1;
+        let place = |error: SqlError| match error.fields.context {
+            Some(_) => error,
+            None => error.with_context(format!("COPY {}, line {line}", copy.relation)),
+        };
+        if !self.has_begun {
+            match self.header()? {
+                true => self.has_begun = true,
+                false => {
+                    self.at = begin;
+                    return Ok(false);
+                }
+            }
+            return self.next_row(copy, encoding, batch);
+        }
+        if self.is_over {
+            return match self.buffer.len() > self.at {
+                true => Err(place(corrupt("received copy data after EOF marker"))),
+                false => Ok(false),
+            };
+        }
+        let before = batch.values.len();
+        let bytes = self.buffer.len() - begin;
+        match self.row(copy, encoding, batch).map_err(place)? {
+            Some(true) => {
+                self.rows += 1;
+                batch.places.push(Place { line, text: None });
+                batch.text_bytes += self.at - begin;
+                Ok(true)
+            }
+            Some(false) => {
+                self.is_over = true;
+                self.next_row(copy, encoding, batch)
+            }
+            None if bytes > ROW_BYTES_MAX => {
+                let message = format!("a row of COPY has more than {ROW_BYTES_MAX} bytes");
+                Err(place(SqlError::new(SqlState::ProgramLimitExceeded, message)))
+            }
+            None if self.is_complete && bytes > 0 => {
+                Err(place(corrupt("unexpected EOF in COPY data")))
+            }
+            None => {
+                self.at = begin;
+                batch.values.truncate(before);
+                Ok(false)
+            }
+        }
+    }
+
+    /// Reads what comes before the rows; `false` until it is complete.
+    fn header(&mut self) -> SqlResult<bool> {
+        let there = self.buffer.len().min(SIGNATURE.len());
+        if self.buffer[..there] != SIGNATURE[..there] || there < SIGNATURE.len() && self.is_complete
+        {
+            return Err(corrupt("COPY file signature not recognized"));
+        }
+        let read = (|| {
+            self.take(SIGNATURE.len())?;
+            let flags = u32::from_be_bytes(self.number()?);
+            let length = u32::from_be_bytes(self.number()?);
+            Some((flags, self.take(length as usize)?))
+        })();
+        match read {
+            Some((flags, _)) if flags & FLAG_OIDS != 0 => {
+                Err(corrupt("invalid COPY file header (WITH OIDS)"))
+            }
+            Some((flags, _)) if flags & CRITICAL_FLAGS != 0 => {
+                Err(corrupt("unrecognized critical flags in COPY file header"))
+            }
+            Some(_) => Ok(true),
+            None if self.is_complete => Err(corrupt("invalid COPY file header (missing length)")),
+            None if self.buffer.len() > ROW_BYTES_MAX => {
+                Err(corrupt("invalid COPY file header (wrong length)"))
+            }
+            None => Ok(false),
+        }
+    }
+
+    /// Reads a row; `None` if it is not complete, `false` where the rows end.
+    fn row(
+        &mut self,
+        copy: &CopyIn,
+        encoding: Encoding,
+        batch: &mut Batch,
+    ) -> SqlResult<Option<bool>> {
+        let Some(count) = self.number() else { return Ok(None) };
+        let count = i16::from_be_bytes(count);
+        if count == -1 {
+            return Ok(Some(false));
+        }
+        let expected = copy.columns.len();
+        if usize::try_from(count) != Ok(expected) {
+            return Err(corrupt(&format!("row field count is {count}, expected {expected}")));
+        }
+        for column in &copy.columns {
+            let Some(length) = self.number() else { return Ok(None) };
+            let value = match i32::from_be_bytes(length) {
+                -1 => Datum::Null,
+                length => {
+                    let length =
+                        usize::try_from(length).map_err(|_| corrupt("invalid field size"))?;
+                    let Some(bytes) = self.take(length) else { return Ok(None) };
+                    let received = match may_have_text(column.ty) {
+                        true => decode_binary(column.ty, &bytes, encoding)
+                            .and_then(|bytes| binary_format::receive(column.ty, &bytes)),
+                        false => binary_format::receive(column.ty, &bytes),
+                    };
+                    let fitted = received
+                        .and_then(|value| typmod::apply(column.ty, column.typmod, value, false));
+                    fitted.map_err(|error| {
+                        let (relation, line) = (&copy.relation, self.rows + 1);
+                        let place = format!("COPY {relation}, line {line}, column {}", column.name);
+                        error.with_context(place)
+                    })?
+                }
+            };
+            batch.values.push(value);
+        }
+        Ok(Some(true))
+    }
+}
+
+fn corrupt(message: &str) -> SqlError {
+    SqlError::new(SqlState::BadCopyFileFormat, message)
+}

@@ -1,0 +1,130 @@
+//! A table that is more than one result may be, sent page by page in the order of its primary key.
+//!
+//! Each page is a query for the rows behind the last key, and all of them are of one transaction. So no more than a page
+//! is kept here, whatever the table has, and wherever its rows are:
+//!
+//! ```text
+//!   SELECT a, b, k FROM t ORDER BY k LIMIT 10000                    … k = 70
+//!   SELECT a, b, k FROM t WHERE k > $1 ORDER BY k LIMIT 16384       $1 = 70
+//! ```
+//! Where the key begins with a whole number, the next page looks twice as far ahead as the one before has come.
+//! Otherwise, or if too few rows are there, it looks at all that are left.
+
+use basalt_base::{SqlResult, SqlState};
+use basalt_exec::{Memory, RowSink};
+use basalt_pgwire::{Encoding, Format};
+use basalt_plan::ResultColumn;
+use basalt_plan::copy::CopyPages;
+use basalt_plan::physical::TOP_ROWS_MAX;
+use basalt_types::{Datum, SqlType};
+
+use super::output::Output;
+use super::{PORTION_BYTES, WRITES_A_READ};
+use crate::cursors::Kept;
+use crate::engine::Engine;
+use crate::message_loop::Conversation;
+use crate::rows::{Presentation, ResultFormats, RowWriter};
+
+/// Bytes of a page, about; a smaller table is sent as any result.
+pub const PAGE_BYTES: usize = 16 << 20;
+/// Rows of the first page. The next ones are as long as the bytes allow.
+const FIRST_ROWS: u64 = 10_000;
+/// And no more than these: to find the first ones takes no more memory than they do
+/// ([`TOP_ROWS_MAX`](crate::sql::plan::physical::TOP_ROWS_MAX)), where all rows of the table would be sorted for more.
+const ROWS_MAX: u64 = TOP_ROWS_MAX;
+
+/// The first value of a key, if it is a whole number.
+fn whole_number(key: &[Datum]) -> Option<i64> {
+    match key.first()? {
+        Datum::Int2(value) => Some((*value).into()),
+        Datum::Int4(value) => Some((*value).into()),
+        Datum::Int8(value) => Some(*value),
+        _ => None,
+    }
+}
+
+impl<E: Engine> Conversation<E> {
+    /// Sends the rows of a table; how many they are.
+    pub(super) async fn copy_pages(
+        &mut self,
+        pages: &CopyPages,
+        output: &Output<'_>,
+        (format, encoding): (Format, Encoding),
+    ) -> SqlResult<u64> {
+        self.begin_implicitly();
+        let (mut after, mut types): (Vec<Datum>, Vec<SqlType>) = (Vec::new(), Vec::new());
+        let (mut rows_a_page, mut sent) = (FIRST_ROWS, 0);
+        let mut end = None;
+        loop {
+            let statement = pages.statement(!after.is_empty(), end, rows_a_page);
+            let page = self.plan(&statement, &types).await?;
+            self.check_may_run(&page)?;
+            let limit = self.page_bytes();
+            let binary = (Format::Binary, Encoding::UTF8);
+            let mut rows = match self.gather(&page, &after, binary, limit).await {
+                Err(error) if error.state == SqlState::ProgramLimitExceeded && rows_a_page > 1 => {
+                    self.take_back_statement();
+                    rows_a_page = (rows_a_page / 4).max(1);
+                    continue;
+                }
+                gathered => gathered?,
+            };
+            rows.index();
+            let columns = page.columns.as_deref().unwrap_or_default();
+            let width = columns.len() - pages.key.len();
+            self.send_page(&rows, (columns, width), output, (format, encoding)).await?;
+            let before = whole_number(&after);
+            if rows.count > 0 {
+                after = rows.row(rows.count as usize, columns)?.split_off(width);
+            }
+            types = columns[width..].iter().map(|column| column.ty).collect();
+            sent += rows.count;
+            if rows.count < rows_a_page {
+                if end.take().is_none() {
+                    return Ok(sent);
+                }
+                continue;
+            }
+            end = before.zip(whole_number(&after)).and_then(|(before, now)| {
+                now.checked_add(now.checked_sub(before)?.max(1).checked_mul(2)?)
+            });
+            if rows.bytes.len() < limit / 4 {
+                rows_a_page = (2 * rows_a_page).min(ROWS_MAX);
+            }
+        }
+    }
+
+    /// Sends the first `width` columns of kept rows.
+    async fn send_page(
+        &mut self,
+        rows: &Kept,
+        (columns, width): (&[ResultColumn], usize),
+        output: &Output<'_>,
+        (format, encoding): (Format, Encoding),
+    ) -> SqlResult<()> {
+        let formats = ResultFormats::all(format);
+        let mut number = 0;
+        while number < rows.count as usize {
+            let mut portion = Vec::new();
+            let kept = Memory::new(usize::MAX, &self.client.sessions.results);
+            let shown =
+                Presentation { formats: &formats, style: &self.context.values.style, encoding };
+            let mut writer =
+                RowWriter::new(&mut portion, &columns[..width], shown, usize::MAX, &kept);
+            let mut written = 0;
+            while number < rows.count as usize && written < PORTION_BYTES {
+                number += 1;
+                let values = rows.row(number, columns)?;
+                writer.row(&values[..width])?;
+                written += values.iter().map(Datum::memory_bytes).sum::<usize>();
+            }
+            self.write_copied(output, &portion, usize::MAX);
+            self.take_turn(portion.len() / WRITES_A_READ).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn page_bytes(&self) -> usize {
+        PAGE_BYTES.min(self.client.sessions.limits.result_bytes)
+    }
+}

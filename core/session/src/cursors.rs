@@ -1,0 +1,426 @@
+//! SQL cursors: the rows of a query, fetched piece by piece, forwards and backwards.
+//!
+//! The query runs when its cursor is declared, and all of its rows are kept until the cursor is closed. So they are those
+//! of that moment, and each can be fetched again. A cursor stands before its first row, on a row, or behind the last one:
+//!
+//! ```text
+//!              FETCH 2       FETCH ALL       FETCH PRIOR
+//!   0  1  2  3  4      ─► 2           ─► 4            ─► 3      of 3 rows
+//!   ▲
+//! ```
+//!
+//! A cursor ends with its transaction unless it was declared `WITH HOLD` and the transaction commits. Left out:
+//! `WHERE CURRENT OF`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_exec::{Memory, RowSink};
+use basalt_parser::{CursorOptions, Fetch};
+use basalt_pgwire::{Encoding, Format, backend};
+use basalt_plan::{Prepared, ResultColumn};
+use basalt_sysviews::virtual_table::CursorRow;
+use basalt_types::{Datum, SqlType, binary_format};
+
+use super::engine::{Engine, Tag};
+use super::execution::{self, Execution, Rows};
+use super::rows::{Presentation, ResultFormats, RowWriter};
+use crate::message_loop::{Conversation, execution};
+use crate::portal::PortalState;
+
+/// Rows that are sent before others have their turn.
+const PORTION_ROWS: usize = 256;
+/// How rows are kept that are read here.
+const BINARY: (Format, Encoding) = (Format::Binary, Encoding::UTF8);
+
+#[derive(Debug)]
+pub(super) struct Cursor {
+    /// The query.
+    prepared: Arc<Prepared>,
+    /// The statement that declared it.
+    text: Arc<str>,
+    options: CursorOptions,
+    rows: Kept,
+    /// The row it stands on, from 1; 0 before the first one, one more than there are behind the last one.
+    at: usize,
+    /// Its transaction has committed.
+    is_lasting: bool,
+    /// Savepoints of its block when it was declared.
+    savepoints: usize,
+    /// Microseconds since 2000.
+    made_at: i64,
+}
+
+/// Rows that a statement gave, as `DataRow` messages.
+#[derive(Debug)]
+pub(super) struct Kept {
+    pub bytes: Vec<u8>,
+    /// Counts them, if they are many.
+    pub memory: Memory,
+    /// How many they are.
+    pub count: u64,
+    /// Where each ends.
+    ends: Vec<usize>,
+}
+
+impl Kept {
+    /// Notes where the rows are, for [`Kept::row`].
+    pub fn index(&mut self) {
+        let mut at = 0;
+        while at < self.bytes.len() {
+            at += backend::leading_messages(&self.bytes[at..], 1).0;
+            self.ends.push(at);
+        }
+    }
+
+    /// The values of row `number`, from 1.
+    pub fn row(&self, number: usize, columns: &[ResultColumn]) -> SqlResult<Vec<Datum>> {
+        let start = if number == 1 { 0 } else { self.ends[number - 2] };
+        let values = backend::values_of(&self.bytes[start + 5..self.ends[number - 1]]);
+        let value = |(value, column): (Option<&[u8]>, &ResultColumn)| match value {
+            None => Ok(Datum::Null),
+            Some(bytes) => binary_format::decode_sent(column.ty, bytes),
+        };
+        values.zip(columns).map(value).collect()
+    }
+}
+
+/// The cursors of a session, by name.
+#[derive(Debug, Default)]
+pub(super) struct Cursors {
+    by_name: BTreeMap<String, Cursor>,
+}
+
+/// `34000`.
+pub(super) fn no_cursor(name: &str) -> SqlError {
+    SqlError::new(SqlState::InvalidCursorName, format!("cursor \"{name}\" does not exist"))
+}
+
+impl Cursors {
+    /// The columns that its rows have, and whether they are sent in the binary form.
+    pub fn shape(&self, name: &str) -> SqlResult<(&[ResultColumn], bool)> {
+        let cursor = self.by_name.get(name).ok_or_else(|| no_cursor(name))?;
+        let columns = cursor.prepared.columns.as_deref().unwrap_or_default();
+        Ok((columns, cursor.options.is_binary))
+    }
+
+    /// The query, and how values are sent.
+    pub fn query(&self, name: &str) -> SqlResult<(Arc<Prepared>, Format)> {
+        let cursor = self.by_name.get(name).ok_or_else(|| no_cursor(name))?;
+        let format = if cursor.options.is_binary { Format::Binary } else { Format::Text };
+        Ok((cursor.prepared.clone(), format))
+    }
+
+    pub fn contains(&self, name: &str) -> bool {
+        self.by_name.contains_key(name)
+    }
+
+    /// Whether there was such a cursor.
+    pub fn remove(&mut self, name: &str) -> bool {
+        self.by_name.remove(name).is_some()
+    }
+
+    pub fn clear(&mut self) {
+        self.by_name.clear();
+    }
+
+    /// Whether a cursor of the present transaction is to outlive it.
+    pub fn will_last(&self) -> bool {
+        self.by_name.values().any(|cursor| cursor.options.is_held && !cursor.is_lasting)
+    }
+
+    /// The transaction has committed.
+    pub fn commit(&mut self) {
+        self.by_name.retain(|_, cursor| cursor.options.is_held);
+        self.by_name.values_mut().for_each(|cursor| cursor.is_lasting = true);
+    }
+
+    /// The transaction never was, or what it did behind this many savepoints.
+    pub fn roll_back(&mut self, savepoints: usize) {
+        self.by_name.retain(|_, cursor| cursor.is_lasting || cursor.savepoints < savepoints);
+    }
+
+    /// So many savepoints are left; what came behind the others stays.
+    pub fn release(&mut self, savepoints: usize) {
+        for cursor in self.by_name.values_mut() {
+            cursor.savepoints = cursor.savepoints.min(savepoints);
+        }
+    }
+
+    /// As `pg_cursors` shows them.
+    pub fn rows(&self) -> impl Iterator<Item = CursorRow> {
+        self.by_name.iter().map(|(name, cursor)| CursorRow {
+            name: name.clone(),
+            text: cursor.text.clone(),
+            is_holdable: cursor.options.is_held,
+            is_binary: cursor.options.is_binary,
+            is_scrollable: cursor.options.scrolls != Some(false),
+            created_at: cursor.made_at,
+        })
+    }
+}
+
+impl Cursor {
+    /// Moves it; gives the rows passed, the first and the last one, in the order in which they come.
+    ///
+    /// # Errors
+    /// `55000` for a way back that it was declared not to go.
+    fn walk(&mut self, fetch: Fetch) -> SqlResult<Option<(usize, usize)>> {
+        let (at, count) = (self.at as i64, self.rows.ends.len() as i64);
+        let (first, target) = match fetch {
+            Fetch::Forward(0) => (at, at),
+            Fetch::Forward(rows) if rows > 0 => (at + 1, at.saturating_add(rows)),
+            Fetch::Forward(rows) => (at - 1, at.saturating_add(rows)),
+            Fetch::Absolute(row) if row < 0 => {
+                let row = count.saturating_add(1).saturating_add(row);
+                (row, row)
+            }
+            Fetch::Absolute(row) => (row, row),
+            Fetch::Relative(rows) => (at.saturating_add(rows), at.saturating_add(rows)),
+        };
+        let goes_back = target < at || target == at && at > 0;
+        if goes_back && self.options.scrolls == Some(false) {
+            let message = "cursor can only scan forward";
+            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+                .with_hint("Declare it with SCROLL option to enable backward scan."));
+        }
+        self.at = target.clamp(0, count + 1) as usize;
+        let is_row = |row: i64| (1..=count).contains(&row);
+        let last = if first <= target { target.min(count) } else { target.max(1) };
+        Ok((is_row(first) && is_row(last)).then_some((first as usize, last as usize)))
+    }
+}
+
+impl<E: Engine> Conversation<E> {
+    /// Runs a statement and keeps its rows, in this format and encoding, up to `limit` bytes of them.
+    pub(super) async fn gather(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+        (format, encoding): (Format, Encoding),
+        limit: usize,
+    ) -> SqlResult<Kept> {
+        let formats = ResultFormats::all(format);
+        let mut bytes = Vec::new();
+        let memory = Memory::new(usize::MAX, &self.client.sessions.results);
+        let to = Rows::Portal(&mut bytes, &memory);
+        let execution = execution(&self.context, &self.settings, prepared, params, &formats);
+        let execution = Execution { result_bytes: limit, ..execution };
+        let own = std::mem::replace(&mut self.client.encoding, encoding);
+        let run = execution::run(&mut self.client, &*self.engine, execution, to).await;
+        self.client.encoding = own;
+        Ok(Kept { bytes, memory, count: run?.rows.unwrap_or(0), ends: Vec::new() })
+    }
+
+    /// `DECLARE`; `declared` is the statement, with the types of its parameters.
+    pub(super) async fn declare(
+        &mut self,
+        (name, options): (&str, CursorOptions),
+        query: &str,
+        (declared, params): (&Prepared, &[Datum]),
+    ) -> SqlResult<Tag> {
+        if self.cursors.contains(name) || self.portals.get_mut(name).is_ok() {
+            let message = format!("cursor \"{name}\" already exists");
+            return Err(SqlError::new(SqlState::DuplicateCursor, message));
+        }
+        let limit = self.client.sessions.limits.portals;
+        if self.cursors.by_name.len() >= limit {
+            return Err(crate::portal::too_many("cursors", limit));
+        }
+        let prepared = self.plan(query, &declared.declared).await?;
+        if prepared.touches.locks_rows.is_some() && options.is_held {
+            let message = "DECLARE CURSOR WITH HOLD ... FOR UPDATE is not supported";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message)
+                .with_detail("Holdable cursors must be READ ONLY."));
+        }
+        if !prepared.touches.own_writes.is_empty() {
+            let message = "DECLARE CURSOR must not contain data-modifying statements in WITH";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        }
+        self.check_may_run(&prepared)?;
+        let mut rows = self.gather(&prepared, params, BINARY, usize::MAX).await?;
+        rows.index();
+        let is_lasting = self.block.is_none();
+        if is_lasting {
+            self.certainty().await?;
+        }
+        let cursor = Cursor {
+            prepared,
+            text: declared.text.clone(),
+            options,
+            rows,
+            at: 0,
+            is_lasting,
+            savepoints: self.savepoints(),
+            made_at: self.engine.wall(),
+        };
+        self.cursors.by_name.insert(name.to_owned(), cursor);
+        Ok(Tag { words: "DECLARE CURSOR", rows: None })
+    }
+
+    /// `FETCH` and `MOVE`, which gives no rows.
+    pub(super) async fn fetch(
+        &mut self,
+        name: &str,
+        (fetch, moves): (Fetch, bool),
+        formats: &ResultFormats,
+    ) -> SqlResult<Tag> {
+        if let (false, Fetch::Forward(count @ 0..), true) =
+            (self.cursors.contains(name), fetch, moves)
+            && self.portals.get_mut(name).is_ok()
+        {
+            return self.move_portal(name, usize::try_from(count).unwrap_or(usize::MAX)).await;
+        }
+        let mut cursor = self.cursors.by_name.remove(name).ok_or_else(|| no_cursor(name))?;
+        let passed = cursor.walk(fetch);
+        let sent = match &passed {
+            Ok(Some(rows)) if !moves => self.send(&cursor, *rows, formats).await,
+            _ => Ok(()),
+        };
+        self.cursors.by_name.insert(name.to_owned(), cursor);
+        sent?;
+        let count = passed?.map_or(0, |(first, last)| first.abs_diff(last) + 1);
+        Ok(Tag { words: if moves { "MOVE" } else { "FETCH" }, rows: Some(count as u64) })
+    }
+
+    /// `MOVE` in a portal that a `Bind` made: its next `Execute` begins behind the rows passed over.
+    async fn move_portal(&mut self, name: &str, count: usize) -> SqlResult<Tag> {
+        let portal = self.portals.get_mut(name)?;
+        if let (PortalState::Fresh, Some(prepared)) = (&portal.state, portal.prepared.clone()) {
+            if prepared.columns.is_none() {
+                return Err(SqlError::unsupported("MOVE in a portal without rows"));
+            }
+            self.suspend_portal(name, &prepared).await?;
+        }
+        let mut passed = 0;
+        if let PortalState::Suspended { rows, kept, sent, .. } =
+            &mut self.portals.get_mut(name)?.state
+        {
+            let (bytes, found) = backend::leading_messages(&rows[*sent..], count);
+            kept.give(bytes);
+            (*sent, passed) = (*sent + bytes, found);
+        }
+        Ok(Tag { words: "MOVE", rows: Some(passed as u64) })
+    }
+
+    async fn send(
+        &mut self,
+        cursor: &Cursor,
+        (first, last): (usize, usize),
+        formats: &ResultFormats,
+    ) -> SqlResult<()> {
+        let columns = cursor.prepared.columns.as_deref().unwrap_or_default();
+        let count = first.abs_diff(last) + 1;
+        let number = |nth: usize| if first <= last { first + nth } else { first - nth };
+        for start in (0..count).step_by(PORTION_ROWS) {
+            if start > 0 {
+                self.take_turn(0).await?;
+            }
+            let (style, encoding) = (&self.context.values.style, self.client.encoding);
+            let shown = Presentation { formats, style, encoding };
+            let limit = self.client.sessions.limits.result_bytes;
+            let out = &mut self.client.out;
+            let mut rows = RowWriter::new(&mut out.bytes, columns, shown, limit, &out.kept);
+            for nth in start..count.min(start + PORTION_ROWS) {
+                rows.row(&cursor.rows.row(number(nth), columns)?)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The value of an expression in SQL text, of a type.
+    pub(super) async fn value_of(&mut self, text: &str, ty: SqlType) -> SqlResult<Datum> {
+        let ty_name = basalt_types::typmod::format_type(ty, -1);
+        let prepared = self.plan(&format!("SELECT CAST(({text}) AS {ty_name})"), &[]).await?;
+        let rows = self.gather(&prepared, &[], BINARY, usize::MAX).await?;
+        match backend::values_of(rows.bytes.get(5..).unwrap_or_default()).next().flatten() {
+            Some(bytes) => binary_format::decode_sent(ty, bytes),
+            None => Ok(Datum::Null),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use basalt_exec::Pool;
+    use basalt_plan::{Plan, Touches};
+
+    fn cursor(rows: usize, scrolls: Option<bool>) -> Cursor {
+        let memory = Memory::new(0, &Pool::new(0, "All"));
+        let prepared = Prepared {
+            text: "".into(),
+            declared: vec![],
+            plan: Plan::Session(basalt_parser::SessionStmt::ShowAll),
+            params: vec![],
+            columns: None,
+            subqueries: vec![],
+            references: None,
+            outer_params: 0,
+            converts_params: false,
+            touches: Touches::default(),
+            catalog_version: basalt_base::CatalogVersion(1),
+            style: Default::default(),
+            search_path: Arc::new([]),
+            planned_bytes: vec![],
+            analyzes: None,
+        };
+        Cursor {
+            prepared: Arc::new(prepared),
+            text: "".into(),
+            options: CursorOptions { scrolls, is_binary: false, is_held: false },
+            rows: Kept { bytes: vec![], memory, count: 0, ends: vec![0; rows] },
+            at: 0,
+            is_lasting: false,
+            savepoints: 0,
+            made_at: 0,
+        }
+    }
+
+    /// As PostgreSQL 15 gives them for `generate_series(1, 5)`.
+    #[test]
+    fn a_cursor_goes_every_way() {
+        let all = i64::MAX;
+        let mut cursor = cursor(5, Some(true));
+        for (fetch, expected) in [
+            (Fetch::Forward(1), Some((1, 1))),
+            (Fetch::Forward(1), Some((2, 2))),
+            (Fetch::Forward(-1), Some((1, 1))),
+            (Fetch::Forward(2), Some((2, 3))),
+            (Fetch::Forward(all), Some((4, 5))),
+            (Fetch::Forward(1), None),
+            (Fetch::Forward(-2), Some((5, 4))),
+            (Fetch::Forward(-all), Some((3, 1))),
+            (Fetch::Forward(0), None),
+            (Fetch::Absolute(1), Some((1, 1))),
+            (Fetch::Absolute(-1), Some((5, 5))),
+            (Fetch::Absolute(2), Some((2, 2))),
+            (Fetch::Absolute(-2), Some((4, 4))),
+            (Fetch::Relative(0), Some((4, 4))),
+            (Fetch::Relative(-1), Some((3, 3))),
+            (Fetch::Relative(5), None),
+            (Fetch::Forward(0), None),
+            (Fetch::Forward(-2), Some((5, 4))),
+            (Fetch::Forward(3), Some((5, 5))),
+            (Fetch::Forward(-all), Some((5, 1))),
+            (Fetch::Absolute(all), None),
+            (Fetch::Absolute(-all), None),
+            (Fetch::Forward(all), Some((1, 5))),
+        ] {
+            assert_eq!(cursor.walk(fetch), Ok(expected), "{fetch:?}");
+        }
+    }
+
+    #[test]
+    fn one_that_does_not_scroll_goes_forward() {
+        let mut cursor = cursor(5, Some(false));
+        assert_eq!(cursor.walk(Fetch::Forward(2)), Ok(Some((1, 2))));
+        assert_eq!(cursor.walk(Fetch::Absolute(4)), Ok(Some((4, 4))));
+        for back in [Fetch::Forward(-1), Fetch::Forward(0), Fetch::Absolute(3)] {
+            let error = cursor.walk(back).unwrap_err();
+            assert_eq!(error.message, "cursor can only scan forward");
+        }
+        assert_eq!(cursor.walk(Fetch::Forward(1)), Ok(Some((5, 5))));
+    }
+}

@@ -1,0 +1,573 @@
+//! Schema changes of tables that the block has used, while it has writes that nobody may see yet.
+//!
+//! The change takes effect at once, as any other, and the transaction *adopts* the new definition: it goes on with all that it
+//! has read and written. So the change must leave the stored rows as they are; one that rewrites them is refused (a new
+//! primary key, a conversion of values, a computed column, a partial index or one on an expression).
+//!
+//! A new constraint has to hold for the committed rows with the transaction's writes over them:
+//!
+//! ```text
+//!   UPDATE t SET n = 0
+//!   ALTER TABLE t ADD CHECK (n >= 0)   1  add it NOT VALID: every write from now on obeys it, whoever makes it
+//!                                      2  adopt the definition
+//!                                      3  look for a violating row, with a query in the transaction
+//!   COMMIT                             4  commit, if what that query has read is unchanged
+//!                                      5  VALIDATE CONSTRAINT
+//! ```
+//! From step 4 on all rows satisfy the constraint and it is enforced, so a crash before step 5 only leaves it marked
+//! `NOT VALID`. Until step 5 a `CHECK` [stands in](not_null_check) for `NOT NULL`. A unique index cannot be `NOT VALID`: it
+//! is built over the committed rows in step 1, so these must be free of duplicates, too.
+//!
+//! Step 3 checks all that is new in the definitions, also what another session has added at the same time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basalt_base::{CatalogVersion, ConstraintId, SqlError, SqlResult, SqlState, TableId};
+use basalt_catalog::ddl::{
+    AlterTableRequest, ConstraintRequest, DROPPED_PREFIX, DdlRequest, ForeignKeyRequest, SchemaOp,
+    TableAlteration, not_null_check, not_null_column,
+};
+use basalt_exec::Memory;
+use basalt_exec::validation::{Constraint, ConstraintKind};
+use basalt_plan::Prepared;
+use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
+use basalt_types::{Datum, text_format};
+
+use super::undo_log::{BeforeChange, Step, asking_for, request_of, setting_aside};
+use crate::engine::{Call, Engine, Interrupt, SessionContext, Tag};
+use crate::execution::{self, Rows};
+use crate::message_loop::{Conversation, execution};
+use crate::planning::Patience;
+use crate::rows::ResultFormats;
+use crate::temporary::first_row;
+use crate::transaction_block::State;
+
+/// Definitions of tables, by their ids.
+pub(crate) type Definitions = BTreeMap<TableId, TableRef>;
+
+/// What is noted before a statement, for [`Conversation::after_statement`].
+#[derive(Default)]
+pub(crate) struct Noted {
+    before: Option<BeforeChange>,
+    adoption: Option<Adoption>,
+}
+
+/// A schema change that the transaction is to adopt.
+struct Adoption {
+    /// The definitions that it is expected to give.
+    expected: Vec<TableRef>,
+    /// The names of the `NOT VALID` constraints of the altered table that it validates.
+    validates: Vec<String>,
+}
+
+impl<E: Engine> Conversation<E> {
+    /// Comes before a statement. One that changes the schema in a block may become another one, which can be adopted and
+    /// rolled back.
+    ///
+    /// # Errors
+    /// `0A000` for a change that the transaction could not adopt; `40001`.
+    pub(crate) async fn before_statement(
+        &mut self,
+        prepared: &mut Arc<Prepared>,
+    ) -> SqlResult<Noted> {
+        if self.block.is_none() || request_of(prepared).is_none() {
+            return Ok(Noted::default());
+        }
+        self.drop_not_null_checks(prepared);
+        let adoption = Box::pin(self.begin_adoption(prepared)).await?;
+        Ok(Noted { before: self.before_change(prepared).await, adoption })
+    }
+
+    /// Completes a statement that has run with this result.
+    pub(crate) async fn after_statement(
+        &mut self,
+        prepared: &Prepared,
+        Noted { before, adoption }: Noted,
+        result: SqlResult<Tag>,
+    ) -> SqlResult<Tag> {
+        let Some(adoption) = adoption else { return self.fill(prepared, before, result?).await };
+        let tag = match result {
+            Err(error) if error.state == SqlState::UniqueViolation => {
+                return Err(Box::pin(self.explain_duplicates(prepared, &adoption)).await);
+            }
+            result => self.fill(prepared, before, result?).await?,
+        };
+        Box::pin(self.end_adoption(prepared, &adoption)).await.map(|()| tag)
+    }
+
+    /// The tables that the block has written to and that the new foreign keys of a statement refer to.
+    pub(crate) fn written_parents(&self, prepared: &Prepared) -> Vec<TableId> {
+        let Some(block) = &self.block else { return Vec::new() };
+        let keys = request_of(prepared).map_or(Vec::new(), new_foreign_keys);
+        let is_parent = |table: &TableRef| {
+            let mut parents = keys.iter().map(|key| &key.references);
+            parents.any(|parent| parent.schema == table.schema && parent.name == table.name)
+        };
+        let written = block.written.keys().filter_map(|table| self.engine.definition(*table));
+        written.filter(is_parent).map(|table| table.id).collect()
+    }
+
+    /// Makes `DROP NOT NULL` drop the `CHECK` as well that stands in for the constraint.
+    fn drop_not_null_checks(&self, prepared: &mut Arc<Prepared>) {
+        let Some((request, table)) = self.alteration_of(prepared) else { return };
+        let drops = request.alterations.iter().filter_map(|alteration| {
+            let TableAlteration::DropNotNull { column } = alteration else { return None };
+            let name = not_null_check_of(&table, table.column(column)?)?;
+            Some(TableAlteration::DropConstraint { name, if_exists: true, cascade: false })
+        });
+        let mut alterations: Vec<TableAlteration> = drops.collect();
+        if !alterations.is_empty() {
+            alterations.extend_from_slice(&request.alterations);
+            let request = AlterTableRequest { alterations, ..request.clone() };
+            *prepared = Arc::new(asking_for(prepared, DdlRequest::AlterTable(request)));
+        }
+    }
+
+    /// The request of an `ALTER TABLE`, and its table.
+    fn alteration_of<'p>(
+        &self,
+        prepared: &'p Prepared,
+    ) -> Option<(&'p AlterTableRequest, TableRef)> {
+        let DdlRequest::AlterTable(request) = request_of(prepared)? else { return None };
+        Some((request, self.engine.definition(*prepared.touches.alters.first()?)?))
+    }
+
+    /// Prepares the transaction for a change. `None`: the change does not concern it.
+    async fn begin_adoption(
+        &mut self,
+        prepared: &mut Arc<Prepared>,
+    ) -> SqlResult<Option<Adoption>> {
+        let Some(block) = self.block.as_ref().filter(|block| block.state == State::Open) else {
+            return Ok(None);
+        };
+        let alters_used = prepared.touches.alters.iter().any(|table| block.used.contains(table));
+        if !alters_used && self.written_parents(prepared).is_empty() {
+            return Ok(None);
+        }
+        let mut planned = self.plan_adoption(prepared);
+        if let Err(doubt) = &planned
+            && doubt.state != SqlState::FeatureNotSupported
+        {
+            self.renew_catalog(doubt).await?;
+            planned = self.plan_adoption(prepared);
+        }
+        let (adoptable, adoption) = match planned {
+            Ok(planned) => planned,
+            // For the parent of a foreign key it is a change like that of another session.
+            Err(_) if !alters_used => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        if let Some(block) = &mut self.block {
+            block.used.extend(&prepared.touches.alters);
+        }
+        self.expect_change().await?;
+        *prepared = adoptable;
+        Ok(Some(adoption))
+    }
+
+    /// The statement in a form that the transaction can adopt.
+    fn plan_adoption(&self, prepared: &Arc<Prepared>) -> SqlResult<(Arc<Prepared>, Adoption)> {
+        let (mut adoptable, mut validates) = (prepared.clone(), Vec::new());
+        if let Some((request, table)) = self.alteration_of(prepared) {
+            let request = without_validation(request, &table, &mut validates)
+                .ok_or_else(|| refusal(prepared, Refusal::NotValid))?;
+            adoptable = Arc::new(asking_for(prepared, DdlRequest::AlterTable(request)));
+        }
+        if !self.can_undo(&adoptable) {
+            return Err(refusal(prepared, Refusal::Lasting));
+        }
+        let rehearsed = setting_aside(&adoptable, &format!("{DROPPED_PREFIX}rehearsal"));
+        let expected = self.rehearse(&self.context, &rehearsed)?;
+        let expected = expected.ok_or_else(|| refusal(prepared, Refusal::Rewrites))?;
+        Ok((adoptable, Adoption { expected, validates }))
+    }
+
+    /// The definitions that a change would give to its own tables and those that the block has used. `None`: the
+    /// transaction could not adopt them.
+    pub(crate) fn rehearse(
+        &self,
+        context: &SessionContext,
+        prepared: &Arc<Prepared>,
+    ) -> SqlResult<Option<Vec<TableRef>>> {
+        let interrupt = &Interrupt::default();
+        let stages =
+            match self.engine.rehearse(&Call { prepared, params: &[], context, interrupt })? {
+                Some(SchemaOp::Stages(stages)) => stages,
+                op => op.into_iter().collect(),
+            };
+        let is_concerned = |table: &TableId| {
+            prepared.touches.alters.contains(table)
+                || self.block.as_ref().is_some_and(|block| block.used.contains(table))
+        };
+        let ops = || stages.iter().flat_map(SchemaOp::each);
+        let tables = ops().filter_map(SchemaOp::puts_table).filter(|table| is_concerned(&table.id));
+        let tables: Vec<TableRef> = tables.cloned().collect();
+        let keeps_values = |table: &TableRef| {
+            self.engine.definition(table.id).is_none_or(|known| keeps_values(&known, table))
+        };
+        let keeps_rows = !ops().filter_map(SchemaOp::replaces_rows).any(|id| is_concerned(&id));
+        Ok((keeps_rows && tables.iter().all(keeps_values)).then_some(tables))
+    }
+
+    /// Tells the leaders of the transaction that it is about to change its tables.
+    pub(crate) async fn expect_change(&mut self) -> SqlResult<()> {
+        let Some(transaction) = self.context.transaction.clone() else { return Ok(()) };
+        let tables = self.used_definitions();
+        let expected = self.engine.expect_change(&transaction, &versions(&tables)).await;
+        let Some(block) = &mut self.block else { return Ok(()) };
+        match &mut block.checked_against {
+            // The leaders still expect a change that has failed, so their answer now is of no account; the definitions from
+            // before that change count.
+            Some(older) => *older = tables.into_iter().chain(std::mem::take(older)).collect(),
+            None => block.checked_against = Some(expected.map(|()| tables)?),
+        }
+        Ok(())
+    }
+
+    /// The tables that the block has used and those that refer to them, as they are defined now.
+    fn used_definitions(&self) -> Definitions {
+        let used = self.block.iter().flat_map(|block| &block.used);
+        let used: Vec<TableRef> = used.filter_map(|id| self.engine.definition(*id)).collect();
+        let children = used.iter().flat_map(|table| &table.constraints.referenced_by);
+        let children = children.filter_map(|id| self.engine.definition(*id));
+        children.chain(used.iter().cloned()).map(|table| (table.id, table)).collect()
+    }
+
+    async fn end_adoption(&mut self, prepared: &Prepared, adoption: &Adoption) -> SqlResult<()> {
+        let altered = prepared.touches.alters.first();
+        let is_asked_for = |constraint: &Constraint| Some(&constraint.table.id) == altered;
+        let new = self.adopt_and_check(|table, name| {
+            Some(&table) == altered && adoption.validates.iter().any(|known| known == name)
+        });
+        for constraint in new.await?.into_iter().filter(is_asked_for) {
+            if let (Some((id, name)), Some(block)) = (constraint.not_valid(), &mut self.block) {
+                let constraint = Unvalidated { table: constraint.table.id, id, name: name.into() };
+                block.steps.push(Step::Checked(constraint));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adopts the present definitions, and checks the rows against the constraints that are new or that `is_doubted`
+    /// picks by table and name. Gives these constraints.
+    ///
+    /// # Errors
+    /// That of a violation; `40001`.
+    pub(crate) async fn adopt_and_check(
+        &mut self,
+        is_doubted: impl Fn(TableId, &str) -> bool,
+    ) -> SqlResult<Vec<Constraint>> {
+        let now = self.adopt().await?;
+        let before = self.block.as_ref().and_then(|block| block.checked_against.clone());
+        let before = before.unwrap_or_else(|| now.clone());
+        let mut new = Vec::new();
+        for table in now.values() {
+            let is_doubted = |name: &str| is_doubted(table.id, name);
+            new.extend(self.new_constraints(&before, table, is_doubted).await?);
+        }
+        for constraint in &new {
+            self.check_rows(constraint).await?;
+        }
+        if let Some(block) = &mut self.block {
+            block.checked_against = None;
+        }
+        Ok(new)
+    }
+
+    /// Lets the transaction go on under the present definitions; gives them.
+    async fn adopt(&mut self) -> SqlResult<Definitions> {
+        let mut patience = Patience::default();
+        loop {
+            let tables = self.used_definitions();
+            let Some(transaction) = self.context.transaction.clone() else { return Ok(tables) };
+            match self.engine.adopt(&transaction, &versions(&tables)).await {
+                Err(doubt) if patience.lasts(&doubt, self.engine.now(), None) => {
+                    self.renew_catalog(&doubt).await?;
+                }
+                adopted => return adopted.map(|()| tables).map_err(not_to_be_repeated),
+            }
+        }
+    }
+
+    /// The constraints of a table that the transaction's rows were not checked against.
+    async fn new_constraints(
+        &self,
+        before: &Definitions,
+        table: &TableRef,
+        is_doubted: impl Fn(&str) -> bool,
+    ) -> SqlResult<Vec<Constraint>> {
+        let old = before.get(&table.id);
+        let mut kinds = Vec::new();
+        for key in &table.constraints.foreign_keys {
+            let is_new = old.map_or(before.contains_key(&key.references), |old| {
+                old.constraints.foreign_keys.iter().all(|known| known.id != key.id)
+            });
+            if is_new || is_doubted(&key.name) {
+                let parent = self.engine.definition(key.references).ok_or_else(changed_by_other)?;
+                kinds.push(ConstraintKind::ForeignKey { key: key.clone(), parent });
+            }
+        }
+        // A table that was not among them has none of the transaction's writes.
+        let old = old.unwrap_or(table);
+        if !keeps_values(old, table) {
+            return Err(changed_by_other());
+        }
+        for (at, column) in table.columns.iter().enumerate() {
+            let was_nullable = old.columns.get(at).map_or(column.missing.is_none(), |c| c.nullable);
+            if was_nullable && !column.nullable {
+                kinds.push(ConstraintKind::NotNull(at as ColumnIndex));
+            }
+        }
+        for check in &table.constraints.checks {
+            let is_new = old.constraints.checks.iter().all(|known| known.id != check.id);
+            if is_new || is_doubted(&check.name) {
+                let sql =
+                    format!("SELECT conbin FROM pg_catalog.pg_constraint WHERE oid = {}", check.id);
+                let condition = self.ask_apart(&sql).await?.ok_or_else(changed_by_other)?;
+                kinds.push(ConstraintKind::Check { check: check.clone(), condition });
+            }
+        }
+        for index in table.indexes.iter().filter(|index| index.unique) {
+            if old.indexes.iter().all(|known| known.id != index.id) || is_doubted(&index.name) {
+                kinds.push(ConstraintKind::Unique(index.clone()));
+            }
+        }
+        Ok(kinds.into_iter().map(|kind| Constraint { table: table.clone(), kind }).collect())
+    }
+
+    /// Looks for a row that violates a constraint, as a statement of the transaction.
+    async fn check_rows(&mut self, constraint: &Constraint) -> SqlResult<()> {
+        let (sql, columns) = constraint.query();
+        // The client's functions must not take the place of ours, but a condition names its types without their schemas.
+        let first = ["pg_catalog".to_owned(), constraint.table.schema.clone()];
+        let search_path =
+            first.into_iter().chain(self.context.search_path.iter().cloned()).collect();
+        let context = SessionContext { search_path, ..self.context.clone() };
+        let prepared = self.engine.prepare(&context, &sql, &[])?;
+        if let Some(block) = &mut self.block {
+            block.used.extend(&prepared.touches.reads);
+        }
+        let (formats, mut rows) = (ResultFormats::default(), Vec::new());
+        let kept = Memory::new(usize::MAX, &self.client.sessions.results);
+        let execution = execution(&context, &self.settings, &prepared, &[], &formats);
+        let to = Rows::Portal(&mut rows, &kept);
+        let ran = execution::run(&mut self.client, &*self.engine, execution, to).await;
+        ran.map_err(not_to_be_repeated)?;
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let value = |(column, text): (&ColumnIndex, Option<&[u8]>)| {
+            let Some(text) = text else { return Ok(Datum::Null) };
+            let ty = constraint.table.columns[usize::from(*column)].ty;
+            let text = self.client.encoding.decode(text)?;
+            text_format::parse_in(ty, -1, &String::from_utf8_lossy(&text), &self.text_context())
+        };
+        let values = columns.iter().zip(first_row(&rows)).map(value).collect::<SqlResult<_>>()?;
+        Err(constraint.violation(&columns, values))
+    }
+
+    /// The error of a unique index that the committed rows violate: the transaction may have removed the duplicates.
+    async fn explain_duplicates(&mut self, prepared: &Prepared, adoption: &Adoption) -> SqlError {
+        let checked = async {
+            let now = self.adopt().await?;
+            for table in &adoption.expected {
+                let Some(known) = now.get(&table.id) else { continue };
+                for index in table.indexes.iter().filter(|index| index.unique) {
+                    let mut columns = index.columns.iter().map(|key| usize::from(key.column));
+                    let is_new = known.indexes.iter().all(|old| old.id != index.id);
+                    // A new column is NULL.
+                    if is_new && columns.all(|at| at < known.columns.len()) {
+                        let kind = ConstraintKind::Unique(index.clone());
+                        self.check_rows(&Constraint { table: known.clone(), kind }).await?;
+                    }
+                }
+            }
+            Ok(())
+        };
+        checked.await.err().unwrap_or_else(|| refusal(prepared, Refusal::Duplicates))
+    }
+}
+
+/// A `NOT VALID` constraint that the rows satisfy once the transaction has committed.
+#[derive(Debug)]
+pub(crate) struct Unvalidated {
+    pub table: TableId,
+    id: ConstraintId,
+    /// It has another id if it was dropped and brought back.
+    name: String,
+}
+
+impl Unvalidated {
+    /// What validates it in the table as that is defined now; nothing if it is gone.
+    pub fn validation(&self, table: &TableDef) -> Vec<TableAlteration> {
+        let checks = table.constraints.checks.iter().map(|check| (check.id, &check.name));
+        let keys = table.constraints.foreign_keys.iter().map(|key| (key.id, &key.name));
+        let mut all = checks.chain(keys);
+        let found = all.clone().find(|(id, _)| *id == self.id);
+        let Some((_, name)) = found.or_else(|| all.find(|(_, name)| **name == self.name)) else {
+            return Vec::new();
+        };
+        let name = name.clone();
+        match not_null_column(table, &name) {
+            None => vec![TableAlteration::ValidateConstraint(name)],
+            Some(at) => vec![
+                TableAlteration::SetNotNull { column: table.columns[usize::from(at)].name.clone() },
+                TableAlteration::DropConstraint { name, if_exists: false, cascade: false },
+            ],
+        }
+    }
+}
+
+/// The same change, but the committed rows are not checked against its constraints. Those that it would validate are added
+/// to `validates`. `None`: the client itself asks for `NOT VALID`.
+fn without_validation(
+    request: &AlterTableRequest,
+    table: &TableDef,
+    validates: &mut Vec<String>,
+) -> Option<AlterTableRequest> {
+    // Columns keep their positions during a statement, and new ones follow them.
+    let mut columns = table.columns.clone();
+    let mut alterations = Vec::new();
+    let mut not_null = Vec::new();
+    for alteration in &request.alterations {
+        let mut alteration = alteration.clone();
+        match &mut alteration {
+            TableAlteration::AddConstraint(
+                ConstraintRequest::Check { is_validated, .. }
+                | ConstraintRequest::ForeignKey { is_validated, .. },
+            ) => std::mem::take(is_validated).then_some(())?,
+            TableAlteration::ValidateConstraint(name) if is_not_valid(table, name) => {
+                validates.push(name.clone());
+                continue;
+            }
+            TableAlteration::DropColumn { column, .. } => {
+                columns
+                    .iter_mut()
+                    .filter(|def| def.name == *column)
+                    .for_each(|def| def.name.clear());
+            }
+            TableAlteration::AddColumn(added)
+                if columns.iter().all(|def| def.name != added.column.name) =>
+            {
+                if !added.column.nullable && added.value.is_none() && added.sequence.is_none() {
+                    added.column.nullable = true;
+                    not_null.push(columns.len());
+                }
+                columns.push(added.column.clone());
+            }
+            TableAlteration::SetNotNull { column } => {
+                if let Some(at) = columns.iter().position(|def| def.name == *column && def.nullable)
+                {
+                    not_null.extend((!not_null.contains(&at)).then_some(at));
+                    continue;
+                }
+            }
+            _ => {}
+        }
+        alterations.push(alteration);
+    }
+    for at in not_null {
+        let is_dropped = |name: &String| {
+            alterations.iter().any(|alteration| {
+                matches!(alteration, TableAlteration::DropConstraint { name: gone, .. } if gone == name)
+            })
+        };
+        match not_null_check_of(table, at as ColumnIndex).filter(|name| !is_dropped(name)) {
+            Some(name) => validates.push(name),
+            None => alterations.push(TableAlteration::AddConstraint(ConstraintRequest::Check {
+                check: not_null_check(at, columns[at].ty),
+                is_validated: false,
+            })),
+        }
+    }
+    let planned_with = request.planned_with.or(Some(table.version));
+    Some(AlterTableRequest { alterations, planned_with, ..request.clone() })
+}
+
+fn new_foreign_keys(request: &DdlRequest) -> Vec<&ForeignKeyRequest> {
+    match request {
+        DdlRequest::CreateTable(create) => create.foreign_keys.iter().collect(),
+        DdlRequest::AlterTable(alter) => {
+            let keys = alter.alterations.iter().filter_map(|alteration| match alteration {
+                TableAlteration::AddConstraint(ConstraintRequest::ForeignKey { key, .. }) => {
+                    Some(key)
+                }
+                _ => None,
+            });
+            keys.collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn is_not_valid(table: &TableDef, name: &str) -> bool {
+    table.constraints.checks.iter().any(|check| check.name == name && !check.is_validated)
+        || table.constraints.foreign_keys.iter().any(|key| key.name == name && !key.is_validated)
+}
+
+/// The name of the `CHECK` that stands in for `NOT NULL` of a column.
+fn not_null_check_of(table: &TableDef, column: ColumnIndex) -> Option<String> {
+    let mut names = table.constraints.checks.iter().map(|check| &check.name);
+    names.find(|name| not_null_column(table, name) == Some(column)).cloned()
+}
+
+/// Whether rows that were written under `before` need no value computed, nor checked against a domain.
+fn keeps_values(before: &TableDef, now: &TableDef) -> bool {
+    now.columns.iter().enumerate().all(|(at, column)| match before.columns.get(at) {
+        Some(old) => column.domain.is_none() || column.domain == old.domain,
+        None => column.domain.is_none() && column.generated.is_none(),
+    })
+}
+
+fn versions(tables: &Definitions) -> Vec<(TableId, CatalogVersion)> {
+    let stored = tables.values().filter(|table| table.has_rows());
+    stored.map(|table| (table.id, table.version)).collect()
+}
+
+/// The change is made: its statement must not be planned and run again.
+pub(crate) fn not_to_be_repeated(error: SqlError) -> SqlError {
+    if error.is_table_changed() { changed_by_other() } else { error }
+}
+
+/// `40001`.
+fn changed_by_other() -> SqlError {
+    let message = "could not serialize access due to a concurrent schema change";
+    SqlError::new(SqlState::SerializationFailure, message)
+        .with_hint("The transaction might succeed if retried.")
+}
+
+/// Why a transaction cannot adopt a change.
+#[derive(Clone, Copy)]
+pub(crate) enum Refusal {
+    Rewrites,
+    Lasting,
+    NotValid,
+    Duplicates,
+}
+
+/// `0A000`.
+pub(crate) fn refusal(prepared: &Prepared, why: Refusal) -> SqlError {
+    const ELSEWHERE: &str = "Run it before the transaction writes, or in a transaction of its own.";
+    let (detail, hint) = match why {
+        Refusal::Rewrites => (
+            "It would rewrite or remove the table's rows while the transaction has uncommitted writes.",
+            ELSEWHERE,
+        ),
+        Refusal::Lasting => {
+            ("It could not be rolled back, and the transaction has uncommitted writes.", ELSEWHERE)
+        }
+        Refusal::NotValid => (
+            "The transaction's uncommitted rows would escape the validation of a NOT VALID constraint.",
+            "Leave out NOT VALID, or add the constraint before the transaction writes.",
+        ),
+        Refusal::Duplicates => (
+            "The key is unique only with the transaction's uncommitted writes.",
+            "Commit the removal of the duplicates first.",
+        ),
+    };
+    let words = crate::utility::writing(&prepared.plan).unwrap_or_default();
+    SqlError::unsupported(format_args!("{words} of a table that its transaction has used"))
+        .with_detail(detail)
+        .with_hint(hint)
+}

@@ -1,0 +1,127 @@
+//! The requests that undo DDL on objects other than tables: renamed types and schemas, enum labels, comments and replaced
+//! view queries.
+
+use basalt_base::{SqlResult, TableId};
+use basalt_catalog::ddl::{
+    CommentRequest, Commented, CreateViewRequest, DdlRequest, NamespaceAlteration, ObjectName,
+    TypeAlteration,
+};
+use basalt_types::object_kind::ObjectKind;
+use basalt_types::schema::TableRef;
+
+use super::undo_log::{BeforeChange, Kind};
+use crate::engine::Engine;
+use crate::message_loop::Conversation;
+
+/// The request that takes a change back.
+#[derive(Debug)]
+pub(crate) struct Inverse {
+    pub kind: Kind,
+    /// The name of the object after the change, by which the request finds it.
+    pub name: ObjectName,
+    pub request: DdlRequest,
+}
+
+/// Whether a change is one of those that this module looks at.
+pub(crate) fn may_have_inverse(request: &DdlRequest) -> bool {
+    match request {
+        DdlRequest::CreateView(view) => view.or_replace,
+        DdlRequest::CreateFunction { or_replace, .. } => *or_replace,
+        DdlRequest::Comment(CommentRequest { on, .. }) => commented_relation(on).is_some(),
+        other => of_renaming(other).is_some(),
+    }
+}
+
+impl<E: Engine> Conversation<E> {
+    /// What takes back a change that is about to be made; `None` where nothing does.
+    pub(crate) async fn inverse_of(&self, request: &DdlRequest) -> SqlResult<Option<BeforeChange>> {
+        Ok(match request {
+            DdlRequest::CreateView(new) => {
+                let name = ObjectName { schema: new.schema.clone(), name: new.name.clone() };
+                match self.oid_of(Kind::Relation, &name).await? {
+                    None => Some(BeforeChange::New(Kind::Relation, name)),
+                    Some(oid) => self.engine.definition(TableId(oid)).and_then(|old| {
+                        let request = replacement(&old, new)?;
+                        Some(BeforeChange::Inverse(
+                            Inverse { kind: Kind::Relation, name, request }.into(),
+                        ))
+                    }),
+                }
+            }
+            DdlRequest::CreateFunction { def, .. } => {
+                let name = ObjectName { schema: def.schema.clone(), name: def.name.clone() };
+                let is_new = self.oid_of(Kind::Function, &name).await?.is_none();
+                is_new.then_some(BeforeChange::New(Kind::Function, name))
+            }
+            DdlRequest::Comment(comment) => {
+                self.old_comment(&comment.on).await?.map(|old| BeforeChange::Inverse(old.into()))
+            }
+            other => of_renaming(other).map(|inverse| BeforeChange::Inverse(inverse.into())),
+        })
+    }
+
+    async fn old_comment(&self, on: &Commented) -> SqlResult<Option<Inverse>> {
+        let Some(name) = commented_relation(on) else { return Ok(None) };
+        let Some(oid) = self.oid_of(Kind::Relation, name).await? else { return Ok(None) };
+        let text = match on {
+            Commented::Column { column, .. } => {
+                let Some(table) = self.engine.definition(TableId(oid)) else { return Ok(None) };
+                table.column(column).and_then(|at| table.columns[usize::from(at)].comment.clone())
+            }
+            _ => {
+                let query = format!("SELECT pg_catalog.obj_description({oid}::oid, 'pg_class')");
+                self.ask_apart(&query).await?
+            }
+        };
+        let request = DdlRequest::Comment(CommentRequest { on: on.clone(), text });
+        Ok(Some(Inverse { kind: Kind::Relation, name: name.clone(), request }))
+    }
+}
+
+/// The relation that a comment is on, or on a column of.
+fn commented_relation(on: &Commented) -> Option<&ObjectName> {
+    match on {
+        Commented::Object { kind: ObjectKind::Schema | ObjectKind::Type, .. } => None,
+        Commented::Object { name, .. } | Commented::Column { table: name, .. } => Some(name),
+        Commented::Constraint { .. } | Commented::Oid { .. } => None,
+    }
+}
+
+/// The request that gives a view its old query; `None` where the new one has more columns, which cannot go.
+fn replacement(old: &TableRef, new: &CreateViewRequest) -> Option<DdlRequest> {
+    let columns: Vec<_> = old.columns.iter().filter(|column| !column.hidden).cloned().collect();
+    let view = old.view().filter(|_| columns.len() == new.columns.len())?.clone();
+    Some(DdlRequest::CreateView(CreateViewRequest { columns, view, ..new.clone() }))
+}
+
+/// The same renaming the other way round.
+fn of_renaming(request: &DdlRequest) -> Option<Inverse> {
+    match request {
+        DdlRequest::AlterType { name: old, alteration } => {
+            let mut name = old.clone();
+            let alteration = match alteration.clone() {
+                TypeAlteration::RenameTo(to) => {
+                    TypeAlteration::RenameTo(std::mem::replace(&mut name.name, to))
+                }
+                TypeAlteration::SetSchema(to) => {
+                    TypeAlteration::SetSchema(std::mem::replace(&mut name.schema, to))
+                }
+                TypeAlteration::RenameValue { from, to } => {
+                    TypeAlteration::RenameValue { from: to, to: from }
+                }
+                TypeAlteration::AddValue { .. }
+                | TypeAlteration::OwnerTo(_)
+                | TypeAlteration::Domain(_) => return None,
+            };
+            let request = DdlRequest::AlterType { name: name.clone(), alteration };
+            Some(Inverse { kind: Kind::Type, name, request })
+        }
+        DdlRequest::AlterNamespace { name: old, alteration: NamespaceAlteration::RenameTo(to) } => {
+            let alteration = NamespaceAlteration::RenameTo(old.clone());
+            let request = DdlRequest::AlterNamespace { name: to.clone(), alteration };
+            let name = ObjectName { schema: String::new(), name: to.clone() };
+            Some(Inverse { kind: Kind::Schema, name, request })
+        }
+        _ => None,
+    }
+}

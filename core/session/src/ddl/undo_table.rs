@@ -1,0 +1,211 @@
+//! How a change of the schema is taken back: by another one.
+//!
+//! | change | taken back by |
+//! |---|---|
+//! | `RENAME`, `SET SCHEMA`, `SET NOT NULL`, `SET DEFAULT`, … | the same the other way round |
+//! | `ADD COLUMN`, `ADD CONSTRAINT`, `CREATE INDEX` | a `DROP` |
+//! | `DROP CONSTRAINT`, `DROP INDEX` | the definition that the catalog had |
+//! | `ALTER COLUMN … TYPE`, where no value is lost | the old type |
+//! | `DROP COLUMN` | the column, which was only set aside, then its default, constraints and indexes |
+//! | whatever is not here | nothing |
+
+use basalt_catalog::ddl::{
+    AlterTableRequest, ConstraintRequest, DdlRequest, DropRequest, NewType, ObjectName,
+    TableAlteration, can_set_aside, parts_of_column,
+};
+use basalt_expr::Expr;
+use basalt_types::object_kind::ObjectKind;
+use basalt_types::schema::{ColumnDef, TableDef};
+use basalt_types::typmod::format_type;
+use basalt_types::{SqlType, quote_identifier, quote_literal};
+
+/// One step of taking a change back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Reversal {
+    Statement(String),
+    /// A query for the statement, to be asked before the change.
+    Asked(String),
+    /// Drop the constraints and indexes that the table did not have.
+    DropNewParts,
+}
+
+/// The steps that take a change back, in order. `None`: nothing can.
+pub(crate) fn of(request: &DdlRequest, table: Option<&TableDef>) -> Option<Vec<Reversal>> {
+    match request {
+        DdlRequest::AlterTable(request) => {
+            let table = table?;
+            let changes = request.alterations.iter().rev();
+            let steps = changes.map(|change| of_alteration(request, change, table));
+            Some(steps.collect::<Option<Vec<_>>>()?.concat())
+        }
+        DdlRequest::CreateIndex(_) => Some(vec![Reversal::DropNewParts]),
+        DdlRequest::RenameIndex { schema, name, to } => {
+            let renamed = qualified(schema, to);
+            let back = format!("ALTER INDEX {renamed} RENAME TO {}", quote_identifier(name));
+            Some(vec![Reversal::Statement(back)])
+        }
+        DdlRequest::Drop(DropRequest { kind: ObjectKind::Index, names, .. }) => {
+            let definition = |ObjectName { schema, name }: &ObjectName| index_of(schema, name);
+            Some(names.iter().map(definition).collect())
+        }
+        _ => None,
+    }
+}
+
+fn of_alteration(
+    request: &AlterTableRequest,
+    change: &TableAlteration,
+    table: &TableDef,
+) -> Option<Vec<Reversal>> {
+    let AlterTableRequest { schema, name, .. } = request;
+    let alter = |action: String| {
+        Reversal::Statement(format!("ALTER TABLE {} {action}", qualified(schema, name)))
+    };
+    let known = |name: &String| table.columns.iter().find(|column| column.name == *name);
+    Some(match change {
+        TableAlteration::RenameTo(to) => {
+            let (renamed, name) = (qualified(schema, to), quote_identifier(name));
+            vec![Reversal::Statement(format!("ALTER TABLE {renamed} RENAME TO {name}"))]
+        }
+        TableAlteration::SetSchema(to) => {
+            let (moved, schema) = (qualified(to, name), quote_identifier(schema));
+            vec![Reversal::Statement(format!("ALTER TABLE {moved} SET SCHEMA {schema}"))]
+        }
+        TableAlteration::RenameColumn { from, to } => {
+            vec![alter(format!("RENAME {} TO {}", quote_identifier(to), quote_identifier(from)))]
+        }
+        TableAlteration::RenameConstraint { from, to } => {
+            let (from, to) = (quote_identifier(from), quote_identifier(to));
+            vec![alter(format!("RENAME CONSTRAINT {to} TO {from}"))]
+        }
+        TableAlteration::AddColumn(added) if known(&added.column.name).is_none() => {
+            vec![alter(format!("DROP COLUMN {} CASCADE", quote_identifier(&added.column.name)))]
+        }
+        TableAlteration::SetDefault { column, .. } => {
+            // One that this statement adds goes anyway.
+            known(column).map_or(Vec::new(), |column| vec![alter(default_of(column))])
+        }
+        TableAlteration::SetNotNull { column } => {
+            let was_nullable = known(column).is_some_and(|column| column.nullable);
+            let back = || alter(format!("ALTER {} DROP NOT NULL", quote_identifier(column)));
+            was_nullable.then(back).into_iter().collect()
+        }
+        TableAlteration::DropNotNull { column } => {
+            let had_none = known(column).is_some_and(|column| !column.nullable);
+            let back = || alter(format!("ALTER {} SET NOT NULL", quote_identifier(column)));
+            had_none.then(back).into_iter().collect()
+        }
+        TableAlteration::SetType(new) => {
+            let old = known(&new.column)?;
+            if !converts_back(table, old, new) {
+                return None;
+            }
+            let (name, ty) = (quote_identifier(&old.name), format_type(old.ty, old.typmod));
+            // An explicit cast would cut longer texts that were committed meanwhile; an assignment refuses them.
+            let has_length = matches!(old.ty, SqlType::Varchar | SqlType::Bpchar);
+            let using = if has_length { String::new() } else { format!(" USING {name}::{ty}") };
+            vec![alter(format!("ALTER {name} TYPE {ty}{using}")), alter(default_of(old))]
+        }
+        TableAlteration::AddIdentity { column, .. } => {
+            vec![alter(format!("ALTER {} DROP IDENTITY", quote_identifier(column)))]
+        }
+        TableAlteration::AddConstraint(ConstraintRequest::UsingIndex {
+            name,
+            index,
+            is_primary: false,
+            ..
+        }) => {
+            let drop = alter(format!("DROP CONSTRAINT {}", quote_identifier(name)));
+            vec![drop, index_of(schema, index)]
+        }
+        TableAlteration::AddConstraint(ConstraintRequest::UsingIndex { .. }) => return None,
+        TableAlteration::AddConstraint(_) => vec![Reversal::DropNewParts],
+        TableAlteration::DropConstraint { name: constraint, .. }
+            if table.constraints.referenced_by.is_empty() || !is_key(table, constraint) =>
+        {
+            vec![constraint_of(table, constraint)]
+        }
+        TableAlteration::DropColumn { column, .. } => {
+            let at = table.column(column).filter(|at| can_set_aside(table, *at))?;
+            if request.views.iter().any(|view| view.reads.contains(column)) {
+                return None;
+            }
+            let old = &table.columns[usize::from(at)];
+            let not_null = format!("ALTER {} SET NOT NULL", quote_identifier(column));
+            let (constraints, indexes) = parts_of_column(table, at);
+            let mut steps = Vec::new();
+            steps.extend(old.default.is_some().then(|| alter(default_of(old))));
+            steps.extend((!old.nullable).then(|| alter(not_null)));
+            steps.extend(indexes.into_iter().map(|index| index_of(schema, index)));
+            steps.extend(constraints.into_iter().map(|name| constraint_of(table, name)));
+            steps
+        }
+        TableAlteration::ValidateConstraint(_) => Vec::new(),
+        TableAlteration::SetPopulated(_) => {
+            // Only its change of the catalog is run: the rows come back with the transaction.
+            let data = if table.is_populated() { "DATA" } else { "NO DATA" };
+            let back = format!("REFRESH MATERIALIZED VIEW {} WITH {data}", qualified(schema, name));
+            vec![Reversal::Statement(back)]
+        }
+        _ => return None,
+    })
+}
+
+/// Whether a constraint is a primary key or unique, so that foreign keys may go with it.
+fn is_key(table: &TableDef, constraint: &str) -> bool {
+    table.primary_key_name == constraint
+        || table.indexes.iter().any(|index| index.name == constraint)
+}
+
+/// Makes an index again as it is now.
+fn index_of(schema: &str, name: &str) -> Reversal {
+    Reversal::Asked(format!(
+        "SELECT indexdef FROM pg_catalog.pg_indexes WHERE schemaname = {} AND indexname = {}",
+        quote_literal(schema),
+        quote_literal(name)
+    ))
+}
+
+/// Adds a constraint again as it is now.
+fn constraint_of(table: &TableDef, constraint: &str) -> Reversal {
+    Reversal::Asked(format!(
+        "SELECT 'ALTER TABLE ' || {} || ' ADD CONSTRAINT ' || quote_ident(conname) || ' ' \
+         || pg_get_constraintdef(oid) FROM pg_catalog.pg_constraint \
+         WHERE conrelid = {} AND conname = {}",
+        quote_literal(&qualified(&table.schema, &table.name)),
+        table.id,
+        quote_literal(constraint)
+    ))
+}
+
+fn default_of(column: &ColumnDef) -> String {
+    let name = quote_identifier(&column.name);
+    match &column.default {
+        Some(default) => format!("ALTER {name} SET DEFAULT {default}"),
+        None => format!("ALTER {name} DROP DEFAULT"),
+    }
+}
+
+/// Whether the values of a column can be converted back from its new type.
+fn converts_back(table: &TableDef, old: &ColumnDef, new: &NewType) -> bool {
+    if old.domain.is_some() || old.identity.is_some() {
+        return false;
+    }
+    let Some(value) = &new.value else { return true };
+    let Ok(value) = Expr::from_bytes(value.clone()) else { return false };
+    let Expr::Cast { input, .. } = value else { return false };
+    let Expr::Column { index, .. } = *input else { return false };
+    let is_itself = table.columns.get(index).is_some_and(|column| column.name == old.name);
+    let is_whole = |ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
+    let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar);
+    // What does not fit is refused, not cut.
+    is_itself
+        && (is_whole(old.ty) && (is_whole(new.ty) || new.ty == SqlType::Numeric && new.typmod < 0)
+            || is_text(new.ty) && new.typmod < 0
+            || old.ty == SqlType::Date && new.ty == SqlType::Timestamp)
+}
+
+/// A name with its schema, as SQL writes it.
+pub(crate) fn qualified(schema: &str, name: &str) -> String {
+    format!("{}.{}", quote_identifier(schema), quote_identifier(name))
+}

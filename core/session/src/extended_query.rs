@@ -1,0 +1,379 @@
+//! The extended protocol: statements are parsed, bound and executed by messages of their own.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_exec::Memory;
+use basalt_pgwire::backend::{self, Field};
+use basalt_pgwire::frontend::{Oids, Parameters, utf8};
+use basalt_pgwire::{Bind, Encoding, Format, Formats, Target};
+use basalt_plan::{Plan, Prepared};
+use basalt_types::{Datum, SqlType, TextContext, binary_format, text_format};
+
+use super::client_stream::ClientStream;
+use super::engine::Engine;
+use super::execution::{self, Rows, complete};
+use super::planning::Patience;
+use super::rows::{ResultFormats, may_have_text};
+use super::text;
+use crate::message_loop::{Conversation, execution};
+use crate::portal::{Portal, PortalState};
+use crate::utility;
+
+impl<E: Engine> Conversation<E> {
+    pub(super) async fn parse(&mut self, name: &str, sql: &str, types: Oids<'_>) -> SqlResult<()> {
+        self.client.shared.status.begin(sql, self.engine.wall());
+        self.take_turn(sql.len()).await?;
+        let types: Vec<SqlType> = types.iter().map(parameter_type).collect::<SqlResult<_>>()?;
+        if name.is_empty() {
+            self.statements.remove("");
+        }
+        let prepared = match text::only_statement(sql)? {
+            None => None,
+            Some(range) => {
+                self.check_text(&sql[range.clone()])?;
+                let prepared = self.plan_of_client(&sql[range.clone()], &types).await;
+                Some(prepared.map_err(|e| basalt_parser::moved(e, sql, range.start))?)
+            }
+        };
+        if !name.is_empty() {
+            self.certainty().await?;
+            self.engine.admit_prepared()?;
+        }
+        let limit = self.client.sessions.limits.statements;
+        self.statements.insert(name, prepared, limit, self.engine.wall())?;
+        self.client.announce();
+        backend::parse_complete(&mut self.client.out.bytes);
+        Ok(())
+    }
+
+    pub(super) async fn bind(&mut self, bind: &Bind<'_>) -> SqlResult<()> {
+        let prepared = self.current_plan(bind.statement).await?;
+        let types = prepared.as_ref().map_or(&[][..], |p| &p.params);
+        let columns = prepared.as_ref().and_then(|p| p.columns.as_ref()).map_or(0, Vec::len);
+        check_counts(bind, types.len(), columns)?;
+        let limit = self.client.sessions.limits.portals;
+        let now = self.text_context().now();
+        let portal = self.portals.make(bind.portal, limit, self.engine.wall())?;
+        let parameters = (bind.parameters, bind.parameter_formats);
+        let context = TextContext::new(&self.context.values.style, now);
+        let context = (context, self.client.encoding);
+        let filled = fill_parameters(&mut portal.params, parameters, types, &context);
+        if let Err(error) = filled {
+            self.portals.remove(bind.portal);
+            return Err(error);
+        }
+        portal.formats.assign(bind.result_formats);
+        portal.prepared = prepared;
+        self.client.announce();
+        backend::bind_complete(&mut self.client.out.bytes);
+        Ok(())
+    }
+
+    pub(super) async fn describe(&mut self, target: Target<'_>) -> SqlResult<()> {
+        match target {
+            Target::Statement(name) => {
+                let prepared = self.current_plan(name).await?;
+                let types = prepared.as_ref().map_or(&[][..], |p| &p.params);
+                let oids = types.iter().map(|ty| ty.info().oid);
+                self.client.announce();
+                backend::parameter_description(&mut self.client.out.bytes, oids)?;
+                self.describe_rows(prepared.as_ref(), &ResultFormats::default())
+            }
+            Target::Portal(name) if self.cursors.contains(name) => {
+                let (prepared, format) = self.cursors.query(name)?;
+                self.describe_rows(Some(&prepared), &ResultFormats::all(format))
+            }
+            Target::Portal(name) => {
+                let portal = self.portals.get_mut(name)?;
+                let (prepared, formats) = (portal.prepared.clone(), portal.formats.clone());
+                self.describe_rows(prepared.as_ref(), &formats)
+            }
+        }
+    }
+
+    fn describe_rows(
+        &mut self,
+        prepared: Option<&Arc<Prepared>>,
+        formats: &ResultFormats,
+    ) -> SqlResult<()> {
+        match prepared {
+            Some(prepared) if prepared.columns.is_some() => self.row_description(prepared, formats),
+            _ => {
+                self.client.announce();
+                backend::no_data(&mut self.client.out.bytes);
+                Ok(())
+            }
+        }
+    }
+
+    pub(super) fn row_description(
+        &mut self,
+        prepared: &Prepared,
+        formats: &ResultFormats,
+    ) -> SqlResult<()> {
+        self.client.announce();
+        let columns = prepared.columns.as_deref().unwrap_or(&[]);
+        let fields = columns.iter().enumerate().map(|(k, column)| {
+            let (table, attnum) = column.origin.map_or((0, 0), |(table, n)| (table.0, n));
+            let info = column.ty.info();
+            Field {
+                name: &column.name,
+                table_oid: table,
+                attnum,
+                type_oid: info.oid,
+                type_len: info.len,
+                typmod: column.typmod,
+                format: formats.of(k),
+            }
+        });
+        self.client.message(|out| backend::row_description(out, fields))
+    }
+
+    pub(super) async fn execute(&mut self, name: &str, max_rows: u32) -> SqlResult<()> {
+        self.take_turn(0).await?;
+        let portal = self.portals.get_mut(name)?;
+        let Some(prepared) = &portal.prepared else {
+            backend::empty_query_response(&mut self.client.out.bytes);
+            self.client.end_reply();
+            return Ok(());
+        };
+        self.client.shared.status.begin(&prepared.text, self.engine.wall());
+        match &mut portal.state {
+            PortalState::Finished if prepared.columns.is_some() => {
+                let tag = utility::nothing_more(&prepared.plan);
+                complete(&mut self.client, tag);
+                Ok(())
+            }
+            PortalState::Finished => {
+                let message = format!("portal \"{name}\" cannot be run");
+                Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message))
+            }
+            PortalState::Suspended { .. } => {
+                send_rows(&mut self.client, portal, max_rows);
+                Ok(())
+            }
+            PortalState::Fresh => self.run_portal(name, max_rows).await,
+        }
+    }
+
+    async fn run_portal(&mut self, name: &str, max_rows: u32) -> SqlResult<()> {
+        let portal = self.portals.get_mut(name)?;
+        let Some(prepared) = portal.prepared.clone() else { return Ok(()) };
+        // Whatever comes of it, it runs once.
+        portal.state = PortalState::Finished;
+        let is_last = self.client.sync_follows().await;
+        self.join(&prepared, is_last).await?;
+        if let Plan::Session(stmt) = &prepared.plan {
+            let portal = self.portals.get_mut(name)?;
+            let (formats, params) = (portal.formats.clone(), portal.params.clone());
+            self.check_block(&prepared)?;
+            let tag = self.session_statement(stmt, (&prepared, &params), &formats).await?;
+            complete(&mut self.client, tag);
+            return Ok(());
+        }
+        if let Plan::Copy(copy) = &prepared.plan {
+            let tag = self.copy(&prepared, copy).await?;
+            if is_last {
+                self.end_around().await?;
+            }
+            complete(&mut self.client, tag);
+            return Ok(());
+        }
+        let mut prepared = prepared;
+        let mut patience = Patience::default();
+        let timeout = self.settings.borrow().timeouts().statement;
+        loop {
+            prepared = self.current(&prepared).await?;
+            match self.run_plan(name, &prepared, max_rows).await {
+                Err(doubt) if patience.lasts(&doubt, self.engine.now(), timeout) => {
+                    self.renew_catalog(&doubt).await?;
+                }
+                done => return done,
+            }
+        }
+    }
+
+    async fn run_plan(
+        &mut self,
+        name: &str,
+        prepared: &Arc<Prepared>,
+        max_rows: u32,
+    ) -> SqlResult<()> {
+        self.check_may_run(prepared)?;
+        if let Some(truncated) = self.truncated_in_block(prepared) {
+            let tag = self.delete_all(truncated).await?;
+            complete(&mut self.client, tag);
+            return Ok(());
+        }
+        if max_rows == 0 || prepared.columns.is_none() {
+            let mut prepared = prepared.clone();
+            let noted = self.before_statement(&mut prepared).await?;
+            let Portal { params, formats, .. } = self.portals.get_mut(name)?;
+            let execution = execution(&self.context, &self.settings, &prepared, params, formats);
+            let ran = execution::run(&mut self.client, &*self.engine, execution, Rows::Reply).await;
+            let tag = self.after_statement(&prepared, noted, ran).await?;
+            complete(&mut self.client, tag);
+            return Ok(());
+        }
+        self.suspend_portal(name, prepared).await?;
+        send_rows(&mut self.client, self.portals.get_mut(name)?, max_rows);
+        Ok(())
+    }
+
+    /// Runs the query of a portal and keeps all of its rows there.
+    pub(super) async fn suspend_portal(
+        &mut self,
+        name: &str,
+        prepared: &Arc<Prepared>,
+    ) -> SqlResult<()> {
+        self.check_may_run(prepared)?;
+        let Portal { params, formats, state, .. } = self.portals.get_mut(name)?;
+        let mut rows = Vec::new();
+        let kept = Memory::new(usize::MAX, &self.client.sessions.results);
+        let to = Rows::Portal(&mut rows, &kept);
+        let execution = execution(&self.context, &self.settings, prepared, params, formats);
+        let tag = execution::run(&mut self.client, &*self.engine, execution, to).await?;
+        *state = PortalState::Suspended { rows, kept, sent: 0, tag };
+        self.say(None).await
+    }
+
+    /// Closing what does not exist is no error.
+    pub(super) fn close(&mut self, target: Target<'_>) {
+        match target {
+            Target::Statement(name) => self.statements.remove(name),
+            Target::Portal(name) => self.portals.remove(name),
+        };
+        self.client.announce();
+        backend::close_complete(&mut self.client.out.bytes);
+    }
+}
+
+/// Sends the next rows of a suspended portal: `max_rows` of them, or all for 0. As in PostgreSQL the
+/// portal stays suspended when exactly the last row was sent.
+fn send_rows(client: &mut ClientStream, portal: &mut Portal, max_rows: u32) {
+    let PortalState::Suspended { rows, kept, sent, tag } = &mut portal.state else { return };
+    let rest = &rows[*sent..];
+    let wanted = if max_rows == 0 { usize::MAX } else { max_rows as usize };
+    let (len, count) = backend::leading_messages(rest, wanted);
+    client.out.kept.take_over(kept, len);
+    client.out.bytes.extend_from_slice(&rest[..len]);
+    *sent += len;
+    if count == wanted {
+        forget_sent(rows, sent);
+        backend::portal_suspended(&mut client.out.bytes);
+        client.end_reply();
+        return;
+    }
+    let mut tag = *tag;
+    if tag.words == "SELECT" {
+        tag.rows = Some(count as u64);
+    }
+    portal.state = PortalState::Finished;
+    complete(client, tag);
+}
+
+/// Frees what was sent of a portal, now and then: it is counted no more, so it may be no more than what is left.
+pub(super) fn forget_sent(rows: &mut Vec<u8>, sent: &mut usize) {
+    if *sent >= rows.len() - *sent {
+        rows.drain(..*sent);
+        rows.shrink_to_fit();
+        *sent = 0;
+    }
+}
+
+/// The type that a client declares a parameter with. One of a user counts as unknown: the place of the parameter tells
+/// it.
+fn parameter_type(oid: u32) -> SqlResult<SqlType> {
+    if oid == 0 || oid >= TableId::FIRST_USER.0 {
+        return Ok(SqlType::Unknown);
+    }
+    SqlType::from_oid(oid).ok_or_else(|| {
+        SqlError::unsupported(format_args!("a parameter of the type with OID {oid}"))
+    })
+}
+
+/// `08P01` when a `Bind` does not fit its statement.
+fn check_counts(bind: &Bind<'_>, parameters: usize, columns: usize) -> SqlResult<()> {
+    let given = bind.parameters.count();
+    if given != parameters {
+        return Err(basalt_pgwire::protocol_violation(format!(
+            "bind message supplies {given} parameters, but prepared statement \"{}\" requires {parameters}",
+            bind.statement
+        )));
+    }
+    // Without columns the formats do not matter.
+    if columns > 0 && !bind.result_formats.fit(columns) {
+        return Err(basalt_pgwire::protocol_violation(format!(
+            "bind message has {} result formats but query has {columns} columns",
+            bind.result_formats.count()
+        )));
+    }
+    Ok(())
+}
+
+fn fill_parameters(
+    params: &mut Vec<Datum>,
+    (values, formats): (Parameters<'_>, Formats<'_>),
+    types: &[SqlType],
+    (context, encoding): &(TextContext<'_>, Encoding),
+) -> SqlResult<()> {
+    for (k, (value, ty)) in values.iter().zip(types).enumerate() {
+        params.push(match value {
+            None => Datum::Null,
+            Some(bytes) => match formats.of(k) {
+                Format::Text => {
+                    text_format::parse_in(*ty, -1, utf8(&encoding.decode(bytes)?)?, context)?
+                }
+                Format::Binary if may_have_text(*ty) => {
+                    binary_format::receive(*ty, &decode_binary(*ty, bytes, *encoding)?)?
+                }
+                Format::Binary => binary_format::receive(*ty, bytes)?,
+            },
+        });
+    }
+    Ok(())
+}
+
+/// A binary value in UTF-8.
+pub(super) fn decode_binary(
+    ty: SqlType,
+    bytes: &[u8],
+    encoding: Encoding,
+) -> SqlResult<Cow<'_, [u8]>> {
+    if !encoding.converts() {
+        return Ok(Cow::Borrowed(bytes));
+    }
+    if ty.element().is_none() {
+        return encoding.decode(bytes);
+    }
+    // ASCII is the same in both; lengths and oids are not text.
+    match binary_format::decode_sent(ty, bytes) {
+        Ok(value) if text_format::to_string(ty, &value).is_ascii() => Ok(Cow::Borrowed(bytes)),
+        _ => Err(SqlError::unsupported(format_args!(
+            "a binary array of text in {}",
+            encoding.name()
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_what_a_portal_has_sent_it_keeps_no_more_than_what_is_left() {
+        let mut rows: Vec<u8> = (0..100).collect();
+        let (mut sent, mut most) = (0, 0);
+        while sent < rows.len() {
+            let left = rows.len() - sent;
+            assert_eq!(usize::from(rows[sent]), 100 - left, "the rest is as it was");
+            sent += 1;
+            forget_sent(&mut rows, &mut sent);
+            most = most.max(rows.capacity() - (rows.len() - sent));
+            assert!(rows.capacity() <= 2 * left, "{} for {left}", rows.capacity());
+        }
+        assert_eq!(most, 49, "it is not moved at every step");
+    }
+}

@@ -1,0 +1,200 @@
+//! SQL functions that look at the session's settings.
+//!
+//! [`SessionFunctions`] answers these and passes every other function on to the catalog.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::roles::{PUBLIC_NAME, role_denied};
+use basalt_expr::CatalogFunctions;
+use basalt_expr::function::{Function, named};
+use basalt_parser::SetScope;
+use basalt_types::Datum;
+
+use super::engine::SessionContext;
+use super::settings::NO_ROLE;
+use crate::listen_notify;
+
+/// The functions of a session over those of the catalog.
+#[derive(Clone, Copy)]
+pub struct SessionFunctions<'a> {
+    pub context: &'a SessionContext,
+    /// `None`: functions of the catalog are refused.
+    pub catalog: Option<&'a dyn CatalogFunctions>,
+}
+
+impl CatalogFunctions for SessionFunctions<'_> {
+    fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+        match (call(self, function.name, args), self.catalog) {
+            (Some(answer), _) => answer,
+            (None, Some(catalog)) => catalog.call(function, args),
+            (None, None) => Err(SqlError::unsupported(format_args!("{}()", function.name))),
+        }
+    }
+}
+
+impl SessionFunctions<'_> {
+    /// Whether `role` is a role that the user may take; `false` for `none`, and where there is no catalog to ask.
+    ///
+    /// # Errors
+    /// As those of `SET ROLE`.
+    fn has_role(&self, role: &str) -> SqlResult<bool> {
+        let (Some(catalog), Some(has_role)) = (self.catalog, named("pg_has_role").next()) else {
+            return Ok(false);
+        };
+        if role == NO_ROLE {
+            return Ok(false);
+        }
+        if role == PUBLIC_NAME {
+            let message = format!("role \"{role}\" does not exist");
+            return Err(SqlError::new(SqlState::InvalidParameterValue, message));
+        }
+        let user = Datum::Text(self.context.values.session_user.clone());
+        match catalog.call(has_role, &[user, Datum::text(role), Datum::text("MEMBER")]) {
+            Ok(Datum::Bool(true)) => Ok(true),
+            Err(error) if error.state == SqlState::UndefinedObject => {
+                Err(SqlError::new(SqlState::InvalidParameterValue, error.message))
+            }
+            Err(error) => Err(error),
+            Ok(_) => Err(role_denied(role)),
+        }
+    }
+}
+
+/// The value of `name(args)`, or `None` if the function is not about the session. Arguments are of
+/// the types in the function table; those of strict functions are not NULL.
+fn call(of: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
+    let context = of.context;
+    match (name, args) {
+        ("current_setting", [Datum::Text(setting)]) => {
+            Some(current_setting(context, setting, false))
+        }
+        ("current_setting", [Datum::Text(setting), Datum::Bool(missing_ok)]) => {
+            Some(current_setting(context, setting, *missing_ok))
+        }
+        ("pg_client_encoding", []) => Some(current_setting(context, "client_encoding", false)),
+        ("set_config", [setting, value, local]) => Some(set_config(of, setting, value, local)),
+        ("pg_notify", [channel, payload]) => Some(notify(context, channel, payload)),
+        ("pg_listening_channels", []) => {
+            let names = context.channels.names().into_iter();
+            Some(Ok(Datum::Array(names.map(Datum::text).collect())))
+        }
+        _ => None,
+    }
+}
+
+/// `pg_notify(channel, payload)`; NULL is taken for an empty text.
+fn notify(context: &SessionContext, channel: &Datum, payload: &Datum) -> SqlResult<Datum> {
+    if context.is_elsewhere {
+        let what = "pg_notify() in a statement that runs on another instance";
+        return Err(SqlError::unsupported(what).with_hint("Use NOTIFY, or SELECT it alone."));
+    }
+    let text = |datum: &Datum| match datum {
+        Datum::Text(text) => text.to_string(),
+        _ => String::new(),
+    };
+    let said = listen_notify::notify(&text(channel), &text(payload))?;
+    context.channels.said.borrow_mut().add(said)?;
+    Ok(Datum::text(""))
+}
+
+fn current_setting(context: &SessionContext, name: &str, missing_ok: bool) -> SqlResult<Datum> {
+    let settings = context.settings.borrow();
+    match settings.show(name) {
+        Ok((_, value)) => Ok(Datum::text(&*value)),
+        Err(error) if missing_ok && error.state == SqlState::UndefinedObject => Ok(Datum::Null),
+        Err(error) => Err(error),
+    }
+}
+
+/// `set_config(name, value, is_local)`. Where the transaction ends with the statement, so would a local change: it
+/// is checked and then given up.
+fn set_config(
+    of: &SessionFunctions<'_>,
+    name: &Datum,
+    value: &Datum,
+    local: &Datum,
+) -> SqlResult<Datum> {
+    let context = of.context;
+    let Datum::Text(name) = name else {
+        let message = "SET requires parameter name";
+        return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
+    };
+    let (scope, is_kept) = match local {
+        Datum::Bool(true) => (SetScope::Local, context.transaction.is_some()),
+        _ => (SetScope::Session, true),
+    };
+    let mut settings = context.settings.borrow_mut();
+    let mut trial = settings.clone();
+    match value {
+        Datum::Text(value) => {
+            if name.eq_ignore_ascii_case("role") && of.has_role(value)? {
+                trial.allow_role(value);
+            }
+            trial.set_text(scope, name, value)?;
+        }
+        _ => trial.reset(scope, name)?,
+    }
+    let shown = Datum::text(&*trial.show(name)?.1);
+    if is_kept {
+        if context.is_elsewhere {
+            let what = "set_config() in a statement that runs on another instance";
+            return Err(SqlError::unsupported(what).with_hint("Use SET, or SELECT it alone."));
+        }
+        *settings = trial;
+    }
+    Ok(shown)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+    use std::rc::Rc;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::settings::{Fixed, Settings};
+    use basalt_base::UserId;
+    use basalt_expr::SessionValues;
+
+    fn context() -> SessionContext {
+        let settings = Settings::new(&Fixed { user: "bob", superuser: false });
+        let values = SessionValues {
+            current_user: "bob".into(),
+            session_user: "bob".into(),
+            database: "basalt".into(),
+            version: "".into(),
+            backend_pid: 1,
+            style: Default::default(),
+        };
+        SessionContext {
+            user: UserId(1),
+            superuser: false,
+            values,
+            search_path: Arc::new(["bob".into(), "public".into()]),
+            settings: Rc::new(RefCell::new(settings)),
+            objects: Rc::default(),
+            channels: Rc::default(),
+            sequences: Rc::default(),
+            is_elsewhere: false,
+            transaction: None,
+        }
+    }
+
+    #[test]
+    fn settings_are_read_and_changed() {
+        let context = context();
+        let of = SessionFunctions { context: &context, catalog: None };
+        let text = |s: &str| Datum::text(s);
+        let one = |name: &str, args: &[Datum]| call(&of, name, args).unwrap();
+        assert_eq!(one("current_setting", &[text("work_mem")]), Ok(text("4MB")));
+        assert!(one("current_setting", &[text("nothing")]).is_err());
+        let missing_ok = [text("nothing"), Datum::Bool(true)];
+        assert_eq!(one("current_setting", &missing_ok), Ok(Datum::Null));
+        let local = [text("work_mem"), text("1MB"), Datum::Bool(true)];
+        assert_eq!(one("set_config", &local), Ok(text("1MB")));
+        assert_eq!(one("current_setting", &[text("work_mem")]), Ok(text("4MB")));
+        let lasting = [text("search_path"), text("a, \"B\""), Datum::Bool(false)];
+        assert_eq!(one("set_config", &lasting), Ok(text("a, \"B\"")));
+        assert_eq!(context.settings.borrow().search_path(), ["a", "B"]);
+        assert!(call(&of, "pg_get_indexdef", &[]).is_none());
+    }
+}

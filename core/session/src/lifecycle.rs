@@ -1,0 +1,129 @@
+//! The life of a session, as one straight line: log in, then serve messages until the end.
+
+use std::rc::Rc;
+
+use basalt_base::{SqlError, SqlState};
+use basalt_pgwire::{Item, Startup, scram};
+use basalt_runtime::ConnKind;
+
+use super::client_stream::ClientStream;
+use super::engine::{Credentials, Engine, LocksEnd, Reason};
+use super::handle::Handle;
+use super::pid;
+use super::sessions::Sessions;
+use crate::message_loop::Conversation;
+
+/// The superuser; whoever reaches the admin socket is logged in as this.
+pub const SUPERUSER: &str = "admin";
+
+/// A client that may come in.
+pub(super) struct LoggedIn {
+    pub user: String,
+    pub startup: Startup,
+    pub credentials: Credentials,
+}
+
+pub(super) async fn run<E: Engine>(
+    sessions: Rc<Sessions>,
+    engine: Rc<E>,
+    handle: Handle,
+    kind: ConnKind,
+) {
+    watch_login(&sessions, &*engine, &handle);
+    let mut client = ClientStream::new(sessions.clone(), handle.shared.clone());
+    let Some(login) = log_in(&mut client, &*engine, kind).await else {
+        client.flush();
+        handle.shared.finish();
+        return;
+    };
+    handle.shared.logged_in();
+    let key = sessions.register(&handle, if login.startup.minor >= 2 { 32 } else { 4 });
+    let mut conversation = Conversation::new(client, engine, login, &key);
+    if conversation.greet(&key) {
+        // On the heap, as a client that has not logged in needs no room for what statements wait for.
+        Box::pin(conversation.serve()).await;
+        conversation.roll_back();
+    }
+    conversation.flush();
+    // An instance that stops waits for connections that are open.
+    conversation.undo_changes().await;
+    sessions.unregister(key.pid);
+    handle.shared.finish();
+    conversation.engine.end_locks(key.pid.cast_signed(), LocksEnd::Session).await;
+    if handle.shared.ending() != Some(Reason::Shutdown) {
+        conversation.close_temporary().await;
+    }
+}
+
+/// Ends the session if the client has not logged in when its time is up: connections are few.
+fn watch_login<E: Engine>(sessions: &Sessions, engine: &E, handle: &Handle) {
+    let timer = engine.timer(engine.now() + sessions.limits.login);
+    let shared = Rc::downgrade(&handle.shared);
+    sessions.spawner.spawn(async move {
+        timer.await;
+        if let Some(shared) = shared.upgrade() {
+            shared.login_is_late();
+        }
+    });
+}
+
+/// Startup and password. `None`: the connection is over, and the client was told why.
+async fn log_in<E: Engine>(
+    client: &mut ClientStream,
+    engine: &E,
+    kind: ConnKind,
+) -> Option<LoggedIn> {
+    let startup = match client.next(engine).await? {
+        Item::Startup(startup) => startup,
+        Item::Cancel(key) => {
+            if pid::is_of(key.pid, client.sessions.instance) {
+                client.sessions.cancel(&key);
+            } else {
+                // The client takes the end of this connection for the end of its request.
+                engine.cancel_elsewhere(key).await;
+            }
+            return None;
+        }
+        other => unreachable_item(client, &other)?,
+    };
+    let user = match kind {
+        ConnKind::Admin => SUPERUSER.to_owned(),
+        ConnKind::Postgres => startup.user.clone(),
+    };
+    let found = engine.login(&user);
+    let item = match kind {
+        ConnKind::Admin => client.connection.trust(&mut client.out.bytes),
+        ConnKind::Postgres => {
+            challenge(client, engine, &user, found.as_ref());
+            client.next(engine).await?
+        }
+    };
+    match (item, found) {
+        (Item::Authenticated, Some(credentials)) => Some(LoggedIn { user, startup, credentials }),
+        (Item::Authenticated, None) => {
+            let message = format!("role \"{user}\" does not exist");
+            let state = SqlState::InvalidAuthorizationSpecification;
+            client.fatal(&SqlError::new(state, message));
+            None
+        }
+        (other, _) => unreachable_item(client, &other),
+    }
+}
+
+fn challenge<E: Engine>(
+    client: &mut ClientStream,
+    engine: &E,
+    user: &str,
+    found: Option<&Credentials>,
+) {
+    let verifier = found.and_then(|c| c.verifier.clone());
+    let rng = &mut client.sessions.rng.borrow_mut();
+    let server = scram::Server::new(user, verifier, &engine.salt_secret(), rng);
+    client.connection.challenge(server, &mut client.out.bytes);
+}
+
+/// The connection gave an item that cannot come now: a bug of ours, told as such.
+fn unreachable_item<T>(client: &mut ClientStream, item: &Item) -> Option<T> {
+    client.fatal(&SqlError::internal(format!("unexpected item during login: {item:?}")));
+    None
+}

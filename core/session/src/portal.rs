@@ -1,0 +1,216 @@
+//! Prepared statements and portals of a session, by name.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_exec::Memory;
+use basalt_plan::Prepared;
+use basalt_sysviews::virtual_table::{CursorRow, PreparedRow};
+use basalt_types::Datum;
+
+use super::engine::Tag;
+use super::rows::ResultFormats;
+
+/// A prepared statement; `None`: an empty one.
+type Statement = Option<Arc<Prepared>>;
+
+/// The prepared statements of a session.
+#[derive(Debug, Default)]
+pub(super) struct Statements {
+    unnamed: Option<Statement>,
+    named: BTreeMap<String, Named>,
+}
+
+#[derive(Debug)]
+struct Named {
+    statement: Statement,
+    /// Microseconds since 2000.
+    prepared_at: i64,
+}
+
+impl Statements {
+    /// Adds a statement at the time `now`, microseconds since 2000. Only the unnamed one may be replaced.
+    pub fn insert(
+        &mut self,
+        name: &str,
+        statement: Statement,
+        limit: usize,
+        now: i64,
+    ) -> SqlResult<()> {
+        if name.is_empty() {
+            self.unnamed = Some(statement);
+            return Ok(());
+        }
+        if self.named.contains_key(name) {
+            let message = format!("prepared statement \"{name}\" already exists");
+            return Err(SqlError::new(SqlState::DuplicatePreparedStatement, message));
+        }
+        if self.named.len() >= limit {
+            return Err(too_many("prepared statements", limit));
+        }
+        self.named.insert(name.to_owned(), Named { statement, prepared_at: now });
+        Ok(())
+    }
+
+    pub fn get(&self, name: &str) -> SqlResult<&Statement> {
+        let found = if name.is_empty() {
+            self.unnamed.as_ref()
+        } else {
+            self.named.get(name).map(|named| &named.statement)
+        };
+        found.ok_or_else(|| no_statement(name))
+    }
+
+    pub fn get_mut(&mut self, name: &str) -> SqlResult<&mut Statement> {
+        let found = if name.is_empty() {
+            self.unnamed.as_mut()
+        } else {
+            self.named.get_mut(name).map(|named| &mut named.statement)
+        };
+        found.ok_or_else(|| no_statement(name))
+    }
+
+    /// As `pg_prepared_statements` shows them.
+    pub fn rows(&self) -> Vec<PreparedRow> {
+        let row = |(name, of): (&String, &Named)| PreparedRow {
+            name: name.clone(),
+            text: of.statement.as_ref().map_or_else(|| "".into(), |s| s.text.clone()),
+            prepared_at: of.prepared_at,
+            parameters: of.statement.as_ref().map_or_else(Vec::new, |s| s.params.clone()),
+        };
+        self.named.iter().map(row).collect()
+    }
+
+    /// Whether there was such a statement.
+    pub fn remove(&mut self, name: &str) -> bool {
+        if name.is_empty() {
+            self.unnamed.take().is_some()
+        } else {
+            self.named.remove(name).is_some()
+        }
+    }
+
+    pub fn clear(&mut self) {
+        *self = Statements::default();
+    }
+}
+
+/// `26000`.
+pub(super) fn no_statement(name: &str) -> SqlError {
+    let message = if name.is_empty() {
+        "unnamed prepared statement does not exist".to_owned()
+    } else {
+        format!("prepared statement \"{name}\" does not exist")
+    };
+    SqlError::new(SqlState::InvalidSqlStatementName, message)
+}
+
+pub(super) fn too_many(what: &str, limit: usize) -> SqlError {
+    let message = format!("a session may have at most {limit} {what}");
+    SqlError::new(SqlState::ConfigurationLimitExceeded, message)
+        .with_hint("Close those that are not needed any more.")
+}
+
+/// A statement with its parameters, about to run or part-way through its rows.
+#[derive(Debug, Default)]
+pub(super) struct Portal {
+    /// `None` for an empty statement.
+    pub prepared: Option<Arc<Prepared>>,
+    pub params: Vec<Datum>,
+    pub formats: ResultFormats,
+    pub state: PortalState,
+    /// Microseconds since 2000.
+    pub made_at: i64,
+}
+
+#[derive(Debug, Default)]
+pub(super) enum PortalState {
+    #[default]
+    Fresh,
+    /// It ran; rows from `sent` on, whole messages, wait for the next `Execute`.
+    Suspended {
+        rows: Vec<u8>,
+        /// Counts them, if they are many.
+        kept: Memory,
+        sent: usize,
+        tag: Tag,
+    },
+    Finished,
+}
+
+/// The portals of a session. The unnamed one keeps its buffers for the next `Bind`.
+#[derive(Debug, Default)]
+pub(super) struct Portals {
+    unnamed: Portal,
+    unnamed_exists: bool,
+    named: BTreeMap<String, Portal>,
+}
+
+impl Portals {
+    /// A fresh portal to be filled, made at the time `now`. Only the unnamed one may be replaced.
+    pub fn make(&mut self, name: &str, limit: usize, now: i64) -> SqlResult<&mut Portal> {
+        if name.is_empty() {
+            self.unnamed_exists = true;
+            self.unnamed.state = PortalState::Fresh;
+            self.unnamed.params.clear();
+            self.unnamed.made_at = now;
+            return Ok(&mut self.unnamed);
+        }
+        if self.named.contains_key(name) {
+            let message = format!("cursor \"{name}\" already exists");
+            return Err(SqlError::new(SqlState::DuplicateCursor, message));
+        }
+        if self.named.len() >= limit {
+            return Err(too_many("portals", limit));
+        }
+        let portal = Portal { made_at: now, ..Portal::default() };
+        Ok(self.named.entry(name.to_owned()).or_insert(portal))
+    }
+
+    /// As `pg_cursors` shows them.
+    pub fn rows(&self) -> Vec<CursorRow> {
+        let unnamed = self.unnamed_exists.then_some(("", &self.unnamed));
+        let named = self.named.iter().map(|(name, portal)| (name.as_str(), portal));
+        let row = |(name, portal): (&str, &Portal)| CursorRow {
+            name: name.to_owned(),
+            text: portal.prepared.as_ref().map_or_else(|| "".into(), |s| s.text.clone()),
+            is_holdable: false,
+            is_binary: false,
+            is_scrollable: false,
+            created_at: portal.made_at,
+        };
+        unnamed.into_iter().chain(named).map(row).collect()
+    }
+
+    pub fn get_mut(&mut self, name: &str) -> SqlResult<&mut Portal> {
+        let found = if name.is_empty() {
+            self.unnamed_exists.then_some(&mut self.unnamed)
+        } else {
+            self.named.get_mut(name)
+        };
+        found.ok_or_else(|| {
+            let message = format!("portal \"{name}\" does not exist");
+            SqlError::new(SqlState::InvalidCursorName, message)
+        })
+    }
+
+    /// Whether there was such a portal.
+    pub fn remove(&mut self, name: &str) -> bool {
+        if name.is_empty() {
+            let existed = std::mem::take(&mut self.unnamed_exists);
+            self.unnamed.prepared = None;
+            self.unnamed.state = PortalState::Fresh;
+            return existed;
+        }
+        self.named.remove(name).is_some()
+    }
+
+    /// The end of a transaction ends its portals.
+    pub fn clear(&mut self) {
+        if self.unnamed_exists {
+            self.remove("");
+        }
+        self.named.clear();
+    }
+}

@@ -1,0 +1,203 @@
+//! Statements about others by name: `PREPARE`, `EXECUTE`, `DECLARE`, `FETCH`, `MOVE`, `LOCK TABLE`.
+//!
+//! What they name is kept as the extended protocol keeps it, and shared with it: a statement of a `Parse` may be
+//! executed by `EXECUTE`, and the other way round.
+
+use std::ops::Range;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_parser::SessionStmt;
+use basalt_parser::names::QualifiedName;
+use basalt_pgwire::Format;
+use basalt_plan::{Plan, Prepared, ResultColumn};
+use basalt_planner::bind::type_named;
+use basalt_types::lock_tag::{AdvisoryKey, AdvisoryLock};
+use basalt_types::{Datum, SqlType, quote_identifier};
+
+use super::engine::{Engine, LockWait, Tag};
+use super::execution::{self, Rows};
+use super::rows::ResultFormats;
+use crate::message_loop::{Conversation, execution};
+use crate::{transaction_block, utility};
+
+impl<E: Engine> Conversation<E> {
+    /// The columns and the parameters of a statement that the session carries out.
+    pub(super) fn shape_of(
+        &self,
+        stmt: &SessionStmt,
+        prepared: &Prepared,
+    ) -> SqlResult<(Option<Vec<ResultColumn>>, Vec<SqlType>)> {
+        let columns = match stmt {
+            SessionStmt::Execute { name, explain, .. } => {
+                match (self.statements.get(name)?, explain) {
+                    (None, _) => None,
+                    (Some(named), None) => named.columns.clone(),
+                    (Some(named), Some(explain)) => {
+                        let text = format!("{} {}", part(prepared, explain), named.text);
+                        self.engine.prepare(&self.context, &text, &named.params)?.columns.clone()
+                    }
+                }
+            }
+            SessionStmt::Fetch { name, moves: false, .. } => {
+                Some(self.cursors.shape(name)?.0.to_vec())
+            }
+            SessionStmt::Declare { query, .. } => {
+                let query = part(prepared, query);
+                let query = self.engine.prepare(&self.context, query, &prepared.declared)?;
+                return Ok((None, query.params.clone()));
+            }
+            _ => utility::columns(stmt, &self.settings.borrow())?,
+        };
+        Ok((columns, Vec::new()))
+    }
+
+    /// The formats of what a text of the simple protocol gives.
+    pub(super) fn formats_of(&self, plan: &Plan) -> ResultFormats {
+        match plan {
+            Plan::Session(SessionStmt::Fetch { name, .. })
+                if self.cursors.shape(name).is_ok_and(|(_, is_binary)| is_binary) =>
+            {
+                ResultFormats::all(Format::Binary)
+            }
+            _ => ResultFormats::default(),
+        }
+    }
+
+    /// Carries out a statement that names another one or a cursor.
+    pub(super) async fn about_named(
+        &mut self,
+        stmt: &SessionStmt,
+        (prepared, params): (&Prepared, &[Datum]),
+        formats: &ResultFormats,
+    ) -> SqlResult<Tag> {
+        match stmt {
+            SessionStmt::Prepare { name, types, statement } => {
+                let types = types.iter().map(type_named).collect::<SqlResult<Vec<_>>>()?;
+                let planned = self.plan(part(prepared, statement), &types).await?;
+                self.certainty().await?;
+                self.engine.admit_prepared()?;
+                let limit = self.client.sessions.limits.statements;
+                self.statements.insert(name, Some(planned), limit, self.engine.wall())?;
+                Ok(Tag { words: "PREPARE", rows: None })
+            }
+            SessionStmt::Execute { name, arguments, explain } => {
+                let arguments: Vec<&str> =
+                    arguments.iter().map(|argument| part(prepared, argument)).collect();
+                let explain = explain.as_ref().map(|explain| part(prepared, explain));
+                self.execute_named(name, &arguments, explain, formats).await
+            }
+            SessionStmt::Declare { name, options, query } => {
+                if !options.is_held && self.block.is_none() {
+                    return Err(transaction_block::only_in_block("DECLARE CURSOR"));
+                }
+                let query = part(prepared, query);
+                self.declare((name, *options), query, (prepared, params)).await
+            }
+            SessionStmt::Fetch { name, fetch, moves } => {
+                self.fetch(name, (*fetch, *moves), formats).await
+            }
+            SessionStmt::Lock { tables, mode, waits } => self.lock(tables, mode, *waits).await,
+            _ => Err(SqlError::internal("a statement that names none came to these")),
+        }
+    }
+
+    /// `LOCK TABLE`. The weaker modes keep out only who redefines the table: so does every use of it. The others are
+    /// advisory: they keep out transactions that lock the table, too, as those of two migrations do, but nobody who
+    /// reads or writes without that. Transactions are serializable with or without it.
+    async fn lock(&mut self, tables: &[QualifiedName], mode: &str, waits: bool) -> SqlResult<Tag> {
+        if self.block.is_none() {
+            return Err(transaction_block::only_in_block("LOCK TABLE"));
+        }
+        let is_shared = match mode {
+            "ACCESS SHARE" | "ROW SHARE" | "ROW EXCLUSIVE" => None,
+            "SHARE" => Some(true),
+            "SHARE UPDATE EXCLUSIVE" | "SHARE ROW EXCLUSIVE" | "EXCLUSIVE" | "ACCESS EXCLUSIVE" => {
+                Some(false)
+            }
+            _ => return Err(SqlError::unsupported(format_args!("LOCK TABLE in {mode} mode"))),
+        };
+        for QualifiedName { schema, name, .. } in tables {
+            let schema = schema.as_ref().map(|schema| quote_identifier(schema) + ".");
+            let table = schema.unwrap_or_default() + &quote_identifier(name);
+            let look = format!("SELECT 1 FROM {table} LIMIT 0");
+            if let Some(is_shared) = is_shared {
+                // Before the transaction reads anything: it sees what the one has written that had the lock.
+                let planned = self.plan(&look, &[]).await?;
+                for table in &planned.touches.reads {
+                    let lock = AdvisoryLock { key: AdvisoryKey::of_table(*table), is_shared };
+                    if !self.take_lock(lock, waits).await? {
+                        let message = format!("could not obtain lock on relation \"{name}\"");
+                        return Err(SqlError::new(SqlState::LockNotAvailable, message));
+                    }
+                }
+            }
+            self.run_own(&look).await?;
+        }
+        Ok(Tag { words: "LOCK TABLE", rows: None })
+    }
+
+    async fn take_lock(&mut self, lock: AdvisoryLock, waits: bool) -> SqlResult<bool> {
+        let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
+        let wait = match waits {
+            true => LockWait::AtMost(self.settings.borrow().timeouts().lock),
+            false => LockWait::NoWait,
+        };
+        let pid = self.context.values.backend_pid;
+        self.wait_for(engine.take_lock(pid, lock, wait, &shared.interrupt)).await
+    }
+
+    async fn execute_named(
+        &mut self,
+        name: &str,
+        arguments: &[&str],
+        explain: Option<&str>,
+        formats: &ResultFormats,
+    ) -> SqlResult<Tag> {
+        let Some(prepared) = self.current_plan(name).await? else {
+            return Err(SqlError::unsupported("EXECUTE of an empty statement"));
+        };
+        let (expected, got) = (prepared.params.len(), arguments.len());
+        if expected != got {
+            let message = format!("wrong number of parameters for prepared statement \"{name}\"");
+            return Err(SqlError::new(SqlState::SyntaxError, message)
+                .with_detail(format!("Expected {expected} parameters but got {got}.")));
+        }
+        if matches!(prepared.plan, Plan::Session(_) | Plan::Copy(_)) {
+            return Err(SqlError::unsupported("EXECUTE of this statement"));
+        }
+        let mut params = Vec::with_capacity(expected);
+        for (at, (text, ty)) in arguments.iter().zip(&prepared.params).enumerate() {
+            let value = self.value_of(text, *ty).await;
+            params.push(value.map_err(|error| not_coerced(error, at + 1, *ty))?);
+        }
+        let prepared = match explain {
+            Some(explain) => {
+                self.plan(&format!("{explain} {}", prepared.text), &prepared.params).await?
+            }
+            None => prepared,
+        };
+        self.check_may_run(&prepared)?;
+        let execution = execution(&self.context, &self.settings, &prepared, &params, formats);
+        execution::run(&mut self.client, &*self.engine, execution, Rows::Reply).await
+    }
+}
+
+/// A part of a statement's text.
+fn part<'p>(prepared: &'p Prepared, place: &Range<usize>) -> &'p str {
+    prepared.text.get(place.clone()).unwrap_or_default()
+}
+
+/// The error of a value that does not fit, in the words for parameters.
+fn not_coerced(mut error: SqlError, number: usize, ty: SqlType) -> SqlError {
+    error.fields.position = None;
+    let types = error.message.strip_prefix("cannot cast type ").and_then(|m| m.split_once(" to "));
+    let Some((from, _)) = types.filter(|_| error.state == SqlState::CannotCoerce) else {
+        return error;
+    };
+    let expected = ty.info().sql_name;
+    let message = format!(
+        "parameter ${number} of type {from} cannot be coerced to the expected type {expected}"
+    );
+    SqlError::new(SqlState::DatatypeMismatch, message)
+        .with_hint("You will need to rewrite or cast the expression.")
+}

@@ -1,0 +1,698 @@
+//! The settings of a session: `SET`, `SHOW`, `RESET`, and what the server reports unasked.
+//!
+//! [`table`] has one row for each setting: its spelling, its default, which values it takes. A value
+//! has three sources, the later one winning: the table, the startup packet, `SET`. `RESET` goes back
+//! one step, to the startup packet. What `SET LOCAL` sets ends with the transaction, and a transaction that is
+//! rolled back takes every `SET` with it.
+//!
+//! A value that PostgreSQL takes but Basalt could not honour is refused with `0A000` instead of being
+//! taken and ignored. Drivers send the encoding of their host in the startup packet without being asked, so there it
+//! is a warning, and UTF8 stays in force and is what the server reports. Settings that only tune a planner or a storage
+//! engine Basalt does not have are taken and shown: no answer depends on them.
+//!
+//! Names with a dot belong to applications: any may be set, to any text.
+
+mod inert;
+mod table;
+mod value;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_parser::SetScope;
+use basalt_pgwire::Encoding;
+use basalt_sysviews::virtual_table::SettingRow;
+use basalt_types::TextStyle;
+
+use table::{SETTINGS, Setting};
+
+pub use table::SERVER_VERSION;
+
+/// `SET ROLE NONE`.
+pub const NO_ROLE: &str = "none";
+/// Most bytes of names and values of applications' own settings.
+const CUSTOM_BYTES_MAX: usize = 1 << 20;
+
+/// What a login fixes for the session.
+#[derive(Clone, Debug)]
+pub struct Fixed<'a> {
+    pub user: &'a str,
+    pub superuser: bool,
+}
+
+/// The settings of one session.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    user: String,
+    superuser: bool,
+    /// From the startup packet, by position in the table.
+    startup: BTreeMap<usize, String>,
+    custom_startup: BTreeMap<String, String>,
+    given: Given,
+    /// The `SET` values at the start of the current transaction. Its modes follow the `default_transaction_*` among them,
+    /// even if those are changed meanwhile.
+    began_with: Option<Rc<Values>>,
+    /// The role that may be set besides the user's own.
+    allowed_role: Option<String>,
+    /// Values of the reported settings as the client knows them.
+    reported: Vec<String>,
+    timeouts: Timeouts,
+    read_only: bool,
+    style: TextStyle,
+    encoding: Encoding,
+    /// Grows with every change.
+    changes: u64,
+}
+
+/// What `SET` gave, in a transaction or outside.
+#[derive(Clone, Debug, Default)]
+pub struct Given {
+    now: Rc<Values>,
+    /// As it will be after the transaction, where that is something else.
+    lasting: Option<Rc<Values>>,
+}
+
+impl Given {
+    /// Whether both take the same memory.
+    pub fn shares(&self, other: &Given) -> bool {
+        Rc::ptr_eq(&self.now, &other.now)
+    }
+
+    /// Bytes it takes, about.
+    pub fn bytes(&self) -> usize {
+        self.now.custom_bytes() + self.now.known.values().map(String::len).sum::<usize>()
+    }
+}
+
+impl Values {
+    fn custom_bytes(&self) -> usize {
+        self.custom.iter().map(|(name, value)| name.len() + value.len()).sum()
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Values {
+    /// Values by the position of the setting in the table.
+    known: BTreeMap<usize, String>,
+    custom: BTreeMap<String, String>,
+}
+
+/// `None` for no limit.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Timeouts {
+    pub statement: Option<Duration>,
+    pub lock: Option<Duration>,
+    pub idle_in_transaction: Option<Duration>,
+    pub idle_session: Option<Duration>,
+}
+
+impl Settings {
+    pub fn new(fixed: &Fixed<'_>) -> Settings {
+        Settings {
+            user: fixed.user.to_owned(),
+            superuser: fixed.superuser,
+            startup: BTreeMap::new(),
+            custom_startup: BTreeMap::new(),
+            given: Given::default(),
+            began_with: None,
+            allowed_role: None,
+            reported: Vec::new(),
+            timeouts: Timeouts::default(),
+            read_only: false,
+            style: TextStyle::default(),
+            encoding: Encoding::UTF8,
+            changes: 0,
+        }
+    }
+
+    /// Takes a setting of the startup packet. `Ok(Some(_))` is a warning: the value is not in force.
+    pub fn start_with(&mut self, name: &str, text: &str) -> SqlResult<Option<SqlError>> {
+        if is_custom(name) {
+            self.custom_startup.insert(name.to_lowercase(), text.to_owned());
+            return Ok(None);
+        }
+        let at = find(name)?;
+        match self.check(at, &words(&SETTINGS[at], text)) {
+            Ok(value) => self.startup.insert(at, value),
+            Err(refusal) if SETTINGS[at].name == "client_encoding" => {
+                return Ok(Some(refusal));
+            }
+            Err(error) => return Err(error),
+        };
+        self.refresh();
+        Ok(None)
+    }
+
+    /// `SET name = values`.
+    pub fn set(&mut self, name: &str, values: &[String]) -> SqlResult<()> {
+        self.set_for(SetScope::Session, name, values)
+    }
+
+    /// As [`Settings::set`], for the session or for the transaction only.
+    pub fn set_for(&mut self, scope: SetScope, name: &str, values: &[String]) -> SqlResult<()> {
+        if is_custom(name) {
+            let value = values.join(", ");
+            if self.given.now.custom_bytes() + name.len() + value.len() > CUSTOM_BYTES_MAX {
+                let message =
+                    format!("settings of applications take more than {CUSTOM_BYTES_MAX} bytes");
+                return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
+            }
+            self.change(scope, |given| {
+                given.custom.insert(name.to_lowercase(), value.clone());
+            });
+            return Ok(());
+        }
+        let at = find(name)?;
+        // It is about this transaction.
+        let scope = if is_of_transaction(name) { SetScope::Local } else { scope };
+        let value = self.check(at, values)?;
+        self.change(scope, |given| {
+            given.known.insert(at, value.clone());
+        });
+        Ok(())
+    }
+
+    /// Checks new values of the setting at this position; returns them in the form in which they are stored.
+    fn check(&self, at: usize, values: &[String]) -> SqlResult<String> {
+        let value = value::check(&SETTINGS[at], values, &self.raw(at))?;
+        let is_allowed =
+            || value == NO_ROLE || value == self.user || Some(&value) == self.allowed_role.as_ref();
+        if SETTINGS[at].name == "role" && !is_allowed() {
+            return Err(SqlError::unsupported("SET ROLE to another role"));
+        }
+        Ok(value)
+    }
+
+    /// Accepts this role from now on, until another one is allowed. The caller has checked that the user is a member.
+    pub fn allow_role(&mut self, role: &str) {
+        self.allowed_role = Some(role.to_owned());
+    }
+
+    /// The role that is the current user; `None`: it is who logged in.
+    pub fn role(&self) -> Option<Cow<'_, str>> {
+        Some(self.raw(table::position("role"))).filter(|role| role != NO_ROLE)
+    }
+
+    /// Sets whether the current user is a superuser, which `is_superuser` shows.
+    pub fn set_superuser(&mut self, superuser: bool) {
+        self.superuser = superuser;
+    }
+
+    fn change(&mut self, scope: SetScope, change: impl Fn(&mut Values)) {
+        let Given { now, lasting } = &mut self.given;
+        match (scope, &mut *lasting) {
+            (SetScope::Local, None) => *lasting = Some(now.clone()),
+            (SetScope::Session, Some(lasting)) => change(Rc::make_mut(lasting)),
+            _ => {}
+        }
+        change(Rc::make_mut(now));
+        self.refresh();
+    }
+
+    /// What `SET` gave so far, to go back to.
+    pub fn given(&self) -> Given {
+        self.given.clone()
+    }
+
+    /// A transaction begins: its modes are the defaults as they are now.
+    pub fn begin_transaction(&mut self) {
+        self.began_with = Some(self.given.now.clone());
+    }
+
+    /// Takes back what `SET` gave since.
+    pub fn go_back(&mut self, given: Given) {
+        let changed = self.given.now != given.now;
+        self.given = given;
+        if changed {
+            self.refresh();
+        }
+    }
+
+    /// The transaction has ended, and what was set for it alone.
+    pub fn end_transaction(&mut self) {
+        let now = self.given.lasting.take().unwrap_or_else(|| self.given.now.clone());
+        self.leave_transaction(Given { now, lasting: None });
+    }
+
+    /// The transaction has ended without a trace: `given` is what `SET` gave before it.
+    pub fn roll_back(&mut self, given: Given) {
+        self.leave_transaction(given);
+    }
+
+    fn leave_transaction(&mut self, given: Given) {
+        let has_other_modes = self.began_with.take().is_some_and(|began| began != given.now);
+        let changed = self.given.now != given.now;
+        self.given = given;
+        if changed || has_other_modes {
+            self.refresh();
+        }
+    }
+
+    /// Sets from one text, as `set_config` and the startup packet have it.
+    pub fn set_text(&mut self, scope: SetScope, name: &str, text: &str) -> SqlResult<()> {
+        let values = if is_custom(name) {
+            vec![text.to_owned()]
+        } else {
+            words(&SETTINGS[find(name)?], text)
+        };
+        self.set_for(scope, name, &values)
+    }
+
+    /// `RESET name` and `SET name = DEFAULT`.
+    pub fn reset(&mut self, scope: SetScope, name: &str) -> SqlResult<()> {
+        if is_custom(name) {
+            self.change(scope, |given| {
+                given.custom.remove(&name.to_lowercase());
+            });
+            return Ok(());
+        }
+        let at = find(name)?;
+        if SETTINGS[at].name == "session_authorization" {
+            // It is the user who logged in, always.
+            return Ok(());
+        }
+        SETTINGS[at].check_changeable()?;
+        self.change(scope, |given| {
+            given.known.remove(&at);
+        });
+        Ok(())
+    }
+
+    /// `RESET ALL`, which leaves the role.
+    pub fn reset_all(&mut self) {
+        self.forget(|name| name != "role");
+    }
+
+    /// Resets what `DISCARD ALL` resets.
+    pub fn discard(&mut self) {
+        self.forget(|_| true);
+    }
+
+    fn forget(&mut self, is_reset: impl Fn(&str) -> bool) {
+        self.change(SetScope::Session, |given| {
+            given.custom.clear();
+            given.known.retain(|at, _| {
+                let name = SETTINGS[*at].name;
+                is_of_transaction(name) || !is_reset(name)
+            });
+        });
+    }
+
+    /// The name as the table spells it and the value as `SHOW` prints it.
+    pub fn show<'a>(&'a self, name: &'a str) -> SqlResult<(&'a str, Cow<'a, str>)> {
+        if is_custom(name) {
+            let key = name.to_lowercase();
+            let value = self.given.now.custom.get(&key).or_else(|| self.custom_startup.get(&key));
+            return match value {
+                Some(value) => Ok((name, Cow::Borrowed(value))),
+                None => Err(unknown(name)),
+            };
+        }
+        let at = find(name)?;
+        Ok((SETTINGS[at].name, self.shown(at)))
+    }
+
+    /// Every setting as name, value, description, by name.
+    pub fn all(&self) -> impl Iterator<Item = (&'static str, Cow<'_, str>, &'static str)> {
+        SETTINGS.iter().enumerate().map(|(at, s)| (s.name, self.shown(at), s.description))
+    }
+
+    /// Every setting as a row of `pg_settings`.
+    pub fn rows(&self) -> Vec<SettingRow> {
+        let row = |(at, setting): (usize, &Setting)| SettingRow {
+            name: setting.name.to_owned(),
+            value: self.shown(at).into_owned(),
+            default: value::shown(setting, Cow::Borrowed(setting.default)).into_owned(),
+            description: setting.description.to_owned(),
+        };
+        SETTINGS.iter().enumerate().map(row).collect()
+    }
+
+    /// The reported settings whose value the client does not know yet; they count as told.
+    pub fn unreported(&mut self) -> Vec<(&'static str, String)> {
+        let reported = (0..SETTINGS.len()).filter(|at| SETTINGS[*at].reported);
+        let now: Vec<(usize, String)> = reported.map(|at| (at, self.shown(at).into())).collect();
+        let known = &self.reported;
+        let news = now.iter().enumerate().filter(|(k, (_, value))| known.get(*k) != Some(value));
+        let news = news.map(|(_, (at, value))| (SETTINGS[*at].name, value.clone())).collect();
+        self.reported = now.into_iter().map(|(_, value)| value).collect();
+        news
+    }
+
+    /// What differs from a new session's, each as [`Settings::set_text`] takes it.
+    pub fn changed(&self) -> Vec<(String, String)> {
+        let mut own: BTreeMap<usize, &String> =
+            self.startup.iter().map(|(at, v)| (*at, v)).collect();
+        own.extend(self.given.now.known.iter().map(|(at, value)| (*at, value)));
+        let mut custom = self.custom_startup.clone();
+        custom.extend(self.given.now.custom.clone());
+        let own = own.into_iter().map(|(at, value)| (SETTINGS[at].name.to_owned(), value.clone()));
+        own.chain(custom).collect()
+    }
+
+    /// `statement_timeout`, `lock_timeout`, `idle_in_transaction_session_timeout` and `idle_session_timeout`.
+    pub fn timeouts(&self) -> Timeouts {
+        self.timeouts
+    }
+
+    /// A number that grows with every change of a setting.
+    pub fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// Whether statements must not write.
+    pub fn read_only(&self) -> bool {
+        self.read_only
+    }
+
+    /// The first of notices, warnings and errors that the client wants to hear of, by `client_min_messages`.
+    pub fn least_notice(&self) -> usize {
+        match &*self.raw(table::position("client_min_messages")) {
+            "warning" => 1,
+            "error" => 2,
+            _ => 0,
+        }
+    }
+
+    /// How values become text and text becomes values.
+    pub fn text_style(&self) -> &TextStyle {
+        &self.style
+    }
+
+    /// The encoding in which the client sends and reads text.
+    pub fn client_encoding(&self) -> Encoding {
+        self.encoding
+    }
+
+    /// The schemas of `search_path` in order, unquoted; `$user` stays as it is.
+    pub fn search_path(&self) -> Vec<String> {
+        value::split_list(&self.raw(table::position("search_path")))
+    }
+
+    /// The value in the unit of the table.
+    fn raw(&self, at: usize) -> Cow<'_, str> {
+        let setting = &SETTINGS[at];
+        match setting.name {
+            "session_authorization" => return Cow::Borrowed(&self.user),
+            "is_superuser" => return Cow::Borrowed(if self.superuser { "on" } else { "off" }),
+            name if is_of_transaction(name) && !self.given.now.known.contains_key(&at) => {
+                let default = table::position(&format!("default_{name}"));
+                return self.given_in(self.began_with.as_ref().unwrap_or(&self.given.now), default);
+            }
+            _ => {}
+        }
+        self.given_in(&self.given.now, at)
+    }
+
+    fn given_in<'a>(&'a self, values: &'a Values, at: usize) -> Cow<'a, str> {
+        let given = values.known.get(&at).or_else(|| self.startup.get(&at));
+        Cow::Borrowed(given.map_or(SETTINGS[at].default, |value| value.as_str()))
+    }
+
+    fn shown(&self, at: usize) -> Cow<'_, str> {
+        value::shown(&SETTINGS[at], self.raw(at))
+    }
+
+    /// Reads out the settings that statements look at.
+    fn refresh(&mut self) {
+        let timeout = |name: &str| {
+            let millis = self.raw(table::position(name)).parse::<u64>().unwrap_or(0);
+            (millis > 0).then(|| Duration::from_millis(millis))
+        };
+        let timeouts = Timeouts {
+            statement: timeout("statement_timeout"),
+            lock: timeout("lock_timeout"),
+            idle_in_transaction: timeout("idle_in_transaction_session_timeout"),
+            idle_session: timeout("idle_session_timeout"),
+        };
+        let read_only = self.raw(table::position("transaction_read_only")) == "on";
+        let encoding = Encoding::named(&self.raw(table::position("client_encoding")));
+        let encoding = encoding.unwrap_or(Encoding::UTF8);
+        let style = value::text_style(|name| self.raw(table::position(name)));
+        self.changes += 1;
+        self.timeouts = timeouts;
+        self.read_only = read_only;
+        self.style = style;
+        self.encoding = encoding;
+    }
+}
+
+/// Whether a setting is a mode of the present transaction, and ends with it.
+pub fn is_of_transaction(name: &str) -> bool {
+    name.get(..12).is_some_and(|start| start.eq_ignore_ascii_case("transaction_"))
+}
+
+/// The position of a setting in the table. Error: 42704.
+fn find(name: &str) -> SqlResult<usize> {
+    let found = SETTINGS.iter().position(|s| s.name.eq_ignore_ascii_case(name));
+    found.ok_or_else(|| unknown(name))
+}
+
+/// One text as the values `SET` would have: the elements of a list setting, else the text.
+fn words(setting: &Setting, text: &str) -> Vec<String> {
+    match setting.kind {
+        table::Kind::List => value::split_list(text),
+        _ => vec![text.to_owned()],
+    }
+}
+
+fn is_custom(name: &str) -> bool {
+    name.contains('.')
+}
+
+fn unknown(name: &str) -> SqlError {
+    let message = format!("unrecognized configuration parameter \"{name}\"");
+    SqlError::new(SqlState::UndefinedObject, message)
+}
+
+impl Setting {
+    /// `55P02` for a setting that sessions cannot change.
+    fn check_changeable(&self) -> SqlResult<()> {
+        let why = match self.kind {
+            table::Kind::Fixed => "cannot be changed",
+            table::Kind::Locked(why) => why,
+            _ => return Ok(()),
+        };
+        let message = format!("parameter \"{}\" {why}", self.name);
+        Err(SqlError::new(SqlState::CantChangeRuntimeParam, message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use basalt_types::format_settings::DateStyle;
+
+    fn settings() -> Settings {
+        Settings::new(&Fixed { user: "bob", superuser: false })
+    }
+
+    /// Runs `name = value` lines: what `SHOW` prints after each, or the error.
+    fn run(script: &[&str]) -> Vec<String> {
+        let mut settings = settings();
+        let mut one = |line: &&str| -> SqlResult<String> {
+            let (name, value) = line.split_once(" = ").expect("name = value");
+            let values: Vec<String> = value.split(", ").map(str::to_owned).collect();
+            settings.set(name, &values)?;
+            Ok(settings.show(name)?.1.into_owned())
+        };
+        script.iter().map(|line| one(line).unwrap_or_else(|e| e.to_string())).collect()
+    }
+
+    #[test]
+    fn what_changed_makes_another_session_alike() {
+        let mut here = settings();
+        here.start_with("application_name", "psql").unwrap();
+        here.start_with("my.start", "x, y").unwrap();
+        here.set("search_path", &["a b".into(), "$user".into(), "c\"d".into()]).unwrap();
+        here.set("statement_timeout", &["1500".into()]).unwrap();
+        here.set("application_name", &["it's mine".into()]).unwrap();
+        here.set("my.own", &["a, 'b'".into()]).unwrap();
+        let mut there = settings();
+        for (name, value) in here.changed() {
+            there.set_text(SetScope::Session, &name, &value).unwrap();
+        }
+        assert!(here.all().eq(there.all()));
+        assert_eq!(here.search_path(), there.search_path());
+        for name in ["my.start", "my.own"] {
+            assert_eq!(here.show(name).unwrap(), there.show(name).unwrap());
+        }
+    }
+
+    #[test]
+    fn values_are_checked_and_shown_as_postgresql_does() {
+        let script = [
+            ("statement_timeout = 30000", "30s"),
+            ("statement_timeout = 90s", "90s"),
+            ("statement_timeout = 2min", "2min"),
+            ("statement_timeout = 1500", "1500ms"),
+            ("statement_timeout = 1.5s", "1500ms"),
+            ("statement_timeout = 0", "0"),
+            (
+                "statement_timeout = -1",
+                "-1 ms is outside the valid range for parameter \"statement_timeout\" (0 .. 2147483647) (SQLSTATE 22023)",
+            ),
+            (
+                "statement_timeout = soon",
+                "invalid value for parameter \"statement_timeout\": \"soon\" (SQLSTATE 22023)",
+            ),
+            ("work_mem = 65536", "64MB"),
+            ("work_mem = 1GB", "1GB"),
+            ("client_encoding = utf-8", "UTF8"),
+            ("client_encoding = 'Utf_8'", "UTF8"),
+            ("client_encoding = sql-ascii", "SQL_ASCII"),
+            ("client_encoding = latin-1", "LATIN1"),
+            (
+                "client_encoding = johab",
+                "client_encoding \"johab\" is not supported (SQLSTATE 0A000)",
+            ),
+            (
+                "client_encoding = klingon",
+                "invalid value for parameter \"client_encoding\": \"klingon\" (SQLSTATE 22023)",
+            ),
+            ("datestyle = ISO", "ISO, MDY"),
+            ("datestyle = iso, mdy", "ISO, MDY"),
+            ("datestyle = German", "German, DMY"),
+            ("datestyle = sql", "SQL, DMY"),
+            ("datestyle = Postgres, US", "Postgres, MDY"),
+            (
+                "datestyle = ISO, SQL",
+                "invalid value for parameter \"DateStyle\": \"ISO, SQL\" (SQLSTATE 22023)",
+            ),
+            ("timezone = utc", "UTC"),
+            ("timezone = europe/berlin", "Europe/Berlin"),
+            ("timezone = -7", "<-07>+07"),
+            ("timezone = 5.5", "<+05:30>-05:30"),
+            ("timezone = interval '+02:00'", "<+02>-02"),
+            (
+                "timezone = Europe/Nowhere",
+                "invalid value for parameter \"TimeZone\": \"Europe/Nowhere\" (SQLSTATE 22023)",
+            ),
+            (
+                "port = 1",
+                "parameter \"port\" cannot be changed without restarting the server (SQLSTATE 55P02)",
+            ),
+            ("standard_conforming_strings = t", "on"),
+            (
+                "standard_conforming_strings = off",
+                "standard_conforming_strings \"off\" is not supported (SQLSTATE 0A000)",
+            ),
+            (
+                "row_security = maybe",
+                "parameter \"row_security\" requires a Boolean value (SQLSTATE 22023)",
+            ),
+            (
+                "client_min_messages = x",
+                "invalid value for parameter \"client_min_messages\": \"x\" (SQLSTATE 22023)",
+            ),
+            ("search_path = app, public", "app, public"),
+            ("search_path = My Schema", "\"My Schema\""),
+            (
+                "server_version = 16",
+                "parameter \"server_version\" cannot be changed (SQLSTATE 55P02)",
+            ),
+            ("nonsense = 1", "unrecognized configuration parameter \"nonsense\" (SQLSTATE 42704)"),
+            ("my.own = a, b", "a, b"),
+            ("role = none", "none"),
+            ("role = alice", "SET ROLE to another role is not supported (SQLSTATE 0A000)"),
+        ];
+        let lines: Vec<&str> = script.iter().map(|(line, _)| *line).collect();
+        let expected: Vec<&str> = script.iter().map(|(_, shown)| *shown).collect();
+        assert_eq!(run(&lines), expected);
+    }
+
+    #[test]
+    fn reset_goes_back_to_the_startup_packet() {
+        let mut settings = settings();
+        assert_eq!(settings.start_with("application_name", "app"), Ok(None));
+        settings.set("application_name", &["other".into()]).unwrap();
+        assert_eq!(settings.show("application_name").unwrap().1, "other");
+        settings.reset(SetScope::Session, "application_name").unwrap();
+        assert_eq!(settings.show("application_name").unwrap().1, "app");
+        settings.set("a.b", &["1".into()]).unwrap();
+        settings.reset_all();
+        assert!(settings.show("a.b").is_err());
+    }
+
+    #[test]
+    fn a_driver_says_how_it_wants_its_dates() {
+        let mut settings = settings();
+        assert_eq!(settings.start_with("TimeZone", "Europe/Berlin"), Ok(None));
+        assert_eq!(settings.start_with("DateStyle", "German"), Ok(None));
+        assert_eq!(settings.text_style().zone.name(), "Europe/Berlin");
+        assert_eq!(settings.text_style().date_style, DateStyle::German);
+        assert!(settings.start_with("TimeZone", "nowhere").is_err());
+    }
+
+    #[test]
+    fn an_encoding_of_the_driver_is_a_warning() {
+        let mut settings = settings();
+        assert!(settings.start_with("client_encoding", "JOHAB").unwrap().is_some());
+        assert_eq!(settings.show("client_encoding").unwrap().1, "UTF8");
+        assert_eq!(settings.start_with("client_encoding", "'utf-8'"), Ok(None));
+        assert_eq!(settings.show("client_encoding").unwrap().1, "UTF8");
+        assert_eq!(settings.start_with("client_encoding", "SQL_ASCII"), Ok(None));
+        assert_eq!(settings.show("client_encoding").unwrap().1, "SQL_ASCII");
+    }
+
+    #[test]
+    fn changes_are_reported_once() {
+        let mut settings = settings();
+        let names: Vec<&str> = settings.unreported().iter().map(|(name, _)| *name).collect();
+        let expected = [
+            "application_name",
+            "client_encoding",
+            "DateStyle",
+            "default_transaction_read_only",
+            "in_hot_standby",
+            "integer_datetimes",
+            "IntervalStyle",
+            "is_superuser",
+            "server_encoding",
+            "server_version",
+            "session_authorization",
+            "standard_conforming_strings",
+            "TimeZone",
+        ];
+        assert_eq!(names, expected);
+        assert_eq!(settings.unreported(), []);
+        settings.set("application_name", &["x".into()]).unwrap();
+        settings.set("work_mem", &["1MB".into()]).unwrap();
+        assert_eq!(settings.unreported(), [("application_name", "x".to_owned())]);
+    }
+
+    #[test]
+    fn statements_see_their_settings() {
+        let mut settings = settings();
+        assert_eq!(settings.search_path(), ["$user", "public"]);
+        settings.set("search_path", &["a\"b".into(), "c,d".into()]).unwrap();
+        assert_eq!(settings.search_path(), ["a\"b", "c,d"]);
+        settings.set("statement_timeout", &["1s".into()]).unwrap();
+        assert_eq!(settings.timeouts().statement, Some(Duration::from_secs(1)));
+        settings.set("default_transaction_read_only", &["on".into()]).unwrap();
+        assert!(settings.read_only());
+    }
+
+    #[test]
+    fn lists_come_as_one_text_at_startup() {
+        let mut settings = settings();
+        assert_eq!(settings.start_with("search_path", "App, \"B c\""), Ok(None));
+        assert_eq!(settings.search_path(), ["app", "B c"]);
+    }
+
+    #[test]
+    fn the_table_is_sound() {
+        let lower = |s: &Setting| s.name.to_lowercase();
+        assert!(SETTINGS.is_sorted_by(|a, b| lower(a) < lower(b)));
+        for setting in SETTINGS.iter() {
+            if setting.check_changeable().is_ok() && !setting.default.is_empty() {
+                let values = words(setting, setting.default);
+                let checked = value::check(setting, &values, setting.default);
+                assert_eq!(checked.as_deref(), Ok(setting.default), "{}", setting.name);
+            }
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Statements the session carries out by itself: settings, prepared statements. Those about transactions are in
+//! [`block`](super::block).
+
+use std::borrow::Cow;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_exec::RowSink;
+use basalt_parser::{
+    AccessStmt, DiscardWhat, Grant, Maintenance, Rights, SessionStmt, SetScope, SetValue,
+    TransactionModes,
+};
+use basalt_plan::{Copy, Plan, Prepared, ResultColumn, RowLock};
+use basalt_sysviews::virtual_table::EXTENSIONS;
+use basalt_types::{Datum, SqlType};
+
+use super::cursors::no_cursor;
+use super::engine::{Engine, Notice, Tag};
+use super::rows::{Presentation, ResultFormats, RowWriter};
+use super::settings::{Settings, is_of_transaction};
+use crate::message_loop::Conversation;
+use crate::portal::no_statement;
+use crate::transaction_block::values_of;
+
+/// The columns of what a statement returns. Error: 42704 for `SHOW` of an unknown setting.
+pub(super) fn columns(
+    stmt: &SessionStmt,
+    settings: &Settings,
+) -> SqlResult<Option<Vec<ResultColumn>>> {
+    let text = |name: &str| ResultColumn {
+        name: name.to_owned(),
+        ty: SqlType::Text,
+        typmod: -1,
+        origin: None,
+    };
+    Ok(match stmt {
+        SessionStmt::Show { name } => Some(vec![text(settings.show(name)?.0)]),
+        SessionStmt::ShowAll => Some(vec![text("name"), text("setting"), text("description")]),
+        _ => None,
+    })
+}
+
+/// Carries a statement out; rows are written in `formats`.
+pub(super) fn run<E: Engine>(
+    session: &mut Conversation<E>,
+    stmt: &SessionStmt,
+    prepared: &Prepared,
+    formats: &ResultFormats,
+) -> SqlResult<Tag> {
+    let done = |words| Ok(Tag { words, rows: None });
+    match stmt {
+        SessionStmt::Set { scope, name, value } => {
+            set(session, *scope, name, value)?;
+            done("SET")
+        }
+        SessionStmt::SetTransaction { modes, session: whole } => {
+            set_transaction(session, *modes, *whole)?;
+            done("SET")
+        }
+        SessionStmt::Reset { name } => {
+            session.settings.borrow_mut().reset(SetScope::Session, name)?;
+            done("RESET")
+        }
+        SessionStmt::ResetAll => {
+            session.settings.borrow_mut().reset_all();
+            done("RESET")
+        }
+        SessionStmt::Show { .. } | SessionStmt::ShowAll => show(session, stmt, prepared, formats),
+        SessionStmt::Discard(what) => done(discard(session, *what)),
+        SessionStmt::Deallocate { name: None } => {
+            session.statements.clear();
+            done("DEALLOCATE ALL")
+        }
+        SessionStmt::Deallocate { name: Some(name) } => {
+            if !session.statements.remove(name) {
+                return Err(no_statement(name));
+            }
+            done("DEALLOCATE")
+        }
+        SessionStmt::Close { name: None } => {
+            session.portals.clear();
+            session.cursors.clear();
+            done("CLOSE CURSOR ALL")
+        }
+        SessionStmt::Close { name: Some(name) } => {
+            if !session.cursors.remove(name) && !session.portals.remove(name) {
+                return Err(no_cursor(name));
+            }
+            done("CLOSE CURSOR")
+        }
+        SessionStmt::Maintenance(what) => done(match what {
+            Maintenance::Vacuum => "VACUUM",
+            Maintenance::Analyze => "ANALYZE",
+            Maintenance::Checkpoint => "CHECKPOINT",
+            Maintenance::Reindex => "REINDEX",
+            Maintenance::Cluster => "CLUSTER",
+        }),
+        SessionStmt::CreateExtension { name, if_not_exists } => {
+            if !EXTENSIONS.iter().any(|(known, _)| known == name) {
+                return Err(SqlError::unsupported(format_args!("extension \"{name}\"")));
+            }
+            let exists = |rest: &str| {
+                let message = format!("extension \"{name}\" already exists{rest}");
+                SqlError::new(SqlState::DuplicateObject, message)
+            };
+            if !if_not_exists {
+                return Err(exists(""));
+            }
+            session.client.notice(&Notice { severity: "NOTICE", message: exists(", skipping") });
+            done("CREATE EXTENSION")
+        }
+        SessionStmt::SetConstraints { .. } => {
+            let message = "SET CONSTRAINTS can only be used in transaction blocks";
+            let warning = SqlError::new(SqlState::NoActiveSqlTransaction, message);
+            session.client.notice(&Notice::warning(warning));
+            done("SET CONSTRAINTS")
+        }
+        SessionStmt::Listen { .. }
+        | SessionStmt::Unlisten { .. }
+        | SessionStmt::Notify { .. }
+        | SessionStmt::Prepare { .. }
+        | SessionStmt::Execute { .. }
+        | SessionStmt::Declare { .. }
+        | SessionStmt::Fetch { .. }
+        | SessionStmt::Lock { .. }
+        | SessionStmt::Begin { .. }
+        | SessionStmt::Commit { .. }
+        | SessionStmt::Rollback { .. }
+        | SessionStmt::RollbackTo { .. }
+        | SessionStmt::Savepoint { .. }
+        | SessionStmt::Release { .. } => {
+            Err(SqlError::internal("a statement that has to wait came to those that do not"))
+        }
+    }
+}
+
+/// What a query is called if it locks rows: without a table there is nothing to lock.
+pub(super) fn locking(prepared: &Prepared) -> Option<&'static str> {
+    let is_query = matches!(prepared.plan, Plan::Query(_)) && !prepared.touches.reads.is_empty();
+    let skipping = prepared.touches.skips_locked.then_some(RowLock::Update);
+    prepared.touches.locks_rows.or(skipping).filter(|_| is_query).map(|lock| match lock {
+        RowLock::Share => "SELECT FOR SHARE",
+        RowLock::Update => "SELECT FOR UPDATE",
+    })
+}
+
+/// What a query is called if its WITH clause changes rows.
+pub(super) fn changing(prepared: &Prepared) -> Option<&'static str> {
+    let is_query = matches!(prepared.plan, Plan::Query(_));
+    (is_query && !prepared.touches.own_writes.is_empty()).then_some("SELECT")
+}
+
+/// What a statement is called if it changes rows, schema or rights.
+pub fn writing(plan: &Plan) -> Option<&'static str> {
+    Some(match plan {
+        Plan::Insert(_) => "INSERT",
+        Plan::Update(_) => "UPDATE",
+        Plan::Delete(_) => "DELETE",
+        Plan::Merge(_) => "MERGE",
+        Plan::Ddl(change, _) => {
+            change.request.as_ref()?;
+            change.tag
+        }
+        Plan::Access(change) => match change {
+            AccessStmt::CreateUser { .. } | AccessStmt::CreateRole { .. } => "CREATE ROLE",
+            AccessStmt::AlterUser { .. } => "ALTER ROLE",
+            AccessStmt::DropUser { .. } | AccessStmt::DropRole { .. } => "DROP ROLE",
+            AccessStmt::Grant(Grant { rights: Rights::Roles(_), .. }) => "GRANT ROLE",
+            AccessStmt::Grant(_) => "GRANT",
+            AccessStmt::Revoke(Grant { rights: Rights::Roles(_), .. }) => "REVOKE ROLE",
+            AccessStmt::Revoke(_) => "REVOKE",
+            AccessStmt::DefaultPrivileges(_) => "ALTER DEFAULT PRIVILEGES",
+        },
+        Plan::Copy(copy) => match **copy {
+            Copy::In(_) => "COPY FROM",
+            Copy::Out(_) => return None,
+        },
+        Plan::Query(_)
+        | Plan::Point(_)
+        | Plan::Explain(_)
+        | Plan::AlterSystem(_)
+        | Plan::Session(_) => return None,
+    })
+}
+
+/// The answer to an `Execute` of a portal that has given all its rows.
+pub(super) fn nothing_more(plan: &Plan) -> Tag {
+    let (words, rows) = match plan {
+        Plan::Insert(_) => ("INSERT 0", Some(0)),
+        Plan::Update(_) => ("UPDATE", Some(0)),
+        Plan::Delete(_) => ("DELETE", Some(0)),
+        Plan::Merge(_) => ("MERGE", Some(0)),
+        Plan::Explain(_) => ("EXPLAIN", None),
+        Plan::Session(_) => ("SHOW", None),
+        _ => ("SELECT", Some(0)),
+    };
+    Tag { words, rows }
+}
+
+fn set<E: Engine>(
+    session: &mut Conversation<E>,
+    scope: SetScope,
+    name: &str,
+    value: &SetValue,
+) -> SqlResult<()> {
+    if scope == SetScope::Local && session.block.is_none() {
+        let message = "SET LOCAL can only be used in transaction blocks";
+        let warning = SqlError::new(SqlState::NoActiveSqlTransaction, message);
+        session.client.notice(&Notice::warning(warning));
+        return Ok(());
+    }
+    if session.block.is_none() && is_of_transaction(name) {
+        // This statement is the transaction.
+        return Ok(());
+    }
+    if let SetValue::Values(values) = value
+        && name.eq_ignore_ascii_case("role")
+    {
+        session.allow_role(&values.concat())?;
+    }
+    match value {
+        SetValue::Default => session.settings.borrow_mut().reset(scope, name)?,
+        SetValue::Values(values) => session.settings.borrow_mut().set_for(scope, name, values)?,
+    }
+    Ok(())
+}
+
+/// `SET SESSION CHARACTERISTICS` changes the defaults; `SET TRANSACTION` needs a transaction.
+fn set_transaction<E: Engine>(
+    session: &mut Conversation<E>,
+    modes: TransactionModes,
+    whole_session: bool,
+) -> SqlResult<()> {
+    if !whole_session {
+        let message = "SET TRANSACTION can only be used in transaction blocks";
+        let warning = SqlError::new(SqlState::NoActiveSqlTransaction, message);
+        session.client.notice(&Notice::warning(warning));
+        return Ok(());
+    }
+    for (name, value) in values_of(modes) {
+        let name = format!("default_transaction_{name}");
+        session.settings.borrow_mut().set(&name, &[value.to_owned()])?;
+    }
+    Ok(())
+}
+
+fn show<E: Engine>(
+    session: &mut Conversation<E>,
+    stmt: &SessionStmt,
+    prepared: &Prepared,
+    formats: &ResultFormats,
+) -> SqlResult<Tag> {
+    let columns = prepared.columns.as_deref().unwrap_or(&[]);
+    let limit = session.client.sessions.limits.result_bytes;
+    let settings = session.settings.borrow();
+    let (style, encoding) = (&session.context.values.style, session.client.encoding);
+    let shown = Presentation { formats, style, encoding };
+    let out = &mut session.client.out;
+    let mut rows = RowWriter::new(&mut out.bytes, columns, shown, limit, &out.kept);
+    let text = |value: Cow<'_, str>| Datum::text(&*value);
+    match stmt {
+        SessionStmt::Show { name } => rows.row(&[text(settings.show(name)?.1)])?,
+        _ => {
+            for (name, value, description) in settings.all() {
+                rows.row(&[Datum::text(name), text(value), Datum::text(description)])?;
+            }
+        }
+    }
+    Ok(Tag { words: "SHOW", rows: None })
+}
+
+fn discard<E: Engine>(session: &mut Conversation<E>, what: DiscardWhat) -> &'static str {
+    match what {
+        DiscardWhat::All => {
+            session.portals.clear();
+            session.cursors.clear();
+            session.statements.clear();
+            session.settings.borrow_mut().discard();
+            session.context.sequences.take();
+            "DISCARD ALL"
+        }
+        DiscardWhat::Plans => "DISCARD PLANS",
+        DiscardWhat::Sequences => {
+            session.context.sequences.take();
+            "DISCARD SEQUENCES"
+        }
+        DiscardWhat::Temp => "DISCARD TEMP",
+    }
+}

@@ -1,0 +1,280 @@
+//! Brings the log into memory: committed entries, and the tail that a new leader runs ahead of them.
+
+use std::collections::BTreeSet;
+
+use basalt_base::LogIndex;
+use basalt_catalog::ddl::SchemaChange;
+use basalt_consensus::raft::{Entry, EntryKind};
+use basalt_runtime::{Mono, WorkKind};
+
+use super::{ShardMember, Uncommitted};
+use crate::index_build::IndexBuild;
+use crate::txn::ShardEntry;
+use crate::txn::ledger::{Arrival, BucketChange, Prepared};
+
+impl ShardMember {
+    /// Takes entries that are committed, in order, to be applied by [`ShardMember::advance`].
+    pub fn committed(&mut self, entries: Vec<Entry>) {
+        self.backlog.extend(entries);
+    }
+
+    /// Whether there was more to apply, to undo or to resolve than the turn allowed.
+    pub fn has_backlog(&self) -> bool {
+        let is_behind = self.leading.is_some() && self.speculated < self.group.last_index();
+        self.budget.is_spent()
+            && (self.undoing_to.is_some()
+                || !self.backlog.is_empty()
+                || self.store.can_resolve_intents()
+                || is_behind)
+    }
+
+    /// Goes on with the backlog as far as this turn allows, and lets go what is committed.
+    pub fn advance(&mut self) {
+        if !self.undo() {
+            return;
+        }
+        while !self.budget.is_spent() && self.resolve_intents() && self.apply_next() {}
+        if self.leading.is_some() {
+            self.settle();
+            self.resolve_intents();
+            self.speculate();
+            self.settle();
+        }
+    }
+
+    /// Pops what lost its leader; `false` if there is more.
+    fn undo(&mut self) -> bool {
+        let Some(keep) = self.undoing_to else { return true };
+        let is_done = self.store.undo_above(keep, self.budget.rows);
+        if is_done {
+            self.undoing_to = None;
+            self.speculated = keep;
+        } else {
+            basalt_runtime::sometimes!("shard: writes undone in more than one turn");
+            self.budget.rows = 0;
+        }
+        is_done
+    }
+
+    /// Resolves intents by a decision that is committed; `false` if there are more, for which the entries behind
+    /// wait.
+    fn resolve_intents(&mut self) -> bool {
+        self.store.committed(self.applied);
+        if self.store.can_resolve_intents() {
+            let resolved = self.store.resolve_intents(self.budget.rows);
+            self.budget.spend(resolved, 0);
+        }
+        !self.store.can_resolve_intents()
+    }
+
+    /// Applies the next committed entry, unless memory shows it already; `false` if it has to wait, or there is none.
+    fn apply_next(&mut self) -> bool {
+        let Some(next) = self.backlog.front() else { return false };
+        let is_change = next.kind == EntryKind::Normal && ShardEntry::is_schema(&next.data);
+        let begins = ShardEntry::is_intents(&next.data) && !self.store.has_intents();
+        if is_change && self.building.is_some() {
+            // It goes on in every turn, and is not left half done.
+            return false;
+        }
+        let judges = self.building.as_ref().and_then(IndexBuild::closed_to_writers).is_some();
+        if judges && ShardEntry::is_buckets(&next.data) {
+            // It may drop rows, and every replica has to judge the same ones.
+            basalt_runtime::sometimes!("shard: a change of buckets waits for a unique index");
+            return false;
+        }
+        if begins && self.snapshot_is_due && next.index > self.speculated {
+            basalt_runtime::sometimes!("shard: a large transaction waits for a snapshot");
+            return false;
+        }
+        let Some(entry) = self.backlog.pop_front() else { return false };
+        self.apply(&entry);
+        true
+    }
+
+    fn apply(&mut self, entry: &Entry) {
+        assert_eq!(entry.index.0, self.applied.0 + 1, "a shard applies in order");
+        match entry.kind {
+            EntryKind::Config => {
+                if let Err(error) = self.group.apply_change(entry) {
+                    tracing::warn!(%error, index = %entry.index, "membership change refused");
+                }
+                self.budget.spend(1, 0);
+            }
+            EntryKind::Normal if entry.index <= self.speculated => self.confirm(entry),
+            EntryKind::Normal => {
+                // It will never be undone.
+                self.store.committed(entry.index);
+                self.show(entry);
+            }
+        }
+        if ShardEntry::is_buckets(&entry.data) {
+            self.apply_buckets(entry);
+        }
+        self.ledger.committed(entry.index);
+        self.applied = entry.index;
+        self.applied_term = entry.term;
+        self.speculated = self.speculated.max(entry.index);
+        self.gates.applied(entry.index, entry.term);
+    }
+
+    /// Carries out a change of buckets, which no memory shows before it is committed.
+    fn apply_buckets(&mut self, entry: &Entry) {
+        let Ok(ShardEntry::Buckets(change)) = ShardEntry::decode(entry.data.clone()) else {
+            panic!("entry {} of our own log is no change of buckets", entry.index);
+        };
+        let (emptied, arrived) = self.ledger.change_buckets(&change);
+        emptied.into_iter().for_each(|bucket| self.store.drop_bucket(bucket));
+        if let BucketChange::Arrive(Arrival { mut rows, .. }) = change {
+            rows.retain(|row| arrived.contains(&row.bucket));
+            self.store.put_arrived(entry.index, &rows);
+            self.budget.spend(rows.len(), 0);
+        }
+    }
+
+    /// Notes that an entry is committed which memory shows already.
+    fn confirm(&mut self, entry: &Entry) {
+        self.budget.spend(1, 0);
+        if let Some(timestamp) = ShardEntry::timestamp(&entry.data) {
+            self.applied_at = timestamp;
+        }
+    }
+
+    /// Brings an entry's effects into memory.
+    fn show(&mut self, entry: &Entry) {
+        let (index, bytes) = (entry.index, entry.data.len());
+        self.store.work().add(WorkKind::Code, bytes);
+        if entry.data.is_empty() {
+            self.end_intents_before(entry);
+            return self.budget.spend(1, 0);
+        }
+        let rows = match ShardEntry::decode(entry.data.clone()) {
+            Ok(ShardEntry::Write { timestamp, writes }) => {
+                self.clock.observe(timestamp);
+                self.store.apply(index, timestamp, &writes);
+                self.applied_at = timestamp;
+                writes.len()
+            }
+            Ok(ShardEntry::Intents { writes }) => {
+                self.intents_term = entry.term;
+                self.store.put_intents(index, &writes);
+                writes.len()
+            }
+            Ok(ShardEntry::Decision { commit }) => {
+                if let Some(timestamp) = commit {
+                    self.clock.observe(timestamp);
+                    self.applied_at = timestamp;
+                }
+                self.store.decide_intents(index, commit);
+                1
+            }
+            Ok(ShardEntry::Prepare { transaction, anchor, writes }) => {
+                let rows = writes.len();
+                let prepared = Prepared { anchor, writes, intents: BTreeSet::new() };
+                self.ledger.prepare(index, transaction, prepared);
+                rows
+            }
+            Ok(ShardEntry::PrepareIntents { transaction, anchor }) => {
+                self.show_prepared_intents(index, transaction, anchor);
+                1
+            }
+            Ok(ShardEntry::End { commit, transaction, others }) => {
+                if let Some(timestamp) = commit {
+                    self.clock.observe(timestamp);
+                    self.applied_at = timestamp;
+                }
+                self.end_transaction(index, transaction, commit, &others)
+            }
+            Ok(ShardEntry::Forget { transactions }) => {
+                self.ledger.forget(index, &transactions);
+                1
+            }
+            Ok(ShardEntry::Buckets(_)) => 1,
+            Ok(ShardEntry::Schema { version, change }) => match SchemaChange::decode(change) {
+                Ok(change) => {
+                    self.apply_schema(index, version, &change);
+                    1
+                }
+                Err(error) => panic!("schema entry {index} of our own log: {error}"),
+            },
+            Err(error) => panic!("entry {index} of our own log: {error}"),
+        };
+        self.budget.spend(rows, bytes);
+    }
+
+    /// The first entry of a term is empty. Intents of an older one are never committed, unless they are prepared: the
+    /// leader that would have is gone.
+    fn end_intents_before(&mut self, entry: &Entry) {
+        let are_orphaned = self.intents_term < entry.term && !self.ledger.has_prepared_intents();
+        if self.store.has_open_intents() && are_orphaned {
+            basalt_runtime::sometimes!("shard: a large transaction whose leader is gone");
+            self.store.decide_intents(entry.index, None);
+        }
+    }
+
+    /// Notices leadership won or lost. Must run before the turn's committed entries are applied: they
+    /// may replace entries that memory shows. Whoever waits for an entry of a lost lead hears of it until
+    /// `until`.
+    pub fn follow_role(&mut self, until: Mono) {
+        let leads = self.group.is_leader().then(|| self.group.term());
+        if self.leading == leads {
+            return;
+        }
+        if self.leading.is_some() {
+            self.step_down(until);
+        }
+        self.leading = leads;
+    }
+
+    /// Pops what is not known to be committed.
+    fn step_down(&mut self, until: Mono) {
+        self.uncommitted = Uncommitted::default();
+        let keep = self.undoing_to.unwrap_or(self.settled.max(self.applied));
+        if self.speculated > keep && !basalt_runtime::canary!(KeepSpeculation) {
+            basalt_runtime::sometimes!("shard: writes undone that lost their leader");
+            if !basalt_runtime::canary!(KeepUncommittedPrepare) {
+                self.ledger.undo_above(keep);
+            }
+            self.undoing_to = Some(keep);
+            self.undo();
+        }
+        self.gates.lead_lost(keep, until);
+    }
+
+    /// Lets go what is committed.
+    fn settle(&mut self) {
+        let committed = self.group.committed().min(self.speculated);
+        self.settled = self.settled.max(committed);
+        self.store.committed(committed);
+        self.uncommitted.committed(committed);
+        self.gates.committed(committed);
+    }
+
+    /// Applies the log's tail to memory, up to the first change of the schema or of buckets that is not applied: writes behind
+    /// it must not overtake it.
+    fn speculate(&mut self) {
+        while !self.budget.is_spent() && self.speculated < self.group.last_index() {
+            let next = LogIndex(self.speculated.0 + 1);
+            let Some(entry) = self.group.node().entry(next) else { break };
+            if entry.kind == EntryKind::Normal {
+                let is_change =
+                    ShardEntry::is_schema(&entry.data) || ShardEntry::is_buckets(&entry.data);
+                if is_change || self.waits_for_intents(&entry) {
+                    break;
+                }
+                basalt_runtime::sometimes!("shard: a new leader runs the tail of its log");
+                self.uncommitted.push(next, entry.data.len());
+                if !basalt_runtime::canary!(SkipTail) {
+                    let applied_at = self.applied_at;
+                    self.show(&entry);
+                    self.applied_at = applied_at;
+                }
+            }
+            self.speculated = next;
+        }
+    }
+
+    /// Whether an entry is about tables with intents that are decided, but not by what is known to be committed.
+    fn waits_for_intents(&self, entry: &Entry) -> bool {
+        self.store.has_intents() && !self.store.has_open_intents() && !entry.data.is_empty()
+    }
+}

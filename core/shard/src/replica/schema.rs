@@ -1,0 +1,186 @@
+//! Schema changes, which take effect when they are committed: every replica decides alike whether one fits.
+
+use std::collections::BTreeSet;
+
+use basalt_base::{CatalogVersion, LogIndex, SqlResult, TableId};
+use basalt_catalog::ddl::{SchemaChange, SchemaOp};
+use basalt_consensus::raft::ProposeError;
+use basalt_runtime::memory::{Demand, MemoryUse, Wanted};
+use basalt_types::schema::TableRef;
+
+use super::ShardMember;
+use crate::index_build::IndexBuild;
+use crate::txn::ShardEntry;
+
+impl ShardMember {
+    /// Refuses a change that would ask for more memory than there is, before anybody builds anything. The
+    /// governor hears of it as of any other refusal.
+    ///
+    /// # Errors
+    /// `53200`.
+    pub fn admit_schema(&mut self, memory: MemoryUse, change: &SchemaChange) -> SqlResult<()> {
+        let SchemaOp::CreateIndex { table, .. } = &change.op else { return Ok(()) };
+        let wanted = Wanted { bytes: self.store.index_bytes(table.id), demand: Demand::Growth };
+        let admitted = memory.admit(wanted);
+        admitted.inspect_err(|error| self.refused = Some((change.version, error.clone())))
+    }
+
+    /// The tables of which a change makes something else, to those who have used them.
+    pub fn tables_redefined_by(&self, op: &SchemaOp) -> BTreeSet<TableId> {
+        let redefines = |table: &TableRef| {
+            self.store.table(table.id).is_some_and(|known| !table.is_compatible_with(known))
+        };
+        let redefined = |op: &SchemaOp| match op {
+            SchemaOp::DropTable(table) | SchemaOp::Truncate(table) | SchemaOp::Close(table) => {
+                Some(*table)
+            }
+            SchemaOp::ChangeRows(change) if change.copy.is_some() => {
+                (!change.is_staged).then_some(change.table.id)
+            }
+            // It is closed to writers.
+            SchemaOp::TakeCopy { .. } => None,
+            op => op.puts_table().filter(|table| redefines(table)).map(|table| table.id),
+        };
+        op.each().iter().filter_map(redefined).collect()
+    }
+
+    /// Appends a schema change.
+    ///
+    /// # Errors
+    /// This member does not lead.
+    pub fn propose_schema(
+        &mut self,
+        version: CatalogVersion,
+        change: &SchemaChange,
+    ) -> Result<LogIndex, ProposeError> {
+        if self.store.has_intents() || self.ledger.has_prepared() {
+            // The tables stay as they are until these transactions have ended. Who asks, asks again.
+            return Err(ProposeError::Busy);
+        }
+        self.group.propose(ShardEntry::Schema { version, change: change.encode().into() }.encode())
+    }
+
+    /// Every replica decides alike whether the change fits; a refusal is remembered for the governor.
+    pub(super) fn apply_schema(
+        &mut self,
+        at: LogIndex,
+        version: CatalogVersion,
+        change: &SchemaChange,
+    ) {
+        if self.building.as_ref().is_some_and(|building| building.version == version) {
+            return;
+        }
+        assert!(self.building.is_none(), "schema version {version} while an index is built");
+        if version <= self.schema {
+            return;
+        }
+        let current =
+            matches!(change.op, SchemaOp::Everything(_)) || change.previous == self.schema;
+        if !current {
+            return;
+        }
+        self.building = IndexBuild::begin(&mut self.store, &self.ledger, change, at);
+        if self.building.is_some() {
+            self.build_index(self.index_rows);
+        } else {
+            self.change_tables(&change.op);
+            self.changed(version);
+        }
+    }
+
+    fn changed(&mut self, version: CatalogVersion) {
+        self.refused = None;
+        self.schema = version;
+    }
+
+    /// Goes on with the index that is being built, if there is one.
+    pub(super) fn build_index(&mut self, rows: usize) {
+        let Some(mut building) = self.building.take() else { return };
+        match building.advance(&mut self.store, rows) {
+            None if rows == usize::MAX => unreachable!("no bound, and yet there is more to do"),
+            None => self.building = Some(building),
+            Some(Ok(())) => {
+                self.store.alter_table(building.table.clone());
+                self.changed(building.version);
+            }
+            Some(Err(error)) => {
+                self.store.abandon_index(building.table.id);
+                self.refused = Some((building.version, error));
+            }
+        }
+    }
+
+    /// Whether a unique index of the table is being built, of which who writes now does not know, or its rows are being
+    /// gathered anew.
+    pub fn is_closed_to_writers(&self, table: TableId) -> bool {
+        self.building().and_then(IndexBuild::closed_to_writers) == Some(table)
+            || self.closed.contains(&table)
+    }
+
+    /// Tables that nobody may write to until their rows have been gathered anew.
+    pub fn closed_tables(&self) -> &BTreeSet<TableId> {
+        &self.closed
+    }
+
+    /// The index being built.
+    pub fn building(&self) -> Option<&IndexBuild> {
+        self.building.as_ref()
+    }
+
+    fn change_tables(&mut self, op: &SchemaOp) {
+        match op {
+            SchemaOp::Several(ops) => ops.iter().for_each(|op| self.change_tables(op)),
+            SchemaOp::PutNamespace(_)
+            | SchemaOp::DropNamespace(_)
+            | SchemaOp::PutType(_)
+            | SchemaOp::DropType(_)
+            | SchemaOp::PutFunction(_)
+            | SchemaOp::DropFunction(_)
+            | SchemaOp::PutComment(_)
+            | SchemaOp::CheckRows(_)
+            | SchemaOp::Stages(_) => {}
+            SchemaOp::Prepare(tables) => {
+                tables.iter().for_each(|table| self.store.create_table(table.clone()));
+            }
+            SchemaOp::ChangeRows(change) if change.is_staged => {}
+            SchemaOp::ChangeRows(change) => match change.copy {
+                Some(copy) => self.take_copy(&change.table, copy),
+                None => self.store.alter_table(change.table.clone()),
+            },
+            SchemaOp::Close(id) => {
+                self.closed.insert(*id);
+            }
+            SchemaOp::TakeCopy { table, copy } => {
+                self.take_copy(table, *copy);
+                self.closed.remove(&table.id);
+            }
+            SchemaOp::CreateTable(table) => self.store.create_table(table.clone()),
+            SchemaOp::DropTable(id) => self.store.drop_table(*id),
+            SchemaOp::AlterTable(table) | SchemaOp::CreateIndex { table, .. } => {
+                self.store.alter_table(table.clone());
+            }
+            SchemaOp::Truncate(id) => self.store.truncate_table(*id),
+            SchemaOp::Everything(tables) => {
+                self.closed.clear();
+                let known: Vec<TableId> = self.store.tables().map(|t| t.id).collect();
+                for id in known.into_iter().filter(|id| tables.iter().all(|t| t.id != *id)) {
+                    self.store.drop_table(id);
+                }
+                for table in tables {
+                    self.store.create_table(table.clone());
+                }
+            }
+        }
+    }
+
+    /// Puts the rows of a prepared table in the place of a table's own. A replica set without buckets may not have heard of
+    /// the copy, and has no rows to lose.
+    fn take_copy(&mut self, table: &TableRef, copy: TableId) {
+        if self.store.table(copy).is_some() {
+            self.store.replace_table(table.clone(), copy);
+        } else {
+            self.store.drop_table(table.id);
+            self.store.create_table(table.clone());
+        }
+    }
+}

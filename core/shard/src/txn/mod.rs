@@ -1,0 +1,11 @@
+//! Timestamps and commit rules.
+
+pub mod entry;
+pub mod hlc;
+pub mod ledger;
+pub mod read_set;
+
+pub use entry::ShardEntry;
+pub use hlc::Clock;
+pub use ledger::Ledger;
+pub use read_set::ReadSet;

@@ -1,0 +1,414 @@
+//! The advisory locks of the cluster, as the leader of the ring knows them.
+//!
+//! They are in its memory only. The instances that have the sessions know them as well and tell the next leader, which
+//! gives no lock before it has heard all of them, or before those that are silent have ended the sessions of theirs:
+//! [`advisory_locks`](crate::instance::advisory_locks).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use basalt_base::{InstanceId, Term};
+use basalt_cluster::activity::AdvisoryClaim;
+use basalt_runtime::{Completion, Mono, Resolver, Spawner};
+use basalt_types::lock_tag::AdvisoryKey;
+
+use super::message::{Claim, Claims, Incarnation, Registration};
+
+#[derive(Debug, Default)]
+pub struct AdvisoryTable {
+    /// The term in which the rest is true.
+    term: Option<Term>,
+    /// Registrations so far.
+    registrations: u64,
+    instances: BTreeMap<InstanceId, Known>,
+    /// Incarnations that were followed by others: what still comes of them is old.
+    former: BTreeSet<u64>,
+    locks: BTreeMap<AdvisoryKey, Lock>,
+    /// The instances are being asked what they have.
+    pub is_recalling: bool,
+}
+
+/// An instance that has told what its sessions have.
+#[derive(Debug)]
+struct Known {
+    incarnation: u64,
+    registration: u64,
+    /// Claims that were given up before they were asked for here.
+    released: BTreeSet<u64>,
+    /// The highest number of a report or a release.
+    latest: u64,
+    heard: Mono,
+    /// The claims of the instance, held or waiting.
+    claims: BTreeMap<u64, AdvisoryKey>,
+}
+
+/// Never empty.
+#[derive(Debug, Default)]
+struct Lock {
+    held: Vec<(InstanceId, Claim)>,
+    waiting: VecDeque<Waiting>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    from: InstanceId,
+    claim: Claim,
+    /// Microseconds since 2000.
+    since: i64,
+    resolver: Resolver<()>,
+}
+
+/// What becomes of a claim.
+#[derive(Debug)]
+pub enum Taken {
+    Granted,
+    Refused,
+    /// Resolves when it is granted; ends without an answer where it has to be asked for again.
+    Later(Completion<()>),
+}
+
+impl AdvisoryTable {
+    /// Begins anew, where the ring is led in another term now.
+    pub fn begin_term(&mut self, term: Term) {
+        if self.term != Some(term) {
+            *self = AdvisoryTable { term: Some(term), ..AdvisoryTable::default() };
+        }
+    }
+
+    /// Under which the locks of an instance are known.
+    pub fn registration(&self, instance: InstanceId) -> Registration {
+        let number = self.instances.get(&instance).map_or(0, |known| known.registration);
+        Registration { term: self.term.map_or(0, |term| term.0), number }
+    }
+
+    pub fn knows(&self, instance: InstanceId) -> bool {
+        self.instances.contains_key(&instance)
+    }
+
+    /// An instance that has no locks, as far as anybody knows.
+    pub fn meet(&mut self, of: Incarnation, now: Mono) {
+        if self.instances.get(&of.instance).is_none_or(|known| known.incarnation != of.number) {
+            let (held, wanted) = (Vec::new(), Vec::new());
+            self.renew(Claims { of, number: 0, held, wanted }, now);
+        }
+    }
+
+    /// Takes over what an instance says that its sessions have and want. Gives claims that others exclude by now.
+    pub fn renew(&mut self, claims: Claims, now: Mono) -> Vec<Claim> {
+        let Claims { of: Incarnation { instance, number: incarnation }, number, held, wanted } =
+            claims;
+        if self.former.contains(&incarnation) {
+            return Vec::new();
+        }
+        if let Some(known) =
+            self.instances.get(&instance).filter(|known| known.incarnation != incarnation)
+        {
+            self.former.insert(known.incarnation);
+            self.forget(instance);
+        }
+        let registrations = &mut self.registrations;
+        let known = self.instances.entry(instance).or_insert_with(|| Known {
+            incarnation,
+            registration: {
+                *registrations += 1;
+                *registrations
+            },
+            released: BTreeSet::new(),
+            latest: 0,
+            heard: now,
+            claims: BTreeMap::new(),
+        });
+        known.heard = now;
+        if number < known.latest {
+            return Vec::new();
+        }
+        known.latest = number;
+        known.released.retain(|claim| *claim > number);
+        let named = held.iter().map(|held| held.number).chain(wanted);
+        let named: BTreeSet<u64> = named.collect();
+        let goes_on = |claim: &u64| *claim > number || named.contains(claim);
+        let over: Vec<u64> = known.claims.keys().copied().filter(|claim| !goes_on(claim)).collect();
+        let new: Vec<Claim> =
+            held.iter().copied().filter(|held| !known.claims.contains_key(&held.number)).collect();
+        self.give_up(instance, &over);
+        let mut lost = Vec::new();
+        for claim in new {
+            let lock = self.locks.entry(claim.lock.key).or_default();
+            if lock.is_excluded(claim, None) {
+                lost.push(claim);
+            } else {
+                lock.held.push((instance, claim));
+                self.note(instance, claim);
+            }
+        }
+        lost
+    }
+
+    fn note(&mut self, instance: InstanceId, claim: Claim) {
+        if let Some(known) = self.instances.get_mut(&instance) {
+            known.claims.insert(claim.number, claim.lock.key);
+        }
+    }
+
+    /// A session wants a lock. `None`: its instance has told of something later.
+    pub fn take(
+        &mut self,
+        spawner: &Spawner,
+        (of, claim): (Incarnation, Claim),
+        waits: bool,
+        (now, since): (Mono, i64),
+    ) -> Option<Taken> {
+        let known = self.instances.get_mut(&of.instance)?;
+        if known.incarnation != of.number {
+            return None;
+        }
+        known.heard = now;
+        if known.released.contains(&claim.number) {
+            return None;
+        }
+        let lock = self.locks.entry(claim.lock.key).or_default();
+        if lock.held.contains(&(of.instance, claim)) {
+            return Some(Taken::Granted);
+        }
+        // Asked again, it keeps its place.
+        let before = lock.waiting.iter().position(|w| (w.from, w.claim) == (of.instance, claim));
+        let at = before.unwrap_or_else(|| lock.place_of(claim));
+        if before.is_none() && !lock.is_excluded(claim, Some(at)) {
+            lock.held.push((of.instance, claim));
+            self.note(of.instance, claim);
+            return Some(Taken::Granted);
+        }
+        if !waits {
+            return Some(Taken::Refused);
+        }
+        let (completion, resolver) = spawner.completion();
+        match before.and_then(|before| lock.waiting.get_mut(before)) {
+            Some(waiting) => waiting.resolver = resolver,
+            None => {
+                lock.waiting.insert(at, Waiting { from: of.instance, claim, since, resolver });
+                self.note(of.instance, claim);
+            }
+        }
+        Some(Taken::Later(completion))
+    }
+
+    /// An instance gives claims up; `false` where it has not told yet what it has.
+    pub fn release(&mut self, of: Incarnation, number: u64, claims: &[u64]) -> bool {
+        let Some(known) = self.instances.get_mut(&of.instance) else { return false };
+        if known.incarnation == of.number {
+            known.latest = known.latest.max(number);
+            let early = claims.iter().filter(|claim| !known.claims.contains_key(claim));
+            known.released.extend(early);
+            self.give_up(of.instance, claims);
+        }
+        true
+    }
+
+    /// The instances that were not heard for so long have ended the sessions that had locks.
+    pub fn expire(&mut self, now: Mono, lease: Duration) {
+        let late = |(id, known): (&InstanceId, &Known)| {
+            (!known.claims.is_empty() && known.heard + lease <= now).then_some(*id)
+        };
+        let late: Vec<InstanceId> = self.instances.iter().filter_map(late).collect();
+        for instance in late {
+            basalt_runtime::sometimes!("advisory locks: those of a silent instance are free again");
+            self.forget(instance);
+        }
+    }
+
+    fn forget(&mut self, instance: InstanceId) {
+        let claims = self.instances.get(&instance).map(|known| known.claims.keys().copied());
+        let claims: Vec<u64> = claims.into_iter().flatten().collect();
+        self.give_up(instance, &claims);
+        self.instances.remove(&instance);
+    }
+
+    fn give_up(&mut self, instance: InstanceId, claims: &[u64]) {
+        for number in claims {
+            let known = self.instances.get_mut(&instance);
+            let Some(key) = known.and_then(|known| known.claims.remove(number)) else { continue };
+            let Some(lock) = self.locks.get_mut(&key) else { continue };
+            lock.held.retain(|(of, claim)| (*of, claim.number) != (instance, *number));
+            lock.waiting.retain(|w| (w.from, w.claim.number) != (instance, *number));
+            lock.hand_over();
+            if lock.is_free() {
+                self.locks.remove(&key);
+            }
+        }
+    }
+
+    /// What `pg_locks` shows.
+    pub fn shown(&self) -> Vec<AdvisoryClaim> {
+        let mut shown = Vec::new();
+        for lock in self.locks.values() {
+            let held = lock.held.iter().map(|(_, claim)| (*claim, None));
+            let waiting = lock.waiting.iter().map(|w| (w.claim, Some(w.since)));
+            let all: Vec<(Claim, Option<i64>)> = held.chain(waiting).collect();
+            for (at, (claim, waits_since)) in all.iter().enumerate() {
+                let excluded = |(other, _): &&(Claim, Option<i64>)| other.excludes(*claim);
+                let before = if waits_since.is_some() { at } else { 0 };
+                let blockers = all[..before].iter().filter(excluded).map(|(other, _)| other.pid);
+                let (Claim { pid, lock, .. }, blockers) = (*claim, blockers.collect());
+                shown.push(AdvisoryClaim { pid, lock, waits_since: *waits_since, blockers });
+            }
+        }
+        shown
+    }
+}
+
+impl Claim {
+    /// Whether another session has to wait for the end of this claim. Nobody waits for himself.
+    fn excludes(self, other: Claim) -> bool {
+        self.pid != other.pid && self.lock.excludes(other.lock)
+    }
+}
+
+impl Lock {
+    fn is_free(&self) -> bool {
+        self.held.is_empty() && self.waiting.is_empty()
+    }
+
+    /// Whether a claim has to wait for somebody who has the lock, or who is before it in the queue.
+    fn is_excluded(&self, claim: Claim, at: Option<usize>) -> bool {
+        let before = self.waiting.iter().take(at.unwrap_or(0)).map(|waiting| waiting.claim);
+        self.held.iter().map(|(_, held)| *held).chain(before).any(|other| other.excludes(claim))
+    }
+
+    /// Where in the queue a claim stands: at its end, or before the first one that waits for its own session.
+    fn place_of(&self, claim: Claim) -> usize {
+        let own = self.held.iter().map(|(_, held)| *held).filter(|held| held.pid == claim.pid);
+        let own: Vec<Claim> = own.collect();
+        let waits_for_it = |w: &Waiting| own.iter().any(|own| own.excludes(w.claim));
+        self.waiting.iter().position(waits_for_it).unwrap_or(self.waiting.len())
+    }
+
+    /// Gives it to those that wait, in their order, as far as they do not exclude each other.
+    fn hand_over(&mut self) {
+        let mut at = 0;
+        while let Some(next) = self.waiting.get(at) {
+            if self.is_excluded(next.claim, Some(at)) {
+                at += 1;
+                continue;
+            }
+            if let Some(Waiting { from, claim, resolver, .. }) = self.waiting.remove(at) {
+                self.held.push((from, claim));
+                resolver.resolve(());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use basalt_types::lock_tag::AdvisoryLock;
+
+    const LEASE: Duration = Duration::from_secs(3);
+
+    fn claim(number: u64, pid: i32, object: i64, is_shared: bool) -> Claim {
+        let lock = AdvisoryLock { key: AdvisoryKey::of_one(object), is_shared };
+        Claim { number, pid, lock }
+    }
+
+    /// One instance, 9, whose sessions are called by their pids.
+    struct Table {
+        table: AdvisoryTable,
+        spawner: Spawner,
+        now: Mono,
+        waiting: Vec<Completion<()>>,
+    }
+
+    const OF: Incarnation = Incarnation { instance: InstanceId(9), number: 1 };
+
+    impl Table {
+        fn new() -> Table {
+            let (mut table, now) = (AdvisoryTable::default(), Mono(0));
+            table.meet(OF, now);
+            Table { table, spawner: Spawner::default(), now, waiting: Vec::new() }
+        }
+
+        fn take(&mut self, claim: Claim) -> &'static str {
+            match self.table.take(&self.spawner, (OF, claim), true, (self.now, 0)) {
+                None => "unknown",
+                Some(Taken::Granted) => "granted",
+                Some(Taken::Refused) => "refused",
+                Some(Taken::Later(completion)) => {
+                    self.waiting.push(completion);
+                    "later"
+                }
+            }
+        }
+
+        fn renew(&mut self, number: u64, held: &[Claim], wanted: &[u64]) {
+            let (held, wanted) = (held.to_vec(), wanted.to_vec());
+            let lost = self.table.renew(Claims { of: OF, number, held, wanted }, self.now);
+            assert_eq!(lost, []);
+        }
+
+        /// `pid` of each that has the lock 1, then `<pid` of each that waits.
+        fn shown(&self) -> String {
+            let shown = self.table.shown().into_iter();
+            let shown = shown.map(|claim| match claim.waits_since {
+                None => claim.pid.to_string(),
+                Some(_) => format!("<{}", claim.pid),
+            });
+            shown.collect::<Vec<_>>().join(" ")
+        }
+    }
+
+    #[test]
+    fn a_lock_is_given_in_order_but_first_to_who_has_it_already() {
+        let mut table = Table::new();
+        assert_eq!(table.take(claim(1, 10, 1, true)), "granted");
+        assert_eq!(table.take(claim(2, 20, 1, true)), "granted");
+        assert_eq!(table.take(claim(3, 30, 1, false)), "later");
+        assert_eq!(table.take(claim(4, 40, 1, true)), "later", "behind 30");
+        assert_eq!(table.take(claim(5, 20, 1, false)), "later", "before 30, who waits for it");
+        assert_eq!(table.shown(), "10 20 <20 <30 <40");
+        table.table.release(OF, 6, &[1]);
+        assert_eq!(table.shown(), "20 20 <30 <40");
+        table.table.release(OF, 7, &[2, 5]);
+        assert_eq!(table.shown(), "30 <40");
+        table.table.release(OF, 8, &[3]);
+        assert_eq!(table.shown(), "40");
+    }
+
+    #[test]
+    fn messages_may_come_late_or_twice() {
+        let mut table = Table::new();
+        let (first, second) = (claim(1, 10, 1, false), claim(3, 20, 1, false));
+        assert_eq!(table.take(first), "granted");
+        assert_eq!(table.take(first), "granted", "the same once more");
+        assert_eq!(table.take(second), "later");
+        assert_eq!(table.take(second), "later");
+        assert_eq!(table.shown(), "10 <20");
+        table.table.release(OF, 5, &[1]);
+        // It was sent before the release.
+        table.renew(4, &[first], &[3]);
+        assert_eq!(table.shown(), "20");
+        table.table.release(OF, 5, &[8]);
+        assert_eq!(table.take(claim(8, 40, 1, false)), "unknown", "it was given up already");
+        // What a report does not name is over; what was asked for behind it is not.
+        assert_eq!(table.take(claim(7, 30, 1, false)), "later");
+        table.renew(6, &[], &[]);
+        assert_eq!(table.shown(), "30");
+        let next_incarnation = Incarnation { number: 2, ..OF };
+        table.table.meet(next_incarnation, table.now);
+        assert_eq!((table.shown().as_str(), table.take(first)), ("", "unknown"));
+        table.renew(9, &[first], &[]);
+        assert_eq!(table.shown(), "", "of an incarnation that is over");
+    }
+
+    #[test]
+    fn the_locks_of_a_silent_instance_end_with_its_lease() {
+        let mut table = Table::new();
+        table.take(claim(1, 10, 1, false));
+        table.now = Mono(0) + Duration::from_secs(1);
+        table.renew(2, &[claim(1, 10, 1, false)], &[]);
+        let almost = Mono(0) + Duration::from_millis(3_999);
+        table.table.expire(almost, LEASE);
+        assert_eq!(table.shown(), "10");
+        table.table.expire(almost + Duration::from_millis(1), LEASE);
+        assert_eq!(table.shown(), "");
+    }
+}

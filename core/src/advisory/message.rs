@@ -1,0 +1,209 @@
+//! What instances say to each other about advisory locks ([`advisory_locks`](crate::instance::advisory_locks)).
+
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::{InstanceId, Wire, wire_struct, wire_tags};
+use basalt_types::lock_tag::AdvisoryLock;
+
+/// One run of an instance, from its start to its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Incarnation {
+    pub instance: InstanceId,
+    /// Drawn at random.
+    pub number: u64,
+}
+
+/// Under which the ring's leader knows the locks of an instance. A new leader begins new ones, and so does an instance that
+/// was silent for too long: it may have lost what it had under an older one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Registration {
+    pub term: u64,
+    pub number: u64,
+}
+
+/// A lock that a session has or wants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Claim {
+    /// Counts the claims and reports of one [`Incarnation`].
+    pub number: u64,
+    pub pid: i32,
+    pub lock: AdvisoryLock,
+}
+
+/// All claims of an instance's sessions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claims {
+    pub of: Incarnation,
+    /// Its number among claims and reports: of those with higher ones it says nothing.
+    pub number: u64,
+    pub held: Vec<Claim>,
+    /// Numbers of those that were asked for and not answered yet.
+    pub wanted: Vec<u64>,
+}
+
+wire_struct!(Incarnation { instance, number });
+wire_struct!(Registration { term, number });
+wire_struct!(Claim { number, pid, lock });
+wire_struct!(Claims { of, number, held, wanted });
+
+/// Until when a lock is held: the end of its session, or of its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LockScope {
+    Session,
+    Transaction,
+}
+
+/// What an SQL function asks of the instance that has the session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LockCall {
+    Take {
+        lock: AdvisoryLock,
+        scope: LockScope,
+        /// `false`: it is had at once or not at all.
+        waits: bool,
+    },
+    Release(AdvisoryLock),
+    ReleaseAll,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AdvisoryRequest {
+    /// To the instance that has the session `pid`, which waits for at most so many milliseconds.
+    Call { pid: i32, call: LockCall, timeout_ms: Option<u64> },
+    /// To the same: the statement has not needed this lock in the end.
+    TakeBack { pid: i32, lock: AdvisoryLock, scope: LockScope },
+    /// To the ring's leader, as the others: a session wants a lock.
+    Take { of: Incarnation, claim: Claim, waits: bool },
+    /// These claims are given up.
+    Release { of: Incarnation, number: u64, claims: Vec<u64> },
+    /// These go on.
+    Renew(Claims),
+    /// From the ring's leader in a term to every instance: what its sessions have.
+    Recall { term: u64 },
+}
+
+wire_tags!(LockScope { Session = 1, Transaction = 2 });
+
+impl Wire for LockCall {
+    fn write(&self, w: &mut Writer) {
+        match self {
+            LockCall::Take { lock, scope, waits } => {
+                w.u8(1);
+                lock.write(w);
+                scope.write(w);
+                w.bool(*waits);
+            }
+            LockCall::Release(lock) => {
+                w.u8(2);
+                lock.write(w);
+            }
+            LockCall::ReleaseAll => w.u8(3),
+        }
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<LockCall> {
+        Ok(match r.u8()? {
+            1 => LockCall::Take { lock: Wire::read(r)?, scope: Wire::read(r)?, waits: r.bool()? },
+            2 => LockCall::Release(Wire::read(r)?),
+            3 => LockCall::ReleaseAll,
+            tag => return r.unknown_tag(tag),
+        })
+    }
+}
+
+impl Wire for AdvisoryRequest {
+    fn write(&self, w: &mut Writer) {
+        match self {
+            AdvisoryRequest::Call { pid, call, timeout_ms } => {
+                w.u8(1);
+                pid.write(w);
+                call.write(w);
+                timeout_ms.write(w);
+            }
+            AdvisoryRequest::TakeBack { pid, lock, scope } => {
+                w.u8(2);
+                pid.write(w);
+                lock.write(w);
+                scope.write(w);
+            }
+            AdvisoryRequest::Take { of, claim, waits } => {
+                w.u8(3);
+                of.write(w);
+                claim.write(w);
+                w.bool(*waits);
+            }
+            AdvisoryRequest::Release { of, number, claims } => {
+                w.u8(4);
+                of.write(w);
+                w.varint(*number);
+                claims.write(w);
+            }
+            AdvisoryRequest::Renew(claims) => {
+                w.u8(5);
+                claims.write(w);
+            }
+            AdvisoryRequest::Recall { term } => {
+                w.u8(6);
+                w.varint(*term);
+            }
+        }
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<AdvisoryRequest> {
+        Ok(match r.u8()? {
+            1 => AdvisoryRequest::Call {
+                pid: Wire::read(r)?,
+                call: Wire::read(r)?,
+                timeout_ms: Wire::read(r)?,
+            },
+            2 => AdvisoryRequest::TakeBack {
+                pid: Wire::read(r)?,
+                lock: Wire::read(r)?,
+                scope: Wire::read(r)?,
+            },
+            3 => AdvisoryRequest::Take {
+                of: Wire::read(r)?,
+                claim: Wire::read(r)?,
+                waits: r.bool()?,
+            },
+            4 => AdvisoryRequest::Release {
+                of: Wire::read(r)?,
+                number: r.varint()?,
+                claims: Wire::read(r)?,
+            },
+            5 => AdvisoryRequest::Renew(Wire::read(r)?),
+            6 => AdvisoryRequest::Recall { term: r.varint()? },
+            tag => return r.unknown_tag(tag),
+        })
+    }
+}
+
+/// One of each, for tests.
+#[cfg(test)]
+pub fn examples() -> Vec<AdvisoryRequest> {
+    let Claims { of, held, .. } = claims();
+    let (claim, lock) = (held[0], held[0].lock);
+    let scope = LockScope::Transaction;
+    let calls = [
+        LockCall::Take { lock, scope, waits: true },
+        LockCall::Take { lock, scope: LockScope::Session, waits: false },
+        LockCall::Release(lock),
+        LockCall::ReleaseAll,
+    ];
+    let calls = calls.map(|call| AdvisoryRequest::Call { pid: 5, call, timeout_ms: Some(9) });
+    let others = [
+        AdvisoryRequest::TakeBack { pid: 5, lock, scope },
+        AdvisoryRequest::Take { of, claim, waits: true },
+        AdvisoryRequest::Release { of, number: 300, claims: vec![2, 1] },
+        AdvisoryRequest::Renew(claims()),
+        AdvisoryRequest::Recall { term: 300 },
+    ];
+    calls.into_iter().chain(others).collect()
+}
+
+#[cfg(test)]
+pub fn claims() -> Claims {
+    let key = basalt_types::lock_tag::AdvisoryKey::of_two(-1, 2);
+    let lock = AdvisoryLock { key, is_shared: true };
+    let of = Incarnation { instance: InstanceId(2), number: 1 << 60 };
+    Claims { of, number: 300, held: vec![Claim { number: 2, pid: 5, lock }], wanted: vec![7] }
+}

@@ -1,0 +1,171 @@
+//! Client connections and their sessions.
+
+pub mod state;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use basalt_base::{ConnId, SqlError, SqlState};
+use basalt_pgwire::{Connection, Item, Severity, backend};
+use basalt_runtime::{ConnKind, Effect};
+use basalt_session::{SessionLimits, Sessions};
+use bytes::Bytes;
+
+use super::state::{Shared, State};
+use crate::membership::phase::Phase;
+use crate::monitor::signals;
+use crate::query::engine::InstanceEngine;
+use state::TurnedAway;
+
+/// Others are told at once.
+const TURNED_AWAY_MAX: usize = 100;
+const LOGIN_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Starts a session, or refuses when there are too many. The superuser's own socket answers as soon as
+/// there is a catalog, be it an old one: somebody has to be able to see what is wrong.
+pub fn accepted(shared: &Shared, state: &mut State, conn: ConnId, kind: ConnKind, remote: &str) {
+    let full = state.clients.open.len() >= state.config.limits.connections;
+    if full && kind == ConnKind::Postgres {
+        tracing::warn!(remote, "too many clients");
+        state.counting.metrics.connections_refused += 1;
+        // PostgreSQL answers 53300. Clients with several hosts go on to the next one for this state only.
+        let error = SqlError::new(SqlState::CannotConnectNow, "sorry, too many clients already");
+        turn_away(shared, state, conn, error);
+        return;
+    }
+    if kind == ConnKind::Postgres
+        && let Err(error) = state.admit_session()
+    {
+        tracing::warn!(remote, "no memory for another client");
+        state.counting.metrics.connections_refused += 1;
+        turn_away(shared, state, conn, error);
+        return;
+    }
+    if state.phase == Phase::Leaving {
+        let message = "the database system is shutting down";
+        turn_away(shared, state, conn, SqlError::new(SqlState::CannotConnectNow, message));
+        return;
+    }
+    let is_let_in = state.caught_up || (kind == ConnKind::Admin && state.knows_cluster());
+    if !is_let_in {
+        let error = SqlError::new(SqlState::CannotConnectNow, "the database system is starting up");
+        turn_away(shared, state, conn, error);
+        return;
+    }
+    if state.clients.sessions.is_none() {
+        state.clients.sessions = Some(new_sessions(state));
+    }
+    let Some(sessions) = &state.clients.sessions else { return };
+    state.counting.metrics.connections_opened += 1;
+    let engine = Rc::new(InstanceEngine::new(shared.clone()));
+    let handle = sessions.open(&engine, conn, kind, (remote, state.now.wall.since_2000()));
+    state.clients.open.insert(conn, handle);
+}
+
+fn turn_away(shared: &Shared, state: &mut State, conn: ConnId, error: SqlError) {
+    let clients = &mut state.clients;
+    if clients.turned_away.len() >= TURNED_AWAY_MAX {
+        refuse(state, conn, &error);
+        return;
+    }
+    let connection = Connection::new(state.config.limits.message);
+    let until = state.now.mono + LOGIN_PATIENCE;
+    clients.turned_away.insert(conn, TurnedAway { connection, error, until });
+    if !std::mem::replace(&mut clients.watches_turned_away, true) {
+        state.spawner.spawn(refuse_after_timeout(shared.clone()));
+    }
+}
+
+/// Refuses those that were turned away and say nothing, until there are none left.
+async fn refuse_after_timeout(me: Shared) {
+    loop {
+        let next = {
+            let state = &mut *me.borrow_mut();
+            let now = state.now.mono;
+            let late = state.clients.turned_away.iter().filter(|(_, client)| client.until <= now);
+            let late: Vec<ConnId> = late.map(|(conn, _)| *conn).collect();
+            for conn in late {
+                if let Some(client) = state.clients.turned_away.remove(&conn) {
+                    refuse(state, conn, &client.error);
+                }
+            }
+            let Some(next) = state.clients.turned_away.values().map(|client| client.until).min()
+            else {
+                state.clients.watches_turned_away = false;
+                return;
+            };
+            state.sleep_until(next)
+        };
+        next.await;
+    }
+}
+
+/// A client has sent something.
+pub fn received(shared: &Shared, state: &mut State, conn: ConnId, bytes: Bytes) {
+    if let Some(handle) = state.clients.open.get(&conn) {
+        handle.receive(bytes);
+        return;
+    }
+    let Some(client) = state.clients.turned_away.get_mut(&conn) else { return };
+    client.connection.push(bytes);
+    let mut out = Vec::new();
+    let item = client.connection.next(&mut out);
+    if !out.is_empty() {
+        state.effects.push(Effect::Write { conn, bytes: out.into() });
+    }
+    if item == Item::Wait {
+        return;
+    }
+    // Who is there may be cancelled though nobody else comes in.
+    if let Item::Cancel(key) = item {
+        state.clients.cancel(&key);
+        state.spawner.spawn(signals::cancel_elsewhere(shared.clone(), key));
+    }
+    if let Some(client) = state.clients.turned_away.remove(&conn) {
+        refuse(state, conn, &client.error);
+    }
+}
+
+fn refuse(state: &mut State, conn: ConnId, error: &SqlError) {
+    let mut out = Vec::new();
+    backend::error_response(&mut out, Severity::Fatal, error);
+    state.effects.push(Effect::Write { conn, bytes: out.into() });
+    state.effects.push(Effect::Close { conn });
+}
+
+fn new_sessions(state: &mut State) -> Rc<Sessions> {
+    let limits = SessionLimits {
+        message_bytes: state.config.limits.message,
+        result_bytes: state.config.limits.statement_memory,
+        ..SessionLimits::default()
+    };
+    let results = state.workbench.results.clone();
+    Sessions::new(state.me(), state.spawner.clone(), state.rng.fork("sessions"), limits, results)
+}
+
+impl State {
+    /// Whether this instance has a catalog of its cluster.
+    fn knows_cluster(&self) -> bool {
+        self.ring.as_ref().is_some_and(|ring| ring.state.cluster.is_some())
+    }
+
+    /// Hands the shell what the sessions have to say.
+    pub fn flush_clients(&mut self) {
+        let Some(sessions) = &self.clients.sessions else { return };
+        sessions.flush_list().take(&mut self.clients.to_flush);
+        for conn in self.clients.to_flush.drain(..) {
+            let Some(handle) = self.clients.open.get(&conn) else { continue };
+            let flush = handle.drain();
+            flush.errors.into_iter().for_each(|error| sessions.count_error(error));
+            if !flush.bytes.is_empty() {
+                self.effects.push(Effect::Write { conn, bytes: flush.bytes });
+            }
+            if let Some(paused) = flush.throttle {
+                self.effects.push(Effect::Throttle { conn, paused });
+            }
+            if flush.close {
+                self.effects.push(Effect::Close { conn });
+            }
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! Statements that change the catalog: entries of the ring, proposed one after the other.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::{DdlRequest, DdlResult, DdlStatus, SchemaOp, TableAlteration};
+use basalt_cluster::RingEntry;
+use basalt_exec::Slice;
+use basalt_expr::Expr;
+use basalt_expr::context::NoRow;
+use basalt_parser::DdlOptions;
+use basalt_plan::{Ddl, Plan};
+use basalt_runtime::Mono;
+use basalt_session::{Call, Done, Interrupt, Notice, Outcome, Tag, writing};
+
+use super::ring_entries;
+use crate::errors::{failed, no_leader, outcome_unknown, starting};
+use crate::query::async_calls::{ClusterAccess, Statement};
+use crate::rpc::message::{RequestKind, ResponseKind};
+use crate::rpc::pending::Answer;
+use crate::rpc::{broadcast, client};
+use crate::state::{Shared, State};
+use crate::wait::{self, unless_interrupted};
+
+/// Proposes an entry to the ring, and waits until this instance has applied it. Errors say whether the
+/// entry may have been made all the same, also when the statement is interrupted.
+async fn propose(
+    me: &Shared,
+    interrupt: &Interrupt,
+    entry: &RingEntry,
+    deadline: Mono,
+) -> SqlResult<LogIndex> {
+    interrupt.check()?;
+    let request = RequestKind::Ring { entry: entry.encode() };
+    let sent = Cell::new(false);
+    let proposed = async {
+        match client::ask_leader_telling(me, GroupId::RING, request, deadline, &sent).await {
+            Answer::Response(ResponseKind::Applied { index }) => {
+                let reached = {
+                    let state = &mut *me.borrow_mut();
+                    let Some(ring) = &mut state.ring else { return Err(starting()) };
+                    ring.wait_applied(&state.spawner, index)
+                };
+                reached.await.map(|()| index).ok_or_else(outcome_unknown)
+            }
+            Answer::Response(ResponseKind::Failed(error)) => Err(error),
+            Answer::NotDone => Err(no_leader(GroupId::RING)),
+            _ => Err(outcome_unknown()),
+        }
+    };
+    // Who is cut off right now may never hear of it, or get there.
+    let late = me.borrow_mut().deadline(deadline);
+    let proposed = wait::in_time(unless_interrupted(interrupt, proposed), late).await;
+    if let Some(ring) = &mut me.borrow_mut().ring {
+        ring.forget_abandoned();
+    }
+    match proposed {
+        Some(result) => result,
+        None if sent.get() => Err(outcome_unknown()),
+        None => Err(interrupt.check().err().unwrap_or_else(|| no_leader(GroupId::RING))),
+    }
+}
+
+/// Changes rehearsed in one turn.
+const REHEARSED_AT_ONCE: usize = 50;
+
+/// The error of a statement of several changes, `done` of which were made before it.
+pub fn after_changes(error: SqlError, done: usize) -> SqlError {
+    if done == 0 {
+        return error;
+    }
+    let mut told = format!("Changes of this statement that were made before: {done}.");
+    if let Some(detail) = &error.fields.detail {
+        told = format!("{detail}\n{told}");
+    }
+    let mut error = error.with_detail(told);
+    // These say that nothing was done.
+    if let SqlState::CannotConnectNow | SqlState::QueryCanceled | SqlState::AdminShutdown =
+        error.state
+    {
+        error.state = SqlState::StatementCompletionUnknown;
+        error.message = format!("the statement was carried out in part: {}", error.message);
+    }
+    error
+}
+
+/// Refuses, before anything is done, what would be refused half-way. What other sessions change meanwhile
+/// can still end a statement half-way.
+async fn rehearse(me: &Shared, entries: &[RingEntry]) -> SqlResult<()> {
+    if entries.len() < 2 {
+        return Ok(());
+    }
+    let state = me.borrow().ring.as_ref().map(|ring| ring.state.clone());
+    let mut state = state.ok_or_else(starting)?;
+    for (k, part) in entries.chunks(REHEARSED_AT_ONCE).enumerate() {
+        if k > 0 {
+            wait::pause(me).await;
+        }
+        for entry in part {
+            state.apply(LogIndex(state.applied.0 + 1), entry)?;
+        }
+    }
+    Ok(())
+}
+
+/// A change of users, rights or configuration.
+pub async fn decision(me: &Shared, call: &Call<'_>) -> Outcome {
+    let (entries, deadline) = {
+        let state = &mut *me.borrow_mut();
+        let deadline = state.now.mono + state.config.times.statement_patience;
+        let entries = match (&call.prepared.plan, &state.ring) {
+            (Plan::AlterSystem(stmt), Some(ring)) => {
+                ring_entries::of_alter_system(&ring.state, call.context.user, stmt)
+            }
+            (Plan::Access(stmt), Some(_)) => ring_entries::of_access(state, call.context, stmt),
+            _ => Err(starting()),
+        };
+        match entries {
+            Ok(entries) => (entries, deadline),
+            Err(error) => return failed(error),
+        }
+    };
+    if let Err(error) = rehearse(me, &entries).await {
+        return failed(error);
+    }
+    for (done, entry) in entries.into_iter().enumerate() {
+        if let Err(error) = propose(me, call.interrupt, &entry, deadline).await {
+            return failed(after_changes(error, done));
+        }
+    }
+    broadcast::everyone_reached(me, everyone_by(me)).await;
+    let tag = Tag { words: words_of(&call.prepared.plan), rows: None };
+    Outcome { result: Ok(Done { tag, notices: Vec::new() }), gate: None }
+}
+
+fn words_of(plan: &Plan) -> &'static str {
+    match plan {
+        Plan::Ddl(ddl, _) => ddl.tag,
+        Plan::AlterSystem(_) => "ALTER SYSTEM",
+        plan => writing(plan).unwrap_or(""),
+    }
+}
+
+/// A schema change: decided by the ring, carried out by every replica set, then finished.
+pub async fn schema_change(
+    me: &Shared,
+    call: &Call<'_>,
+    ddl: &Ddl,
+    options: &DdlOptions,
+) -> Outcome {
+    let deadline = {
+        let state = me.borrow();
+        state.now.mono + options.timeout.unwrap_or(state.config.times.statement_patience)
+    };
+    let skipped = ddl.notices.iter().cloned();
+    let skipped = skipped.map(|text| SqlError::new(SqlState::SuccessfulCompletion, text));
+    let mut notices: Vec<Notice> = skipped.map(notice).collect();
+    if let Some(request) = &ddl.request {
+        let mut request = request.clone();
+        me.borrow().evaluate_stable_defaults(call, &mut request);
+        match change(me, call, request, deadline).await {
+            Ok(told) => notices.extend(told.into_iter().map(notice)),
+            Err(error) => return failed(error),
+        }
+    }
+    notices.extend(ddl.warnings().into_iter().map(warning));
+    notices.extend(
+        broadcast::in_force(me, call.interrupt, options.wait, everyone_by(me), deadline)
+            .await
+            .map(warning),
+    );
+    let tag = Tag { words: words_of(&call.prepared.plan), rows: None };
+    Outcome { result: Ok(Done { tag, notices }), gate: None }
+}
+
+impl State {
+    /// What a schema change would come to by the catalog as it is here.
+    pub fn rehearse_change(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
+        let Plan::Ddl(Ddl { request: Some(request), .. }, _) = &call.prepared.plan else {
+            return Ok(None);
+        };
+        let mut request = request.clone();
+        self.evaluate_stable_defaults(call, &mut request);
+        let ring = self.ring.as_ref().ok_or_else(starting)?;
+        ring.state.resolver(call.context.user).resolve(&request)
+    }
+
+    /// Evaluates the defaults of new columns that are the same for all existing rows, like `now()`, so that the rows need
+    /// not be rewritten.
+    fn evaluate_stable_defaults(&self, call: &Call<'_>, request: &mut DdlRequest) {
+        let DdlRequest::AlterTable(request) = request else { return };
+        let Some(ring) = &self.ring else { return };
+        let Call { prepared, params, context, .. } = *call;
+        let access = &ClusterAccess::default();
+        let statement = Statement { prepared, params, context, access };
+        for alteration in &mut request.alterations {
+            let TableAlteration::AddColumn(added) = alteration else { continue };
+            let value = added.value.clone().and_then(|value| Expr::from_bytes(value).ok());
+            let Some(value) = value.filter(|v| v.is_row_independent() && !v.is_volatile()) else {
+                continue;
+            };
+            let slice = Slice::new(self.config.limits.slice_rows);
+            let time = (self.now.wall.since_2000(), &slice);
+            let (found, _) =
+                self.evaluating(&ring.state, &statement, time, |eval| value.eval(&NoRow, &eval));
+            // Whoever rewrites the rows meets the error, if there are any.
+            if let Ok(found) = found {
+                added.value = Some(Expr::constant(found, value.ty()).to_bytes());
+            }
+        }
+    }
+}
+
+/// Has the ring make a change; gives notices.
+async fn change(
+    me: &Shared,
+    call: &Call<'_>,
+    request: DdlRequest,
+    deadline: Mono,
+) -> SqlResult<Vec<SqlError>> {
+    let entry = RingEntry::DdlPrepare { by: call.context.user, request: Box::new(request) };
+    let ticket = propose(me, call.interrupt, &entry, deadline).await?;
+    match finished(me, call, ticket, deadline).await? {
+        DdlResult::Done(notices) => Ok(notices),
+        DdlResult::Failed(error) => Err(error),
+    }
+}
+
+/// How long a change waits for the other instances to see it.
+const EVERYONE_PATIENCE: Duration = Duration::from_secs(1);
+
+fn everyone_by(me: &Shared) -> Mono {
+    me.borrow().now.mono + EVERYONE_PATIENCE
+}
+
+fn notice(message: SqlError) -> Notice {
+    Notice { severity: "NOTICE", message }
+}
+
+fn warning(text: String) -> Notice {
+    Notice { severity: "WARNING", message: SqlError::new(SqlState::Warning, text) }
+}
+
+/// Waits until the ring says how the schema change with this ticket ended: as long as it takes, while somebody leads the
+/// ring, and otherwise until `deadline`.
+async fn finished(
+    me: &Shared,
+    call: &Call<'_>,
+    ticket: LogIndex,
+    mut deadline: Mono,
+) -> SqlResult<DdlResult> {
+    let goes_on = |why: &str| {
+        let message = format!("the schema change goes on, but {why}");
+        SqlError::new(SqlState::StatementCompletionUnknown, message)
+            .with_hint("Look at _pico_table for its end.")
+    };
+    loop {
+        {
+            let state = me.borrow();
+            let Some(ring) = &state.ring else { return Err(goes_on("the instance starts anew")) };
+            match ring.state.ddl.status(ticket) {
+                DdlStatus::Finished(result) => return Ok(result),
+                DdlStatus::Decided => return Ok(DdlResult::Done(Vec::new())),
+                DdlStatus::Forgotten => {
+                    let message = "the schema change ended, and nobody remembers how";
+                    return Err(SqlError::new(SqlState::StatementCompletionUnknown, message)
+                        .with_hint("Look at _pico_table for its end."));
+                }
+                DdlStatus::Waiting | DdlStatus::InProgress => {}
+            }
+            if ring.group.leader().is_some() {
+                deadline = state.patience_ends();
+            }
+            if state.now.mono >= deadline {
+                return Err(goes_on("nobody leads who could tell how it ended"));
+            }
+        }
+        if let Some(reason) = call.interrupt.reason() {
+            return Err(goes_on(&format!("nobody waits for it: {}", reason.error().message)));
+        }
+        wait::pause(me).await;
+    }
+}

@@ -1,0 +1,608 @@
+//! Statements that change the catalog: from the binder's words to entries of the ring.
+
+use std::collections::BTreeSet;
+
+use basalt_base::error::SqlState;
+use basalt_base::limits::CATALOG_CHANGES_MAX;
+use basalt_base::{SqlError, SqlResult, UserId};
+use basalt_catalog::catalog::Access;
+use basalt_catalog::roles::{
+    self, DefaultAcl, Object, PUBLIC, Privilege, User, UserChange, UserKind, Users, Verifier,
+};
+use basalt_cluster::entry::CreateUser;
+use basalt_cluster::password::check_password;
+use basalt_cluster::{RingEntry, RingState};
+use basalt_parser::{
+    AccessStmt, AlterSystem, CommonObjects, DefaultPrivileges, Grant, Objects, Privilege as Word,
+    Rights, SetScope, SetValue, SystemScope, UserChange as Change, UserOptions, object_name,
+};
+use basalt_pgwire::scram;
+use basalt_runtime::Rng;
+use basalt_session::SessionContext;
+use basalt_session::settings::{Fixed, Settings};
+use basalt_types::object_kind::DefaultAclKind;
+use sqlparser::ast::ObjectName;
+
+use crate::state::State;
+
+/// The entries of a statement about users and rights. Refuses what the user may not do.
+pub fn of_access(
+    state: &mut State,
+    context: &SessionContext,
+    stmt: &AccessStmt,
+) -> SqlResult<Vec<RingEntry>> {
+    let by = context.user;
+    let iterations = state.config.limits.scram_iterations;
+    let mut rng = Rng::from_seed(state.random());
+    let ring = ring_of(state)?;
+    match stmt {
+        AccessStmt::CreateUser { name, if_not_exists, options } => {
+            ring.catalog.check(by, Access::CreateUser)?;
+            let verifier = match &options.password {
+                Some(password) => Some(verifier(ring, password, iterations, &mut rng)?),
+                None => None,
+            };
+            let create = CreateUser {
+                name: name.clone(),
+                kind: UserKind::User,
+                if_not_exists: *if_not_exists,
+                login: options.login.unwrap_or(true),
+                verifier,
+                owner: by,
+            };
+            Ok(vec![created(ring, create, options)?])
+        }
+        AccessStmt::CreateRole { name, if_not_exists, options } => {
+            ring.catalog.check(by, Access::CreateRole)?;
+            let create = CreateUser {
+                name: name.clone(),
+                kind: UserKind::Role,
+                if_not_exists: *if_not_exists,
+                login: false,
+                verifier: None,
+                owner: by,
+            };
+            Ok(vec![created(ring, create, options)?])
+        }
+        AccessStmt::AlterUser { name, change } => {
+            let user = ring.catalog.users.require(name)?;
+            if user.id != by || !is_allowed_on_self(change) {
+                ring.catalog.check(by, Access::AlterUser(user))?;
+            }
+            let changes = match change {
+                Change::Rename(to) => vec![UserChange::Rename(to.clone())],
+                Change::Set { name, value } => vec![setting(user, name, value)?],
+                Change::ResetAll => {
+                    let reset =
+                        |name: &String| UserChange::Setting { name: name.clone(), value: None };
+                    user.settings.keys().map(reset).collect()
+                }
+                Change::Options(options) => {
+                    changes_of(ring, by, user, options, iterations, &mut rng)?
+                }
+            };
+            let entry = |change| RingEntry::AlterUser { id: user.id, change };
+            let mut entries: Vec<RingEntry> = changes.into_iter().map(entry).collect();
+            if let Change::Options(UserOptions { creates_roles: Some(creates), .. }) = change {
+                entries.extend(role_rights(ring, by, user.id, *creates)?);
+            }
+            Ok(entries)
+        }
+        AccessStmt::DropUser { names, if_exists } | AccessStmt::DropRole { names, if_exists } => {
+            let mut dropped = Vec::new();
+            for name in names {
+                if *if_exists && ring.catalog.users.by_name(name).is_none() {
+                    continue;
+                }
+                let user = ring.catalog.users.require(name)?;
+                ring.catalog.check(by, Access::DropUser(user))?;
+                dropped.push(user.id);
+            }
+            let mut seen = BTreeSet::new();
+            dropped.retain(|id| seen.insert(*id));
+            bounded(dropped.len())?;
+            Ok(dropped.into_iter().map(|id| RingEntry::DropUser { id }).collect())
+        }
+        AccessStmt::Grant(grant) => rights(ring, context, grant, false),
+        AccessStmt::Revoke(grant) => rights(ring, context, grant, true),
+        AccessStmt::DefaultPrivileges(stmt) => default_rights(ring, context, stmt),
+    }
+}
+
+fn denied(message: impl Into<String>) -> SqlError {
+    SqlError::new(SqlState::InsufficientPrivilege, message)
+}
+
+/// The entry for a new user or role, with what it gets besides.
+fn created(ring: &RingState, create: CreateUser, options: &UserOptions) -> SqlResult<RingEntry> {
+    let by = create.owner;
+    let superuser = options.superuser == Some(true);
+    if superuser && !ring.catalog.is_superuser(by) {
+        return Err(denied("must be superuser to create superusers"));
+    }
+    let mut rights = Vec::new();
+    for name in &options.roles {
+        let role = Object::Role(Some(ring.catalog.users.require(name)?.id));
+        may_grant_on(ring, by, role)?;
+        rights.push((role, Privilege::Execute));
+    }
+    if options.creates_roles == Some(true) {
+        may_make_creator(ring, by)?;
+        rights.extend(CREATOR_RIGHTS);
+    }
+    if !superuser && rights.is_empty() {
+        return Ok(RingEntry::CreateUser(create));
+    }
+    Ok(RingEntry::CreateUserWith { create, superuser, rights })
+}
+
+/// What `CREATEROLE` stands for.
+const CREATOR_RIGHTS: [(Object, Privilege); 6] = [
+    (Object::User(None), Privilege::Create),
+    (Object::User(None), Privilege::Alter),
+    (Object::User(None), Privilege::Drop),
+    (Object::Role(None), Privilege::Create),
+    (Object::Role(None), Privilege::Alter),
+    (Object::Role(None), Privilege::Drop),
+];
+
+/// Whoever has these rights may pass them on.
+fn may_make_creator(ring: &RingState, by: UserId) -> SqlResult<()> {
+    let users = &ring.catalog.users;
+    let has_all = CREATOR_RIGHTS.iter().all(|(object, right)| users.holds(by, *right, *object));
+    if has_all { Ok(()) } else { Err(denied("permission denied")) }
+}
+
+/// `ALTER ROLE … CREATEROLE`, or `NOCREATEROLE`: only what changes something.
+fn role_rights(
+    ring: &RingState,
+    by: UserId,
+    grantee: UserId,
+    creates: bool,
+) -> SqlResult<Vec<RingEntry>> {
+    let grant = |(object, privilege)| roles::Grant { grantee, object, privilege };
+    let is_given = |grant: &roles::Grant| ring.catalog.users.grants().any(|(g, _)| g == grant);
+    let changed = CREATOR_RIGHTS.into_iter().map(grant).filter(|grant| is_given(grant) != creates);
+    let changed: Vec<roles::Grant> = changed.collect();
+    if !changed.is_empty() {
+        may_make_creator(ring, by)?;
+    }
+    Ok(changed.into_iter().map(|grant| entry_of(grant, by, !creates)).collect())
+}
+
+fn entry_of(grant: roles::Grant, grantor: UserId, revoke: bool) -> RingEntry {
+    if revoke { RingEntry::Revoke { grant } } else { RingEntry::Grant { grantor, grant } }
+}
+
+fn ring_of(state: &State) -> SqlResult<&RingState> {
+    match &state.ring {
+        Some(ring) => Ok(&ring.state),
+        None => Err(SqlError::new(SqlState::CannotConnectNow, "the instance is starting up")),
+    }
+}
+
+/// Whether users may make this change to themselves without further rights: the password and the settings of new sessions.
+fn is_allowed_on_self(change: &Change) -> bool {
+    match change {
+        Change::Rename(_) => false,
+        Change::Options(options) => {
+            let others =
+                UserOptions { password: None, no_password: false, method: None, ..options.clone() };
+            others == UserOptions::default()
+        }
+        Change::Set { .. } | Change::ResetAll => true,
+    }
+}
+
+fn verifier(
+    ring: &RingState,
+    password: &str,
+    iterations: u32,
+    rng: &mut Rng,
+) -> SqlResult<Verifier> {
+    // As a dump of another server has it: what the password is cannot be told from it.
+    if let Some(given) = scram::Verifier::parse(password) {
+        return Ok(Verifier(given.stored_form()));
+    }
+    let digits = password.strip_prefix("md5").unwrap_or_default();
+    if digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err(SqlError::unsupported("the MD5 hash of a password"));
+    }
+    check_password(ring, password)?;
+    Ok(Verifier(scram::Verifier::of_password(password, iterations, rng).stored_form()))
+}
+
+fn changes_of(
+    ring: &RingState,
+    by: UserId,
+    user: &User,
+    options: &UserOptions,
+    iterations: u32,
+    rng: &mut Rng,
+) -> SqlResult<Vec<UserChange>> {
+    let mut changes = Vec::new();
+    if let Some(superuser) = options.superuser {
+        if !ring.catalog.is_superuser(by) {
+            let message =
+                "must be superuser to alter superuser roles or change superuser attribute";
+            return Err(denied(message));
+        }
+        if superuser != user.superuser {
+            changes.push(UserChange::Superuser(superuser));
+        }
+    }
+    let is_for_users = options.login == Some(true) || options.password.is_some();
+    if user.kind == UserKind::Role && is_for_users {
+        changes.push(UserChange::IntoUser);
+    }
+    if let Some(password) = &options.password {
+        changes.push(UserChange::Password(Some(verifier(ring, password, iterations, rng)?)));
+    }
+    if options.no_password && user.verifier.is_some() {
+        changes.push(UserChange::Password(None));
+    }
+    if let Some(login) = options.login {
+        changes.push(UserChange::Login(login));
+    }
+    Ok(changes)
+}
+
+/// `ALTER ROLE … SET`, if a session of the role could be told so.
+fn setting(user: &User, name: &str, value: &SetValue) -> SqlResult<UserChange> {
+    let mut session = Settings::new(&Fixed { user: &user.name, superuser: user.superuser });
+    let name = name.to_owned();
+    let SetValue::Values(values) = value else {
+        session.reset(SetScope::Session, &name)?;
+        return Ok(UserChange::Setting { name, value: None });
+    };
+    session.set(&name, values)?;
+    let (_, value) = session.show(&name)?;
+    Ok(UserChange::Setting { value: Some(value.into_owned()), name })
+}
+
+fn rights(
+    ring: &RingState,
+    context: &SessionContext,
+    grant: &Grant,
+    revoke: bool,
+) -> SqlResult<Vec<RingEntry>> {
+    let users = &ring.catalog.users;
+    let mut pairs: BTreeSet<(Object, Privilege)> = BTreeSet::new();
+    match &grant.rights {
+        Rights::Roles(names) => {
+            for name in names {
+                pairs.insert((Object::Role(Some(users.require(name)?.id)), Privilege::Execute));
+            }
+        }
+        Rights::Privileges { privileges, on: Objects::Common(common) } => {
+            check_common(ring, context, common, privileges)?;
+            check_common_grant(users, context, grant, revoke)?;
+        }
+        Rights::Privileges { privileges, on } => {
+            for object in objects(ring, on, &context.search_path)? {
+                for word in privileges {
+                    pairs.extend(words(*word, object)?.into_iter().map(|p| (object, p)));
+                    if *word == Word::All && is_sequence(ring, object) {
+                        pairs.insert((object, Privilege::Usage));
+                    }
+                }
+            }
+        }
+    }
+    for (object, _) in &pairs {
+        may_grant_on(ring, context.user, *object)?;
+    }
+    entries_of(ring, context, grant, &pairs, revoke)
+}
+
+/// An entry for each right and each who gets it.
+fn entries_of(
+    ring: &RingState,
+    context: &SessionContext,
+    grant: &Grant,
+    pairs: &BTreeSet<(Object, Privilege)>,
+    revoke: bool,
+) -> SqlResult<Vec<RingEntry>> {
+    let grantor = grantor(ring, context, grant)?;
+    let grantees = grant.grantees.iter().map(|name| named(&ring.catalog.users, context, name));
+    let grantees = grantees.collect::<SqlResult<BTreeSet<UserId>>>()?;
+    bounded(pairs.len().saturating_mul(grantees.len()))?;
+    let mut entries = Vec::new();
+    for grantee in grantees {
+        for (object, privilege) in pairs {
+            let grant = roles::Grant { grantee, object: *object, privilege: *privilege };
+            entries.push(entry_of(grant, grantor, revoke));
+        }
+    }
+    Ok(entries)
+}
+
+/// The role of this name, or the user's own.
+fn named(users: &Users, context: &SessionContext, name: &str) -> SqlResult<UserId> {
+    match name {
+        "current_user" | "current_role" => Ok(context.user),
+        _ => Ok(users.require(name)?.id),
+    }
+}
+
+/// Who gives the rights: the user, or who is named behind `GRANTED BY`.
+fn grantor(ring: &RingState, context: &SessionContext, grant: &Grant) -> SqlResult<UserId> {
+    let Some(name) = &grant.by else { return Ok(context.user) };
+    let grantor = named(&ring.catalog.users, context, name)?;
+    if grantor == context.user {
+        return Ok(grantor);
+    }
+    if !matches!(grant.rights, Rights::Roles(_)) {
+        return Err(SqlError::new(SqlState::FeatureNotSupported, "grantor must be current user"));
+    }
+    if !ring.catalog.is_superuser(context.user) {
+        return Err(denied("must be superuser to set grantor"));
+    }
+    Ok(grantor)
+}
+
+/// Owners give rights on what they own; superusers on everything.
+fn may_grant_on(ring: &RingState, by: UserId, object: Object) -> SqlResult<()> {
+    let own = match object {
+        Object::Table(Some(id)) => ring.catalog.by_id(id).is_some_and(|t| t.owner == by),
+        Object::Schema(Some(id)) => {
+            ring.catalog.namespaces.by_id(id).is_some_and(|schema| schema.owner == by)
+        }
+        _ => false,
+    };
+    if own { Ok(()) } else { ring.catalog.check(by, Access::Administer) }
+}
+
+/// Whether functions and types of these names are there, and have such rights.
+fn check_common(
+    ring: &RingState,
+    context: &SessionContext,
+    common: &CommonObjects,
+    privileges: &[Word],
+) -> SqlResult<()> {
+    let catalog = &ring.catalog;
+    let schemas = |schema: &Option<String>| match schema {
+        Some(schema) => vec![schema.clone()],
+        None => context.search_path.to_vec(),
+    };
+    let is_known = |word: &Word| matches!(word, Word::All | Word::Execute | Word::Usage);
+    if let Some(word) = privileges.iter().find(|word| !is_known(word)) {
+        let word = format!("{word:?}").to_uppercase();
+        let message = format!("invalid privilege type {word} for function");
+        return Err(SqlError::new(SqlState::InvalidGrantOperation, message));
+    }
+    match common {
+        CommonObjects::DefaultAcl => {}
+        CommonObjects::FunctionsIn(names) => {
+            for name in names {
+                catalog.namespaces.require(name)?;
+            }
+        }
+        CommonObjects::Functions(names) => {
+            for name in names {
+                let mut schemas = schemas(&name.schema).into_iter();
+                let has = |schema: String| catalog.functions.named(&schema, &name.name).count() > 0;
+                if !schemas.any(has) {
+                    let message = format!("could not find a function named \"{}\"", name.name);
+                    return Err(SqlError::new(SqlState::UndefinedFunction, message));
+                }
+            }
+        }
+        CommonObjects::Types(names) => {
+            for name in names {
+                let mut schemas = schemas(&name.schema).into_iter();
+                let has = |schema: String| catalog.types.get(&schema, &name.name).is_some();
+                if !schemas.any(has) {
+                    let message = format!("type \"{}\" does not exist", name.name);
+                    return Err(SqlError::new(SqlState::UndefinedObject, message));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Everyone may use functions and types: to give that right changes nothing, and nobody can be kept from it.
+fn check_common_grant(
+    users: &Users,
+    context: &SessionContext,
+    grant: &Grant,
+    revoke: bool,
+) -> SqlResult<()> {
+    for name in &grant.grantees {
+        if named(users, context, name)? == PUBLIC && revoke {
+            return Err(SqlError::unsupported("keeping others from functions and types"));
+        }
+    }
+    Ok(())
+}
+
+/// `ALTER DEFAULT PRIVILEGES`: rights on what will be made.
+fn default_rights(
+    ring: &RingState,
+    context: &SessionContext,
+    stmt: &DefaultPrivileges,
+) -> SqlResult<Vec<RingEntry>> {
+    let catalog = &ring.catalog;
+    let makers = stmt.makers.iter().map(|name| named(&catalog.users, context, name));
+    let mut makers = makers.collect::<SqlResult<BTreeSet<UserId>>>()?;
+    if makers.is_empty() {
+        makers.insert(context.user);
+    }
+    for maker in &makers {
+        let is_member = catalog.users.is_member(context.user, *maker);
+        if !is_member && !catalog.is_superuser(context.user) {
+            let name = catalog.users.get(*maker).map_or("?", |user| &user.name);
+            return Err(denied(format!("must be member of role \"{name}\"")));
+        }
+    }
+    let schemas = stmt.schemas.iter().map(|name| Ok(Some(catalog.namespaces.require(name)?.id)));
+    let mut schemas = schemas.collect::<SqlResult<Vec<_>>>()?;
+    if schemas.is_empty() {
+        schemas.push(None);
+    }
+    let mut pairs = BTreeSet::new();
+    match &stmt.grant.rights {
+        Rights::Privileges { on: Objects::DefaultAcl(DefaultAclKind::Schemas), .. }
+            if !stmt.schemas.is_empty() =>
+        {
+            let message = "cannot use IN SCHEMA clause when using GRANT/REVOKE ON SCHEMAS";
+            return Err(SqlError::new(SqlState::InvalidGrantOperation, message));
+        }
+        Rights::Privileges { privileges, on: Objects::DefaultAcl(kind) } => {
+            for maker in makers {
+                for schema in &schemas {
+                    let object =
+                        Object::DefaultAcl(DefaultAcl { maker, schema: *schema, kind: *kind });
+                    for word in privileges {
+                        pairs.extend(words(*word, object)?.into_iter().map(|p| (object, p)));
+                    }
+                }
+            }
+        }
+        Rights::Privileges { privileges, on: Objects::Common(common) } => {
+            check_common(ring, context, common, privileges)?;
+            check_common_grant(&catalog.users, context, &stmt.grant, stmt.revoke)?;
+        }
+        _ => return Err(SqlError::internal("default privileges on what is there")),
+    }
+    entries_of(ring, context, &stmt.grant, &pairs, stmt.revoke)
+}
+
+fn is_sequence(ring: &RingState, object: Object) -> bool {
+    let Object::Table(Some(id)) = object else { return false };
+    ring.catalog.by_id(id).is_some_and(|relation| relation.sequence().is_some())
+}
+
+/// 54000 for more changes than a statement may make.
+fn bounded(changes: usize) -> SqlResult<()> {
+    if changes <= CATALOG_CHANGES_MAX {
+        return Ok(());
+    }
+    let message =
+        format!("a statement can make at most {CATALOG_CHANGES_MAX} changes of users and rights");
+    Err(SqlError::new(SqlState::ProgramLimitExceeded, message)
+        .with_detail(format!("This one would make {changes}."))
+        .with_hint("Write it as several statements."))
+}
+
+fn objects(ring: &RingState, on: &Objects, path: &[String]) -> SqlResult<Vec<Object>> {
+    let users = &ring.catalog.users;
+    match on {
+        Objects::AllTables => Ok(vec![Object::Table(None)]),
+        Objects::AllUsers => Ok(vec![Object::User(None)]),
+        Objects::AllRoles => Ok(vec![Object::Role(None)]),
+        Objects::Tables(names) => names.iter().map(|name| table(ring, name, path)).collect(),
+        Objects::TablesIn(schemas) => relations_in(ring, schemas, false),
+        Objects::SequencesIn(schemas) => relations_in(ring, schemas, true),
+        Objects::Schemas(names) => {
+            let schema = |name: &String| ring.catalog.namespaces.require(name);
+            names.iter().map(|name| Ok(Object::Schema(Some(schema(name)?.id)))).collect()
+        }
+        // To create something in a database is to create a schema.
+        Objects::Database => Ok(vec![Object::Schema(None)]),
+        Objects::Users(names) => {
+            names.iter().map(|n| Ok(Object::User(Some(users.require(n)?.id)))).collect()
+        }
+        Objects::Roles(names) => {
+            names.iter().map(|n| Ok(Object::Role(Some(users.require(n)?.id)))).collect()
+        }
+        Objects::Common(_) | Objects::DefaultAcl(_) => Ok(Vec::new()),
+    }
+}
+
+/// The tables of some schemas, or their sequences.
+fn relations_in(ring: &RingState, schemas: &[String], sequences: bool) -> SqlResult<Vec<Object>> {
+    let mut found = Vec::new();
+    for schema in schemas {
+        let schema = ring.catalog.namespaces.require(schema)?;
+        let all = ring.catalog.tables.in_schema(&schema.name);
+        let wanted = all.filter(|relation| relation.sequence().is_some() == sequences);
+        found.extend(wanted.map(|relation| Object::Table(Some(relation.id))));
+    }
+    Ok(found)
+}
+
+/// The table of this name, or the first one that the search path leads to.
+fn table(ring: &RingState, name: &ObjectName, path: &[String]) -> SqlResult<Object> {
+    let name = object_name(name)?;
+    let catalog = &ring.catalog;
+    let found = match &name.schema {
+        Some(schema) => catalog.table(Some(schema), &name.name)?,
+        None => match path.iter().find_map(|s| catalog.lookup(Some(s), &name.name)) {
+            Some(found) => found,
+            None => catalog.table(None, &name.name)?,
+        },
+    };
+    Ok(Object::Table(Some(found.id)))
+}
+
+fn words(word: Word, object: Object) -> SqlResult<Vec<Privilege>> {
+    use Privilege::{Alter, Create, Drop, Execute, Read, Usage, Write};
+    Ok(match word {
+        Word::Read => vec![Read],
+        Word::Write => vec![Write],
+        Word::Create => vec![Create],
+        Word::Alter => vec![Alter],
+        Word::Drop => vec![Drop],
+        Word::Execute => vec![Execute],
+        Word::Usage => vec![Usage],
+        Word::All => match object {
+            Object::Table(Some(_)) => vec![Read, Write, Alter, Drop],
+            Object::Table(None) => vec![Read, Write, Create, Alter, Drop],
+            Object::User(Some(_)) | Object::Role(Some(_)) => vec![Alter, Drop],
+            Object::User(None) | Object::Role(None) => vec![Create, Alter, Drop],
+            Object::Schema(Some(_)) => vec![Create, Usage],
+            Object::Schema(None) => vec![Create],
+            Object::DefaultAcl(default_acl) => match default_acl.kind {
+                DefaultAclKind::Tables => vec![Read, Write, Alter, Drop],
+                DefaultAclKind::Sequences => vec![Read, Write, Alter, Drop, Usage],
+                DefaultAclKind::Schemas => vec![Create, Usage],
+            },
+        },
+        Word::Login => {
+            return Err(SqlError::unsupported("GRANT LOGIN").with_hint("Use ALTER USER … LOGIN."));
+        }
+    })
+}
+
+/// The entries of `ALTER SYSTEM`.
+pub fn of_alter_system(
+    ring: &RingState,
+    by: UserId,
+    stmt: &AlterSystem,
+) -> SqlResult<Vec<RingEntry>> {
+    ring.catalog.check(by, Access::Administer)?;
+    let (key, value, scope) = match stmt {
+        AlterSystem::Set { name, value, scope } => (name.clone(), set_value(value)?, scope),
+        AlterSystem::Reset { name, scope } => (name.clone(), None, scope),
+        AlterSystem::ResetAll { .. } => {
+            let keys = ring.config.keys().cloned();
+            return Ok(keys
+                .map(|(key, tier)| RingEntry::SetConfig { key, tier, value: None })
+                .collect());
+        }
+    };
+    let tiers = match scope {
+        SystemScope::Cluster => vec![String::new()],
+        SystemScope::Tier(tier) => vec![tier.clone()],
+        SystemScope::AllTiers => ring.tiers.keys().cloned().collect(),
+    };
+    let entry = |tier| RingEntry::SetConfig { key: key.clone(), tier, value: value.clone() };
+    Ok(tiers.into_iter().map(entry).collect())
+}
+
+fn set_value(value: &SetValue) -> SqlResult<Option<String>> {
+    Ok(match value {
+        SetValue::Default => None,
+        SetValue::Values(values) => match values.as_slice() {
+            [one] => Some(one.clone()),
+            _ => {
+                return Err(SqlError::new(
+                    SqlState::InvalidParameterValue,
+                    "one value is expected",
+                ));
+            }
+        },
+    })
+}

@@ -1,0 +1,4 @@
+//! TBD
+
+pub mod driver;
+pub mod state;

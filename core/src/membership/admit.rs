@@ -1,0 +1,126 @@
+//! Takes instances into the cluster, on the leader of the ring.
+
+use basalt_base::InstanceId;
+use basalt_cluster::RingState;
+use basalt_cluster::placement::{self, JoinPlan, JoinRequest};
+use basalt_cluster::topology::{Endpoints, FORMAT_VERSION, FailureDomain, Instance};
+use basalt_runtime::{Lane, PeerAddr};
+
+use crate::replication::ring_replica::Proposed;
+use crate::rpc::message::{Body, Join, JoinReply};
+use crate::state::{Shared, State};
+
+/// Answers an instance that wants to join.
+pub async fn answer_join(me: Shared, from: PeerAddr, join: Join) {
+    if let Some(reply) = join_reply(&me, join).await {
+        me.borrow_mut().send(from, Lane::Fast, Body::JoinReply(reply));
+    }
+}
+
+/// Lost races with other joins are planned anew this often.
+const JOIN_TRIES: usize = 8;
+
+async fn join_reply(me: &Shared, join: Join) -> Option<JoinReply> {
+    let request = {
+        let state = &mut *me.borrow_mut();
+        join_request(state.random_uuid(), join.clone())
+    };
+    for _ in 0..JOIN_TRIES {
+        let (entries, at) = {
+            let state = me.borrow();
+            let ring = state.ring.as_ref()?;
+            if !ring.group.may_serve(state.now.mono) {
+                let leader = ring.group.leader().filter(|id| *id != state.me());
+                let address = leader.and_then(|id| state.address_of(id)).map(|a| a.0.to_string());
+                return Some(JoinReply::Elsewhere(address));
+            }
+            let cluster = ring.state.cluster.as_ref()?;
+            if join.cluster_name.as_ref().is_some_and(|name| *name != cluster.name) {
+                return Some(JoinReply::Refused(format!(
+                    "this is cluster \"{}\", not \"{}\"",
+                    cluster.name,
+                    join.cluster_name.unwrap_or_default()
+                )));
+            }
+            if let Some(old) = placement::predecessor(&ring.state, &request)
+                && state.governing.hears(old.id)
+            {
+                return Some(JoinReply::Later(format!(
+                    "instance {} of that address or data directory still answers",
+                    old.name
+                )));
+            }
+            match placement::plan_join(&ring.state, &request, state.now.wall) {
+                Ok(JoinPlan::Member(id)) => return accepted(&ring.state, &state, id),
+                Ok(JoinPlan::Propose(entries)) => {
+                    let old = placement::predecessor(&ring.state, &request);
+                    if let Some(why) =
+                        old.and_then(|old| reason_not_to_replace(&state, &ring.state, old))
+                    {
+                        return Some(JoinReply::Later(why));
+                    }
+                    (entries, ring.applied)
+                }
+                Err(error) => return Some(JoinReply::Refused(error.message)),
+            }
+        };
+        tracing::info!(address = join.address, planned_at = %at, "an instance joins");
+        for entry in entries {
+            let proposed = {
+                let state = &mut *me.borrow_mut();
+                state.ring.as_mut().and_then(|r| r.propose(&state.spawner, &entry))
+            };
+            match proposed?.await? {
+                Proposed::Applied(_, Ok(_)) => {}
+                // Another join came first, or another leader: plan again.
+                Proposed::Applied(_, Err(_)) | Proposed::Replaced => break,
+            }
+        }
+    }
+    None
+}
+
+/// Why `old` must not be replaced: without it its replica set would have no majority, and its rows would be lost for good.
+/// Started with its data, it can still come back. `None` if it can be replaced.
+fn reason_not_to_replace(state: &State, ring: &RingState, old: &Instance) -> Option<String> {
+    let set = ring.replicasets.get(&old.replicaset)?;
+    if !ring.owns_buckets(set.id) || state.governing.has_majority_without(set.id, old.id) {
+        return None;
+    }
+    basalt_runtime::sometimes!("join: a replica set cannot spare the instance to replace");
+    Some(format!(
+        "replica set {} would have no majority without instance {}; start it with its data directory",
+        set.name, old.name
+    ))
+}
+
+fn join_request(new_replicaset_uuid: uuid::Uuid, join: Join) -> JoinRequest {
+    JoinRequest {
+        uuid: join.uuid,
+        new_replicaset_uuid,
+        replaces: join.replaces,
+        tier: join.tier,
+        failure_domain: FailureDomain(join.failure_domain.into_iter().collect()),
+        instance_name: join.name,
+        replicaset_name: join.replicaset,
+        endpoints: Endpoints { peer: join.address, pg: join.pg_address, http: join.http_address },
+        version: join.version,
+        format_version: FORMAT_VERSION,
+    }
+}
+
+fn accepted(ring: &RingState, state: &State, id: InstanceId) -> Option<JoinReply> {
+    let instance = ring.instances.get(&id)?;
+    let set = ring.replicasets.get(&instance.replicaset)?;
+    let known = ring.instances.values().filter(|i| i.is_member());
+    Some(JoinReply::Accepted {
+        cluster: ring.cluster.as_ref()?.uuid,
+        uuid: instance.uuid,
+        id,
+        name: instance.name.clone(),
+        group: set.id,
+        ring_founder: state.identity.as_ref()?.ring_founder,
+        group_founder: set.founder.unwrap_or(id),
+        addresses: known.map(|i| (i.id, i.endpoints.peer.clone())).collect(),
+    })
+}

@@ -1,0 +1,189 @@
+//! How instances find each other when their addresses have changed, and what they say while they have no majority.
+//!
+//! An instance reaches the others where the ring's state says, or from where they spoke last. Once several have been
+//! restarted elsewhere both may be wrong for all of them, and `--peer` is what is left:
+//!
+//! ```text
+//!   n2, without a leader          the instance at one of its --peer addresses
+//!        Report ─────────────────────►  knows now where n2 is ([`State::learned`])
+//!        ◄───────────────────── Hello   and tells n2 where it is itself, and where everybody is that it hears
+//! ```
+//! So one address that is right is enough, also for many. Whoever leads then writes the new addresses into the ring.
+//!
+//! An address may be right for another cluster, or for nobody yet. Whoever gets a report there answers with
+//! [`Body::Stranger`], and the operator finds that in the log: while a group has no leader, a warning every
+//! [`WARNING_PERIOD`] names the members that are not heard, what the peers answered, and what to do.
+
+use std::time::Duration;
+
+use basalt_base::GroupId;
+use basalt_consensus::group::Group;
+use basalt_runtime::{Lane, PeerAddr};
+
+use super::discovery_state::Stranger;
+use crate::rpc::message::Body;
+use crate::state::State;
+
+/// An election is over by then; a group that still has no leader waits for somebody.
+const ELECTION_PATIENCE: Duration = Duration::from_secs(5);
+/// How often an operator is told the same.
+pub const WARNING_PERIOD: Duration = Duration::from_secs(10);
+/// Addresses that answered as strangers and are remembered, at most: more than anybody configures.
+const STRANGERS_MAX: usize = 64;
+
+/// A voter of a group without a leader.
+struct Voter {
+    /// Name and address, as far as they are known.
+    name: String,
+    is_heard: bool,
+}
+
+/// Why a group has no leader, as far as one of its members can tell.
+pub struct Waiting {
+    /// `the ring`, or a replica set.
+    group: String,
+    voters: Vec<Voter>,
+    /// The `--peer` addresses, and what is there.
+    peers: Vec<(String, String)>,
+}
+
+impl std::fmt::Display for Waiting {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (heard, all) = (self.voters.iter().filter(|v| v.is_heard).count(), self.voters.len());
+        let needed = all / 2 + 1;
+        write!(f, "{} has no leader: this instance reaches {heard} of {all} voters", self.group)?;
+        if heard < needed {
+            write!(f, " and {needed} are needed")?;
+        }
+        let missing = self.voters.iter().filter(|v| !v.is_heard).map(|v| v.name.as_str());
+        let missing: Vec<&str> = missing.collect();
+        if !missing.is_empty() {
+            write!(f, "; missing: {}", missing.join(", "))?;
+        }
+        for (address, what) in &self.peers {
+            write!(f, "; --peer {address} {what}")?;
+        }
+        f.write_str(if heard < needed {
+            "; start the missing instances, and if their addresses have changed, restart one side with --peer \
+             HOST:PORT of the other"
+        } else {
+            "; an election is under way"
+        })
+    }
+}
+
+impl State {
+    /// Warns the operator when a group of this instance has had no leader for long.
+    pub fn warn_without_leader(&mut self) {
+        let now = self.now.mono;
+        let Some(waiting) = self.waits_for_leader() else {
+            self.discovery.leaderless_since = None;
+            self.discovery.strangers.clear();
+            return;
+        };
+        let since = *self.discovery.leaderless_since.get_or_insert(now);
+        if now.since(since) >= ELECTION_PATIENCE && now >= self.discovery.next_warning {
+            self.discovery.next_warning = now + WARNING_PERIOD;
+            basalt_runtime::sometimes!("discovery: an operator is told why there is no leader");
+            tracing::warn!("{waiting}");
+        }
+    }
+
+    /// What this instance waits for, if it knows nobody who leads the ring or its replica set.
+    pub fn waits_for_leader(&self) -> Option<Waiting> {
+        let groups = [self.ring.as_ref().map(|r| &r.group), self.shard.as_ref().map(|s| &s.group)];
+        let group = groups.into_iter().flatten().find(|group| group.leader().is_none())?;
+        Some(self.waiting_of(group))
+    }
+
+    fn waiting_of(&self, group: &Group) -> Waiting {
+        let instances = self.ring.as_ref().map(|ring| &ring.state.instances);
+        let voters = group.membership().voters.iter().map(|id| {
+            let known = instances.and_then(|instances| instances.get(id));
+            let name = known.map_or_else(|| format!("instance {id}"), |i| i.name.clone());
+            let at = self.address_of(*id).map_or_else(String::new, |at| format!(" at {}", at.0));
+            let is_heard = *id == self.me() || self.reach.hears(*id);
+            Voter { name: format!("{name}{at}"), is_heard }
+        });
+        let others = self.config.peers.iter().filter(|peer| **peer != self.config.address);
+        Waiting {
+            group: match group.id() {
+                GroupId::RING => "the ring".to_owned(),
+                id => format!("replica set {id}"),
+            },
+            voters: voters.collect(),
+            peers: others.map(|peer| (peer.clone(), self.what_is_at(peer))).collect(),
+        }
+    }
+
+    fn what_is_at(&self, peer: &str) -> String {
+        let address = PeerAddr::new(peer);
+        let member = self.instance_at(&address).filter(|id| self.reach.hears(*id));
+        match (member, self.discovery.strangers.get(&address)) {
+            (Some(_), _) => "answers".to_owned(),
+            (None, Some(stranger)) => stranger.to_string(),
+            (None, None) => "does not answer".to_owned(),
+        }
+    }
+
+    /// A member of another cluster, or this instance before it had one, was sent a message that is none of its
+    /// business. Who looks for the members of its own cluster is told.
+    pub fn answer_stranger(&mut self, from: PeerAddr, cluster: u64, body: &Body) {
+        let is_member = self.identity.is_some();
+        if is_member && cluster != 0 && self.now.mono >= self.discovery.next_complaint {
+            self.discovery.next_complaint = self.now.mono + WARNING_PERIOD;
+            tracing::warn!(from = %from.0, "messages of another cluster are dropped");
+        }
+        if cluster == 0 || !matches!(body, Body::Report(_)) {
+            return;
+        }
+        let own = self.ring.as_ref().and_then(|ring| ring.state.cluster.as_ref());
+        let own = own.map(|cluster| cluster.name.clone());
+        if own.is_some() || !is_member {
+            self.send(from, Lane::Fast, Body::Stranger { cluster: own });
+        }
+    }
+
+    /// What is at an address that this instance sent its report to.
+    pub fn met_stranger(&mut self, from: PeerAddr, cluster: Option<String>) {
+        let strangers = &mut self.discovery.strangers;
+        if strangers.len() < STRANGERS_MAX || strangers.contains_key(&from) {
+            let stranger = cluster.map_or(Stranger::WithoutCluster, Stranger::OfCluster);
+            strangers.insert(from, stranger);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn told(heard: &[bool], peers: &[(&str, &str)]) -> String {
+        let voter = |(k, heard): (usize, &bool)| Voter {
+            name: format!("i{} at h{}:1", k + 1, k + 1),
+            is_heard: *heard,
+        };
+        let owned = |(address, what): &(&str, &str)| (address.to_string(), what.to_string());
+        let waiting = Waiting {
+            group: "the ring".into(),
+            voters: heard.iter().enumerate().map(voter).collect(),
+            peers: peers.iter().map(owned).collect(),
+        };
+        waiting.to_string()
+    }
+
+    #[test]
+    fn an_operator_is_told_who_is_missing_what_was_tried_and_what_to_do() {
+        assert_eq!(
+            told(&[true, false, false], &[("x:1", "does not answer")]),
+            "the ring has no leader: this instance reaches 1 of 3 voters and 2 are needed; missing: i2 at h2:1, \
+             i3 at h3:1; --peer x:1 does not answer; start the missing instances, and if their addresses have \
+             changed, restart one side with --peer HOST:PORT of the other"
+        );
+        assert_eq!(
+            told(&[true, true, false], &[]),
+            "the ring has no leader: this instance reaches 2 of 3 voters; missing: i3 at h3:1; an election is \
+             under way"
+        );
+    }
+}

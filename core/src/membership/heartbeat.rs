@@ -1,0 +1,149 @@
+//! What every instance tells the leader of the ring, now and then and when something changed.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use basalt_base::{GroupId, InstanceId, LogIndex};
+use basalt_cluster::topology::Presence;
+use basalt_consensus::group::Group;
+use basalt_runtime::{Lane, PeerAddr};
+use basalt_shard::ShardMember;
+
+use super::phase::Phase;
+use crate::rpc::message::{Body, GroupReport, Report};
+use crate::state::State;
+
+/// Period of reports of a leader with learners on their way: they wait for their vote, or to be online.
+const LEARNER_REPORT: Duration = Duration::from_millis(50);
+
+impl State {
+    /// Reports when it is time, or when something changed that somebody waits for.
+    pub fn report_when_due(&mut self) {
+        let now = self.now.mono;
+        let leader = self.leader_of(GroupId::RING);
+        let changed = leader != self.governing.reported_to || self.differs_from_last_report();
+        if now < self.governing.next_report && !changed {
+            return;
+        }
+        let report = self.report();
+        let period = self.config.times.report;
+        let learns = report.groups.iter().any(|group| self.has_learner_on_its_way(group));
+        self.governing.next_report = now + if learns { period.min(LEARNER_REPORT) } else { period };
+        self.governing.last_report.clone_from(&report.groups);
+        self.governing.reported_to = leader;
+        match leader {
+            Some(id) if id == self.me() => self.governing.reported(now, report),
+            Some(id) => {
+                self.send_to(id, Lane::Fast, Body::Report(report));
+            }
+            // A newcomer hears of no leader before the governor knows that it is there.
+            None => {
+                for to in self.everyone_known() {
+                    self.send(to, Lane::Fast, Body::Report(report.clone()));
+                }
+            }
+        }
+        for group in
+            [self.ring.as_mut().map(|r| &mut r.group), self.shard.as_mut().map(|s| &mut s.group)]
+                .into_iter()
+                .flatten()
+        {
+            if group.is_leader() && group.membership().is_joint() {
+                // Refused while the change is still under way; then raft leaves it by itself.
+                let _ = group.leave_joint();
+            }
+        }
+    }
+
+    fn report(&self) -> Report {
+        let groups = self.groups_here().map(|(group, applied)| self.group_report(group, applied));
+        let groups = groups.collect();
+        let leaving = self.phase == Phase::Leaving;
+        Report { from: self.me(), leaving, memory: self.memory_use(), groups }
+    }
+
+    fn group_report(&self, group: &Group, applied: LogIndex) -> GroupReport {
+        let leads = brings_forward(group);
+        let shard = self.shard.as_ref().filter(|s| s.group.id() == group.id());
+        GroupReport {
+            group: group.id(),
+            term: group.term(),
+            leads,
+            committed: group.committed(),
+            applied,
+            schema: shard.map_or_else(Default::default, |s| s.schema),
+            membership: leads.then(|| group.membership().clone()),
+            changing: leads && group.change_pending(applied),
+            is_needed: shard.is_some_and(|s| self.is_needed(s)),
+            progress: group
+                .progress()
+                .into_iter()
+                .map(|p| (p.id, p.matched, p.recent_active))
+                .collect(),
+            refused: shard.and_then(|s| s.refused.clone()),
+        }
+    }
+
+    /// Whether this instance's replica set has buckets, or transactions that others may ask about. A new leader cannot
+    /// tell before it has applied the entries of earlier terms.
+    fn is_needed(&self, shard: &ShardMember) -> bool {
+        let is_behind = shard.group.is_leader() && shard.applied_term != shard.group.term();
+        is_behind || self.has_buckets() || shard.ledger.has_transactions()
+    }
+
+    /// The groups here, and how far each is applied.
+    fn groups_here(&self) -> impl Iterator<Item = (&Group, LogIndex)> {
+        let ring = self.ring.as_ref().map(|ring| (&ring.group, ring.applied));
+        let shard = self.shard.as_ref().map(|shard| (&shard.group, shard.applied));
+        ring.into_iter().chain(shard)
+    }
+
+    /// Whether something changed since the last report, but for what moves all the time.
+    fn differs_from_last_report(&self) -> bool {
+        let last = &self.governing.last_report;
+        let same = |((group, applied), last): ((&Group, LogIndex), &GroupReport)| {
+            let leads = brings_forward(group);
+            let shard = self.shard.as_ref().filter(|s| s.group.id() == group.id());
+            last.group == group.id()
+                && last.term == group.term()
+                && last.leads == leads
+                && last.membership.as_ref() == leads.then(|| group.membership())
+                && last.changing == (leads && group.change_pending(applied))
+                && last.is_needed == shard.is_some_and(|s| self.is_needed(s))
+                && last.schema == shard.map_or_else(Default::default, |s| s.schema)
+                && last.refused.as_ref() == shard.and_then(|s| s.refused.as_ref())
+        };
+        self.groups_here().count() != last.len() || !self.groups_here().zip(last).all(same)
+    }
+
+    /// Whether somebody in a group led here joins or comes back, and is still behind.
+    fn has_learner_on_its_way(&self, group: &GroupReport) -> bool {
+        let Some(membership) = &group.membership else { return false };
+        let Some(ring) = &self.ring else { return false };
+        let is_away = |id: InstanceId| {
+            let target = ring.state.instances.get(&id).map(|i| i.target);
+            target.is_some_and(|t| t.presence != Presence::Online && t.incarnation > 0)
+        };
+        let behind = group.progress.iter().filter(|(_, matched, _)| *matched < group.committed);
+        let mut behind = behind.map(|(id, ..)| *id);
+        behind.any(|id| membership.learners.contains(&id) && !is_away(id))
+    }
+
+    /// Every address that may be an instance of the cluster, but this one's.
+    fn everyone_known(&self) -> BTreeSet<PeerAddr> {
+        let members = self.ring.iter().flat_map(|r| r.state.instances.values());
+        let told = members.filter(|i| i.is_member()).map(|i| i.endpoints.peer.as_str());
+        // One that was taken back and stopped before it heard of the ring knows others from the file only.
+        let peers = self.peers_to_ask();
+        let peers = peers.iter().map(String::as_str);
+        let mut all: BTreeSet<PeerAddr> = told.chain(peers).map(PeerAddr::new).collect();
+        all.extend(self.addresses.values().cloned());
+        all.remove(&PeerAddr::new(self.config.address.as_str()));
+        all
+    }
+}
+
+/// Whether a group is led here and can be asked for something: a stalled leader would be asked for ever.
+fn brings_forward(group: &Group) -> bool {
+    group.is_leader() && !group.is_stalled()
+}

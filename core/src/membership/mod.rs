@@ -1,0 +1,25 @@
+//! Who belongs to the cluster, and where: starting, joining, reporting to the leader of the ring, leaving.
+//!
+//! ```text
+//!   boot ─ recovery │ joining ──> reports ──> the ring's leader governs ──> steps ──> leaving
+//!                     accepting ◄─┘
+//! ```
+
+pub mod admit;
+pub mod atomic_file;
+pub mod boot;
+pub mod boot_error;
+pub mod catalog_lag;
+pub mod discovery;
+pub mod discovery_state;
+pub mod heartbeat;
+pub mod identity;
+pub mod join;
+pub mod message;
+pub mod peer_file;
+pub mod peer_list;
+pub mod phase;
+pub mod readiness;
+pub mod recovery;
+pub mod register;
+pub mod shutdown;

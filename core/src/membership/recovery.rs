@@ -1,0 +1,283 @@
+//! Brings the groups of an instance to life as its log and its snapshots have them.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+
+use basalt_base::{GroupId, InstanceId, LogIndex, Term};
+use basalt_cluster::RingState;
+use basalt_consensus::group::Group;
+use basalt_consensus::raft::{HardState, Membership, RecoveredLog, SnapshotMeta};
+use basalt_runtime::{DiskErrorKind, StopReason};
+use basalt_shard::txn::Ledger;
+use basalt_shard::{ShardMember, ShardPosition};
+use basalt_storage::Store;
+use basalt_storage::disk::DiskHandle;
+use basalt_storage::snapshot::{self, SnapshotDamage};
+use basalt_storage::wal::{
+    self, LogEntry, Recovered, RecoveredGroup, SnapshotMark, Wal, WalConfig, WalDamage, WalOwner,
+};
+
+use super::boot_error::{Failure, damaged_group, unusable};
+use super::identity::Identity;
+use crate::replication::persist::{from_log, meta_from_mark};
+use crate::replication::ring_replica::RingMember;
+use crate::replication::snapshot::file;
+use crate::replication::snapshot::state::Loaded;
+use crate::state::Shared;
+
+/// Where every group's log begins: one voter, nothing in its state.
+const ORIGIN: (LogIndex, Term) = (LogIndex(1), Term(1));
+/// Entries that recovery brings into memory in one turn.
+const ENTRIES_PER_TURN: usize = 4_096;
+
+/// Recovers the log and brings both groups to life.
+pub async fn start_groups(
+    me: &Shared,
+    disk: &DiskHandle,
+    identity: &Identity,
+    restarted: bool,
+) -> Result<(), Failure> {
+    let segment_bytes = me.borrow().config.limits.wal_segment;
+    let mut config = WalConfig { segment_bytes, ..WalConfig::default() };
+    if basalt_runtime::buggify!("wal: segments in four pieces") {
+        config.piece_bytes = segment_bytes / 4;
+    }
+    let salt = me.borrow().rng.fork("log").next_u64();
+    let recovering = wal::recover(disk.clone(), log_owner(identity), config, salt);
+    let (log, recovered) = recovering.await.map_err(bad_log)?;
+    let log_file = log.file();
+    let started = start_recovered((me, disk), (identity, restarted), log, recovered).await;
+    if let (Err(_), Some(file)) = (&started, log_file) {
+        // It may be set aside, and this life go on with another one.
+        disk.close(file).await?;
+    }
+    started
+}
+
+fn log_owner(identity: &Identity) -> WalOwner {
+    WalOwner { cluster: *identity.cluster.as_bytes(), instance: *identity.uuid.as_bytes() }
+}
+
+/// Brings both groups to life as the log has them.
+async fn start_recovered(
+    (me, disk): (&Shared, &DiskHandle),
+    (identity, restarted): (&Identity, bool),
+    log: Wal,
+    mut recovered: Recovered,
+) -> Result<(), Failure> {
+    if restarted && recovered.fresh {
+        return Err(unusable("the log is gone: its votes and entries must not be forgotten"));
+    }
+    for group in [GroupId::RING, identity.group] {
+        if let Err(damage) = snapshot::file::remove_unfinished(disk, group).await {
+            tracing::warn!(%group, %damage, "unfinished snapshots stay until another is taken");
+        }
+    }
+    let mut ring = recovered.groups.remove(&GroupId::RING).unwrap_or_default();
+    let mut data = recovered.groups.remove(&identity.group).unwrap_or_default();
+    let (ring_log, data_log) = (take(&mut ring.entries), take(&mut data.entries));
+    let load_ring = async |index| match index {
+        index if index == ORIGIN.0 => Ok(RingState::new()),
+        index => file::load_ring(disk, index).await,
+    };
+    let (ring, ring_state) =
+        load(disk, GroupId::RING, &ring, identity.ring_founder, load_ring).await?;
+    let work = me.borrow().work.clone();
+    let load_shard = async |index| match index {
+        index if index == ORIGIN.0 => {
+            let ledger = Ledger::new(identity.group);
+            Ok((Store::with_work(&work), ShardPosition { ledger, ..ShardPosition::default() }))
+        }
+        index => file::load_shard(me, identity.group, index).await,
+    };
+    let (data, (store, position)) =
+        load(disk, identity.group, &data, identity.group_founder, load_shard).await?;
+    let ring_log = fill_log(me, log_owner(identity), &ring, ring_log).await?;
+    let data_log = fill_log(me, log_owner(identity), &data, data_log).await?;
+    let state = &mut *me.borrow_mut();
+    let hard: BTreeMap<GroupId, HardState> =
+        [(ring.group, ring.hard_state), (data.group, data.hard_state)].into();
+    state.durability.start(log, &hard);
+    for start in [&ring, &data] {
+        if start.fresh {
+            state.durability.mark_snapshot(start.group, &start.meta, start.meta.index);
+        } else {
+            // What no snapshot needs was not read into memory: it serves nobody any more.
+            let loaded = &start.loaded;
+            state.durability.release(start.group, loaded.older.unwrap_or(loaded.index));
+            state.snapshots.loaded(start.group, loaded);
+            if !loaded.newest_is_damaged {
+                state.snapshots.unswept.insert(start.group);
+            }
+            state.counting.metrics.snapshots_unreadable += u64::from(loaded.newest_is_damaged);
+        }
+    }
+    let seed = state.rng.fork("elections").next_u64();
+    let (now, times) = (state.now.mono, state.config.times.group);
+    let begin = |start: &GroupStart, log| {
+        let mut group = Group::new(start.group, identity.id, times, seed, now, restarted, log);
+        if start.meta.membership == Membership::single(identity.id) {
+            group.campaign();
+        }
+        group
+    };
+    state.ring = Some(RingMember::new(begin(&ring, ring_log), ring_state, ring.meta.index));
+    let (applied, term) = (data.meta.index, data.meta.term);
+    let index_rows = state.config.limits.slice_rows;
+    let group = begin(&data, data_log);
+    state.shard = Some(ShardMember::new(group, store, applied, term, position, index_rows));
+    Ok(())
+}
+
+/// The log that a group goes on with: the entries behind its snapshot. Those behind the newest one were recovered.
+async fn fill_log(
+    me: &Shared,
+    owner: WalOwner,
+    start: &GroupStart,
+    recovered: Vec<LogEntry>,
+) -> Result<RecoveredLog, Failure> {
+    let mut log = RecoveredLog::new(start.meta.clone(), start.hard_state);
+    let entries = if start.loaded.newest_is_damaged {
+        let disk = me.borrow().disk.clone();
+        let behind = wal::entries_behind(&disk, owner, start.group, start.meta.index);
+        behind.await.map_err(bad_log)?
+    } else {
+        recovered
+    };
+    let mut entries = entries.into_iter().skip_while(|entry| entry.index <= start.meta.index);
+    loop {
+        for entry in entries.by_ref().take(ENTRIES_PER_TURN) {
+            let entry = from_log(&entry).map_err(|why| damaged_group(start.group, &why))?;
+            log.push(&entry);
+        }
+        if entries.size_hint().1 == Some(0) {
+            return Ok(log);
+        }
+        let next_turn = {
+            let state = &mut *me.borrow_mut();
+            let now = state.now.mono;
+            state.sleep_until(now)
+        };
+        next_turn.await;
+    }
+}
+
+/// Loads the newest snapshot of a group that can be read, of those that the log can go on from.
+async fn load<T>(
+    disk: &DiskHandle,
+    group: GroupId,
+    recovered: &RecoveredGroup,
+    founder: InstanceId,
+    read: impl AsyncFn(LogIndex) -> Result<T, SnapshotDamage>,
+) -> Result<(GroupStart, T), Failure> {
+    let mut newest = GroupStart::new(group, recovered, founder, None)?;
+    let index = newest.meta.index;
+    let failure = match read(index).await {
+        Ok(state) => {
+            newest.loaded.older = backed_by(disk, group, &recovered.older_marks).await?;
+            return Ok((newest, state));
+        }
+        Err(damage) => bad_snapshot(damage),
+    };
+    if matches!(failure, Failure::Stop(_)) {
+        return Err(failure);
+    }
+    for mark in recovered.older_marks.iter().rev() {
+        let start = GroupStart::new(group, recovered, founder, Some(mark))?;
+        match read(mark.index).await {
+            Ok(state) => {
+                basalt_runtime::sometimes!("boot: an older snapshot in the place of a damaged one");
+                tracing::warn!(%group, %index, %failure, older = %mark.index,
+                    "the newest snapshot cannot be used: going on from an older one");
+                return Ok((start, state));
+            }
+            Err(damage) => {
+                tracing::warn!(%group, index = %mark.index, %damage, "nor can an older snapshot");
+            }
+        }
+    }
+    Err(failure)
+}
+
+/// The oldest of the older snapshots that is there: behind it the log holds what is behind any other of them.
+///
+/// As a rule there is one, since what no start would need is removed once another snapshot is durable. After
+/// a crash before that, there may be two: the one that the log was kept for, and behind it one that was
+/// replaced, perhaps because it was damaged. The log names that one as well, and only its rows would tell.
+/// So the first it is, which costs some log until the next snapshot.
+async fn backed_by(
+    disk: &DiskHandle,
+    group: GroupId,
+    older: &[SnapshotMark],
+) -> Result<Option<LogIndex>, Failure> {
+    if older.is_empty() {
+        return Ok(None);
+    }
+    let there = snapshot::file::list(disk, group).await.map_err(bad_snapshot)?;
+    let mut oldest_first = older.iter().map(|mark| mark.index);
+    Ok(oldest_first.find(|index| *index == ORIGIN.0 || there.contains(index)))
+}
+
+/// What a group starts from.
+struct GroupStart {
+    group: GroupId,
+    /// The log knows nothing of the group yet.
+    fresh: bool,
+    meta: SnapshotMeta,
+    hard_state: HardState,
+    loaded: Loaded,
+}
+
+impl GroupStart {
+    /// Begins behind the newest snapshot, or behind an older one that the log can go on from.
+    fn new(
+        group: GroupId,
+        recovered: &RecoveredGroup,
+        founder: InstanceId,
+        older: Option<&SnapshotMark>,
+    ) -> Result<GroupStart, Failure> {
+        let meta = match older.or(recovered.mark.as_ref()) {
+            Some(mark) => meta_from_mark(mark).map_err(|why| damaged_group(group, &why))?,
+            None => {
+                let (index, term) = ORIGIN;
+                SnapshotMeta { index, term, membership: Membership::single(founder) }
+            }
+        };
+        let hs = recovered.hard_state;
+        // What any snapshot covers was committed.
+        let (index, term) =
+            recovered.mark.as_ref().map_or((meta.index, meta.term), |mark| (mark.index, mark.term));
+        let hard_state =
+            HardState { term: hs.term.max(term), vote: hs.vote, commit: hs.commit.max(index) };
+        let fresh = recovered.mark.is_none();
+        let loaded = Loaded {
+            index: meta.index,
+            older: older.map(|mark| mark.index),
+            newest_is_damaged: older.is_some(),
+        };
+        Ok(GroupStart { group, fresh, meta, hard_state, loaded })
+    }
+}
+
+/// A disk that fails now may be sound after a restart; damage stays. What is sound and not for this
+/// program or this instance is an operator's mistake, and nothing is given up for it.
+fn bad_log(damage: WalDamage) -> Failure {
+    match damage {
+        WalDamage::Disk(error) => Failure::Disk(error),
+        other @ (WalDamage::Newer { .. } | WalDamage::Foreign { .. }) => {
+            Failure::Stop(StopReason::Unusable(other.to_string()))
+        }
+        other => unusable(&other.to_string()),
+    }
+}
+
+fn bad_snapshot(damage: SnapshotDamage) -> Failure {
+    match damage {
+        SnapshotDamage::Disk(error) if error.kind == DiskErrorKind::NotFound => {
+            unusable(&format!("the snapshot that the log begins with is gone: {}", error.message))
+        }
+        SnapshotDamage::Disk(error) => Failure::Disk(error),
+        newer @ SnapshotDamage::Newer(_) => Failure::Stop(StopReason::Unusable(newer.to_string())),
+        other => unusable(&other.to_string()),
+    }
+}

@@ -1,0 +1,74 @@
+//! The ring's state as the planner's catalog.
+
+use std::sync::Arc;
+
+use basalt_base::{CatalogVersion, IndexId, TableId, UserId};
+use basalt_catalog::ddl::namespaces;
+use basalt_cluster::RingState;
+use basalt_plan::catalog::{Catalog, Relation};
+use basalt_storage::Store;
+use basalt_types::function_def::FunctionDef;
+use basalt_types::schema::TableRef;
+use basalt_types::user_type::TypeDef;
+
+/// One moment of the ring.
+pub struct CatalogView<'a> {
+    pub ring: &'a RingState,
+    /// The rows that are here.
+    pub store: Option<&'a Store>,
+    pub is_spread: bool,
+}
+
+impl Catalog for CatalogView<'_> {
+    fn version(&self) -> CatalogVersion {
+        self.ring.catalog.version
+    }
+
+    fn relation(&self, schema: &str, name: &str) -> Option<Relation> {
+        if let Some(table) = self.ring.catalog.lookup(Some(schema), name) {
+            return Some(Relation::Table(table.clone()));
+        }
+        basalt_planner::built_in_relation(schema, name)
+    }
+
+    fn user_type(&self, schema: &str, name: &str) -> Option<Arc<TypeDef>> {
+        self.ring.catalog.types.get(schema, name).cloned()
+    }
+
+    fn functions(&self, schema: &str, name: &str) -> Vec<Arc<FunctionDef>> {
+        self.ring.catalog.functions.named(schema, name).cloned().collect()
+    }
+
+    fn table(&self, id: TableId) -> Option<TableRef> {
+        self.ring.catalog.by_id(id).cloned()
+    }
+
+    fn views_of(&self, relation: TableId) -> Vec<TableRef> {
+        self.ring.catalog.tables.views_of(relation).cloned().collect()
+    }
+
+    fn index(&self, schema: &str, name: &str) -> Option<(TableRef, IndexId)> {
+        let (table, index) = self.ring.catalog.index(Some(schema), name)?;
+        Some((table.clone(), index))
+    }
+
+    fn has_schema(&self, name: &str) -> bool {
+        namespaces::is_built_in(name) || self.ring.catalog.namespaces.get(name).is_some()
+    }
+
+    fn has_tier(&self, name: &str) -> bool {
+        self.ring.tiers.contains_key(name)
+    }
+
+    fn user(&self, name: &str) -> Option<UserId> {
+        self.ring.catalog.users.by_name(name).map(|u| u.id)
+    }
+
+    fn table_bytes(&self, id: TableId) -> Option<u64> {
+        self.store.map(|store| store.table_bytes(id))
+    }
+
+    fn is_spread(&self) -> bool {
+        self.is_spread
+    }
+}

@@ -1,0 +1,383 @@
+//! Statements that look at rows of several replica sets, carried out by the instance that has their client.
+//!
+//! The rows come to the statement: it runs here as it would run beside them, and reads what it has been sent so far.
+//! What is missing is asked for, and then it goes on, or begins again:
+//!
+//! ```text
+//!   scan      the next rows of a range           the operators wait, and go on with them
+//!   part      one that each replica set answers  the operators wait, and go on with what all have found
+//!   look up   a row by its key, in the middle    taken for missing; some slices later all of these are asked for at once,
+//!             of something                       and the statement begins anew with what it knows
+//! ```
+//! Each time it begins anew it goes on for twice as many slices before it asks: what it does in vain is no more than what it
+//! has to do.
+//! Each replica set notes what was read, in a transaction that the statement begins there, or that it is part of. What it
+//! writes goes to the owners of the rows. Alone, it commits at its end; [`two_phase`] tells how, and that nobody ever sees
+//! half of it. If others were faster it runs again.
+
+use std::collections::BTreeMap;
+use std::task::Poll;
+use std::time::Duration;
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, Timestamp};
+use basalt_cluster::activity;
+use basalt_exec::{CommandTag, ExecOutcome, Execution, Judged, RowSink, Slice};
+use basalt_parser::SessionStmt;
+use basalt_plan::{Plan, Prepared};
+use basalt_runtime::Rng;
+use basalt_session::{Interrupt, Transaction};
+use basalt_shard::reader::StoreReader;
+use basalt_shard::transactions::read_changed;
+use bytes::Bytes;
+
+use super::fetch::{Asking, ROWS_A_TURN};
+use super::row_cache::{Gathered, RowKey, SpreadReader};
+use crate::errors::starting;
+use crate::query::async_calls::{Statement, settings_for};
+use crate::rpc::message::Waiter;
+use crate::state::{Shared, State};
+use crate::txn::{commit, coordinator, deferred_fk, global_snapshot};
+use crate::wait::{self, next_turn};
+
+/// A statement of its own is run so often before its client is told that others were faster.
+const ATTEMPTS: u32 = 20;
+/// A query is run so often before it stops writers for a moment.
+const OPTIMISTIC_ATTEMPTS: u32 = 2;
+/// A statement begins anew for what was missing at most so often.
+const BEGINNINGS_MAX: u32 = 1_000;
+
+/// How long it waits for all replica sets to keep their buckets.
+const PIN_PATIENCE: Duration = Duration::from_secs(3);
+
+/// Runs a statement to its end, and commits it unless it is part of a transaction.
+pub async fn run(
+    me: &Shared,
+    statement: Statement<'_>,
+    interrupt: &Interrupt,
+    rows: &mut dyn RowSink,
+) -> SqlResult<CommandTag> {
+    basalt_runtime::sometimes!("statement: over several replica sets");
+    if let Some(transaction) = &statement.context.transaction {
+        if let Plan::Session(SessionStmt::SetConstraints { names, is_deferred }) =
+            &statement.prepared.plan
+        {
+            let change = (&names[..], *is_deferred);
+            deferred_fk::set_constraints(me, transaction, change, interrupt).await?;
+            return Ok(CommandTag::SetConstraints);
+        }
+        transaction.begin_statement();
+        let is_first = transaction.done() == 0 && transaction.parts().is_empty();
+        if !is_first || !only_reads(statement.prepared) {
+            let ran = run_until_valid(me, statement, transaction, interrupt, rows).await;
+            if ran.as_ref().is_err_and(SqlError::is_rows_elsewhere) {
+                // It is run again when the bucket has arrived, and some replica sets may have its writes already.
+                transaction.restart_statement();
+            }
+            let outcome = ran?;
+            transaction.next_statement();
+            return Ok(outcome.tag);
+        }
+        let outcome = run_first(me, statement, transaction, interrupt, rows).await?;
+        transaction.next_statement();
+        transaction.found_at_one_moment();
+        return Ok(outcome.tag);
+    }
+    let mut attempts = 0;
+    loop {
+        let transaction = {
+            let state = &mut *me.borrow_mut();
+            let id = state.me();
+            Transaction::begin(state.transactions.begin(id), state.now.wall.since_2000())
+        };
+        transaction.begin_statement();
+        let ran = if attempts < OPTIMISTIC_ATTEMPTS {
+            run_until_valid(me, statement, &transaction, interrupt, rows).await
+        } else if only_reads(statement.prepared) {
+            let tables = statement.prepared.touches.tables().collect();
+            run_fixed(me, statement, &transaction, (interrupt, tables), rows).await
+        } else {
+            run_with_pinned_buckets(me, statement, &transaction, interrupt, rows).await
+        };
+        let done = match ran {
+            Ok(outcome) => {
+                transaction.next_statement();
+                coordinator::commit(me, &transaction, interrupt).await.map(|()| outcome.tag)
+            }
+            Err(error) => {
+                coordinator::roll_back(me, &transaction);
+                Err(error)
+            }
+        };
+        commit::forget(me, &transaction);
+        match done {
+            Err(error) if is_lost_race(&error) && attempts < ATTEMPTS => attempts += 1,
+            done => return done,
+        }
+        interrupt.check()?;
+        basalt_runtime::sometimes!("statement: others were faster, over several replica sets");
+        rows.restart();
+        let pause = {
+            let state = &mut *me.borrow_mut();
+            let most = 1 + 1_000 * u64::from(attempts.min(20));
+            Duration::from_micros(state.rng.next_u64() % most)
+        };
+        wait::pause_for(me, pause).await;
+    }
+}
+
+fn only_reads(prepared: &Prepared) -> bool {
+    prepared.touches.writes.is_empty() && !prepared.touches.locks_any_rows()
+}
+
+/// Runs the first statement of a transaction, which only reads, so that all it finds was so at one moment: the client may
+/// ask for nothing else, and is not to hear when it commits that others were faster.
+async fn run_first(
+    me: &Shared,
+    statement: Statement<'_>,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+    rows: &mut dyn RowSink,
+) -> SqlResult<ExecOutcome> {
+    // One that will only read gets its snapshot at once, for all its statements.
+    let only_reads = statement.context.settings.borrow().read_only();
+    let mut attempts = if only_reads { OPTIMISTIC_ATTEMPTS } else { 0 };
+    loop {
+        let ran = if attempts < OPTIMISTIC_ATTEMPTS {
+            match run_until_valid(me, statement, transaction, interrupt, rows).await {
+                Ok(outcome) => {
+                    let (parts, deadline) = (transaction.parts(), me.borrow().patience_ends());
+                    coordinator::validate(me, transaction, &parts, deadline).await.map(|()| outcome)
+                }
+                Err(error) => Err(error),
+            }
+        } else {
+            run_fixed(me, statement, transaction, (interrupt, Vec::new()), rows).await
+        };
+        match ran {
+            Err(error) if is_lost_race(&error) && attempts < ATTEMPTS => attempts += 1,
+            ran => return ran,
+        }
+        interrupt.check()?;
+        transaction.restart_statement();
+        rows.restart();
+    }
+}
+
+/// Runs a statement that only reads on a snapshot of all replica sets, of these tables or all: nothing can overtake it.
+async fn run_fixed(
+    me: &Shared,
+    statement: Statement<'_>,
+    transaction: &Transaction,
+    (interrupt, tables): (&Interrupt, Vec<TableId>),
+    rows: &mut dyn RowSink,
+) -> SqlResult<ExecOutcome> {
+    let (routes, deadline) = {
+        let state = me.borrow();
+        (state.routes.clone(), state.patience_ends())
+    };
+    global_snapshot::take(me, transaction, (routes.groups(), tables), deadline).await?;
+    run_once(me, statement, transaction, interrupt, rows).await
+}
+
+/// Asks all replica sets to keep their buckets for some seconds, then runs a change of rows: one of many rows looks at most
+/// buckets, and while many of them leave it would never find all where they were.
+async fn run_with_pinned_buckets(
+    me: &Shared,
+    statement: Statement<'_>,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+    rows: &mut dyn RowSink,
+) -> SqlResult<ExecOutcome> {
+    let (routes, deadline) = {
+        let state = me.borrow();
+        (state.routes.clone(), state.now.mono + PIN_PATIENCE)
+    };
+    // It only spares attempts: a replica set that does not answer may have nothing to do with the statement.
+    drop(global_snapshot::pin_buckets(me, transaction.id(), routes.groups(), deadline).await);
+    run_until_valid(me, statement, transaction, interrupt, rows).await
+}
+
+/// Whether a statement may succeed if it is run again.
+fn is_lost_race(error: &SqlError) -> bool {
+    let may_succeed =
+        matches!(error.state, SqlState::SerializationFailure | SqlState::DeadlockDetected);
+    // Where a table has changed, the statement is planned anew.
+    may_succeed && !error.is_table_changed()
+}
+
+/// Runs a statement as part of a transaction, and again where others have changed what it has read: it may have waited
+/// for a row of theirs.
+async fn run_until_valid(
+    me: &Shared,
+    statement: Statement<'_>,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+    rows: &mut dyn RowSink,
+) -> SqlResult<ExecOutcome> {
+    let mut attempts = 0;
+    loop {
+        match run_once(me, statement, transaction, interrupt, rows).await {
+            Err(error) if error.is_statement_outdated() && attempts < ATTEMPTS => attempts += 1,
+            done => return done,
+        }
+        basalt_runtime::sometimes!("statement: over several replica sets, it decides anew");
+        interrupt.check()?;
+        transaction.restart_statement();
+        rows.restart();
+    }
+}
+
+/// Runs a statement as part of a transaction; what it has written is kept by the owners of the rows.
+async fn run_once(
+    me: &Shared,
+    statement: Statement<'_>,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+    rows: &mut dyn RowSink,
+) -> SqlResult<ExecOutcome> {
+    transaction.next_attempt();
+    let waiter = Waiter::of(statement.context);
+    let asking = Asking { me, transaction, waiter, interrupt };
+    let access = {
+        let seed = me.borrow_mut().random();
+        statement.access.spread(Rng::from_seed(seed))
+    };
+    let statement = Statement { access: &access, ..statement };
+    let touches = &statement.prepared.touches;
+    let mut gathered = Gathered::new(&me.borrow());
+    gathered.locks_rows = touches.locks_rows.is_some();
+    // Where a part gives more than one answer holds, the rows themselves are read.
+    let distributed =
+        if touches.locks_any_rows() { None } else { statement.prepared.distributed() };
+    let mut has_parts = true;
+    let time = me.borrow().now.wall.since_2000();
+    // A statement of its own has nothing to wait for.
+    let judged =
+        statement.context.transaction.as_ref().map_or_else(Judged::default, |of| of.judged());
+    let mut beginnings = 0;
+    let (mut outcome, orphans) = 'anew: loop {
+        beginnings += 1;
+        if beginnings > BEGINNINGS_MAX {
+            let message = "a statement over several replica sets asks for other rows each time";
+            return Err(SqlError::new(SqlState::StatementTooComplex, message));
+        }
+        rows.restart();
+        gathered.found.take();
+        gathered.in_conflict.take();
+        if let Some(question) = access.begin_run(statement.prepared) {
+            access.ask(me, question, interrupt).await?;
+            continue;
+        }
+        let memory = me.borrow().statement_memory();
+        let prepared = distributed.as_ref().filter(|_| has_parts).unwrap_or(statement.prepared);
+        let mut execution =
+            Execution::new(prepared, statement.params, memory)?.judged(judged.clone());
+        let mut slices_in_vain = 0_u64;
+        loop {
+            interrupt.check()?;
+            let advanced =
+                me.borrow().advance_spread(&mut execution, &statement, &gathered, time, rows);
+            if let Some(part) = gathered.wanted_part.take() {
+                match asking.gather(&gathered, part).await {
+                    Err(error) if error.state == SqlState::ProgramLimitExceeded => {
+                        basalt_runtime::sometimes!("statement: a part of it gives too many rows");
+                        has_parts = false;
+                        continue 'anew;
+                    }
+                    gathered => gathered?,
+                }
+                continue;
+            }
+            if let Some(question) = access.take_question() {
+                access.ask(me, question, interrupt).await?;
+                continue 'anew;
+            }
+            let missing_values = access.missing_values();
+            let is_missing_any = gathered.is_missing_any() || !missing_values.is_empty();
+            slices_in_vain += u64::from(is_missing_any);
+            if is_missing_any && (advanced.is_ready() || slices_in_vain >> beginnings.min(32) > 0) {
+                for (sequence, count) in missing_values {
+                    access.add_values(sequence, asking.values(sequence, count).await?);
+                }
+                asking.fill(&gathered).await?;
+                continue 'anew;
+            }
+            if let Some(page) = gathered.wanted.take() {
+                asking.turn_page(&gathered, page).await?;
+                continue;
+            }
+            match advanced {
+                // Nobody has the rows of a bucket that is on its way.
+                Poll::Ready(_) if gathered.has_missed_some.get() => {
+                    return Err(SqlError::rows_elsewhere());
+                }
+                Poll::Ready(_) if gathered.is_overtaken_by_moves(&me.borrow().routes) => {
+                    basalt_runtime::sometimes!(
+                        "statement: buckets moved while it looked at all rows"
+                    );
+                    return Err(SqlError::rows_elsewhere());
+                }
+                Poll::Ready(Err(error)) => {
+                    let error = asking.confirm(&gathered, error).await;
+                    let is_first = transaction.done() == 0 && only_reads(statement.prepared);
+                    // Soon it gets a snapshot that nobody can overtake.
+                    let goes_on = is_first && error.is_statement_outdated();
+                    return Err(if goes_on { read_changed() } else { error });
+                }
+                Poll::Ready(Ok(outcome)) => break 'anew (outcome, execution.take_orphans()),
+                Poll::Pending => {
+                    if execution.waits_for_disk() {
+                        wait::woken().await;
+                    }
+                    next_turn(me).await;
+                }
+            }
+        }
+    };
+    access.settle(me, statement.context, interrupt).await;
+    interrupt.check()?;
+    asking.lock(&gathered, touches).await?;
+    asking.keep(&gathered, std::mem::take(&mut outcome.writes)).await?;
+    free(me, gathered.rows.known.take());
+    transaction.defer(orphans);
+    Ok(outcome)
+}
+
+/// Frees the rows that a statement was sent, some of them a turn. Nobody waits for that.
+fn free(me: &Shared, mut rows: BTreeMap<RowKey, Option<Bytes>>) {
+    if rows.len() <= ROWS_A_TURN {
+        return;
+    }
+    let (me, spawner) = (me.clone(), me.borrow().spawner.clone());
+    spawner.spawn(async move {
+        while !rows.is_empty() {
+            next_turn(&me).await;
+            (0..ROWS_A_TURN).for_each(|_| drop(rows.pop_first()));
+        }
+    });
+}
+
+impl State {
+    fn advance_spread(
+        &self,
+        execution: &mut Execution<'_>,
+        statement: &Statement<'_>,
+        gathered: &Gathered,
+        time: i64,
+        rows: &mut dyn RowSink,
+    ) -> Poll<SqlResult<ExecOutcome>> {
+        let Some(ring) = &self.ring else { return Poll::Ready(Err(starting())) };
+        let Statement { context, access, .. } = *statement;
+        let settings = settings_for(statement);
+        let activity = access.activity();
+        let known = activity.as_deref().unwrap_or(&activity::NONE);
+        let around = StoreReader::new(None, &ring.state, context.user, &settings, Timestamp::MAX);
+        let around = around.with_time(time).around(known, &context.objects);
+        let reader = SpreadReader { around, gathered };
+        let slice = Slice::new(self.config.limits.slice_rows);
+        let (advanced, _) = self.evaluating(&ring.state, statement, (time, &slice), |eval| {
+            execution.advance(&reader, eval, &slice, rows)
+        });
+        advanced
+    }
+}

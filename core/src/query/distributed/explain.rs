@@ -1,0 +1,149 @@
+//! What `EXPLAIN` tells of a cluster whose rows lie in several replica sets: which of them a statement needs, and how often
+//! one of them has to answer before the next is asked.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use basalt_base::{BucketId, GroupId, SqlResult};
+use basalt_exec::{CommandTag, RowSink};
+use basalt_plan::explain::{self, Placement};
+use basalt_plan::physical::Physical;
+use basalt_plan::{Explain, Plan, Prepared};
+use basalt_session::{Call, Done, Outcome};
+
+use crate::query::async_calls::{ClusterAccess, Statement};
+use crate::state::State;
+
+/// Up to so many buckets are shown by their numbers.
+const NAMED_BUCKETS: usize = 4;
+
+impl State {
+    /// Answers an `EXPLAIN`, which needs no rows.
+    pub fn explain(&self, call: &Call<'_>, plan: &Explain, rows: &mut dyn RowSink) -> Outcome {
+        let told = self.placement(call, &plan.of).and_then(|placement| {
+            let lines = explain::lines(plan, Some(&placement));
+            lines.into_iter().try_for_each(|line| rows.row(&[basalt_types::Datum::text(line)]))
+        });
+        let done = Done { tag: CommandTag::Explain.into(), notices: Vec::new() };
+        Outcome { result: told.map(|()| done), gate: None }
+    }
+
+    fn placement(&self, call: &Call<'_>, of: &Prepared) -> SqlResult<Placement> {
+        let access = ClusterAccess::default();
+        let (params, context) = (call.params, call.context);
+        let looks = self.looks_at(&Statement { prepared: of, params, context, access: &access })?;
+        let name = |group: &GroupId| {
+            let sets = self.ring.as_ref().map(|ring| &ring.state.replicasets);
+            let name = sets.and_then(|sets| sets.get(group)).map(|set| set.name.clone());
+            name.unwrap_or_else(|| group.to_string())
+        };
+        let commit = match &context.transaction {
+            None => Commit::AtOnce,
+            Some(of) if of.done() == 0 && of.parts().is_empty() => Commit::LaterButChecked,
+            Some(_) => Commit::Later,
+        };
+        let round_trips = match looks.keys().next() {
+            None => Vec::new(),
+            Some(only) if looks.len() == 1 => {
+                let is_led_here = self.leads_rows() && *only == self.own_group();
+                if is_led_here { Vec::new() } else { vec!["execute"] }
+            }
+            Some(_) => round_trips(of, looks.len(), commit),
+        };
+        Ok(Placement {
+            replica_sets: looks.iter().map(|(group, looks)| (name(group), looks.words())).collect(),
+            is_least: round_trips.contains(&"read"),
+            round_trips,
+        })
+    }
+
+    /// What a statement looks at in each replica set, as far as anybody can tell before.
+    fn looks_at(&self, statement: &Statement<'_>) -> SqlResult<BTreeMap<GroupId, Looks>> {
+        let (buckets, is_everywhere) = self.surveyed(statement)?;
+        let mut looks: BTreeMap<GroupId, Looks> = BTreeMap::new();
+        for bucket in buckets {
+            looks.entry(self.routes.owner(bucket)).or_default().buckets.insert(bucket);
+        }
+        if is_everywhere {
+            for (group, count) in self.routes.bucket_counts() {
+                looks.entry(group).or_default().all = Some(count);
+            }
+        }
+        Ok(looks)
+    }
+}
+
+/// What is looked at in one replica set.
+#[derive(Debug, Default)]
+struct Looks {
+    buckets: BTreeSet<BucketId>,
+    /// All that it has, so many.
+    all: Option<usize>,
+}
+
+impl Looks {
+    fn words(&self) -> String {
+        let numbers = |buckets: &mut dyn Iterator<Item = &BucketId>| {
+            buckets.map(|bucket| bucket.to_string()).collect::<Vec<_>>().join(", ")
+        };
+        let of_tables = self.buckets.iter().filter(|bucket| **bucket != BucketId::GLOBAL);
+        let is_global = self.buckets.contains(&BucketId::GLOBAL);
+        let count = self.all.unwrap_or_else(|| of_tables.clone().count());
+        let buckets = match count {
+            0 => None,
+            1 if self.all.is_none() => {
+                Some(format!("bucket {}", numbers(&mut of_tables.into_iter())))
+            }
+            2..=NAMED_BUCKETS if self.all.is_none() => {
+                Some(format!("buckets {}", numbers(&mut of_tables.into_iter())))
+            }
+            count => Some(format!("{count} buckets")),
+        };
+        let global = is_global.then(|| "global tables".to_owned());
+        buckets.into_iter().chain(global).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// What follows a statement.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Commit {
+    AtOnce,
+    Later,
+    /// It is the first of its transaction: what a query finds was so at one moment.
+    LaterButChecked,
+}
+
+/// What the instance of the client asks one after the other, where it carries a statement out over `sets` replica sets.
+fn round_trips(of: &Prepared, sets: usize, commit: Commit) -> Vec<&'static str> {
+    let distributed = of.distributed().filter(|_| !of.touches.locks_any_rows());
+    let of = distributed.as_ref().unwrap_or(of);
+    let mut trips = Vec::new();
+    let plans = of.subqueries.iter().map(|subquery| &subquery.plan).chain([&of.plan]);
+    plans.filter_map(Plan::source).for_each(|source| add_reads(source, &mut trips));
+    if !of.touches.writes.is_empty() && !trips.contains(&"read") {
+        // Rows with the same keys are looked for.
+        trips.push("read");
+    }
+    let each_set = |what: &'static str| std::iter::repeat_n(what, sets);
+    if of.touches.locks_any_rows() {
+        trips.extend(each_set("lock"));
+    }
+    match (of.touches.writes.is_empty(), commit) {
+        (true, Commit::Later) => {}
+        (true, _) => trips.push("validate"),
+        (false, Commit::AtOnce) => {
+            trips.extend(each_set("write"));
+            trips.extend(["prepare", "validate", "decide"]);
+        }
+        (false, _) => trips.extend(each_set("write")),
+    }
+    trips
+}
+
+/// Adds a `gather` for each part that the replica sets carry out, and one `read` for all rows that are sent as they are.
+fn add_reads(plan: &Physical, trips: &mut Vec<&'static str>) {
+    match plan {
+        Physical::Gather(_) => trips.push("gather"),
+        Physical::Scan(_) if !trips.contains(&"read") => trips.push("read"),
+        _ => plan.inputs().into_iter().for_each(|input| add_reads(input, trips)),
+    }
+}

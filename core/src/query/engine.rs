@@ -1,0 +1,500 @@
+//! Statements: run here when this instance leads, sent to the leader when another does.
+//!
+//! A statement that only reads tables computed from the ring runs anywhere. Everything else runs on
+//! the leader of the replica set, as of one moment: see [`running`]. A schema change or a change of
+//! rights is a proposal to the ring.
+
+use std::sync::Arc;
+use std::task::Poll;
+
+use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_catalog::ddl::SchemaOp;
+use basalt_exec::{CommandTag, RowSink};
+use basalt_pgwire::{CancelKey, scram};
+use basalt_plan::{Plan, Prepared};
+use basalt_runtime::{Completion, Mono};
+use basalt_session::{
+    Attempt, Call, Credentials, Done, Engine, Interrupt, LockWait, LocksEnd, Notice, Notification,
+    Outcome, Role, RowWriter, SessionContext, Transaction,
+};
+use basalt_types::SqlType;
+use basalt_types::lock_tag::AdvisoryLock;
+use basalt_types::schema::TableRef;
+
+use super::async_calls::{ClusterAccess, Statement};
+use super::attempt::Ran;
+use super::distributed::coordinator;
+use super::planning::{catalog_may_be_old, renew_catalog};
+use super::resources::Behind;
+use super::route::Route;
+use super::{forward, local};
+use crate::advisory::service;
+use crate::ddl::propose;
+use crate::errors::{failed, no_leader, outcome_unknown, starting};
+use crate::monitor::signals;
+use crate::rpc::message::ResponseKind;
+use crate::rpc::pending::Answer;
+use crate::rpc::{broadcast, client};
+use crate::state::{Shared, State};
+use crate::txn::{commit, own_ddl};
+use crate::wait::{self, unless_interrupted};
+
+/// What sessions of this instance run statements with.
+pub struct InstanceEngine {
+    me: Shared,
+}
+
+impl InstanceEngine {
+    pub fn new(me: Shared) -> InstanceEngine {
+        InstanceEngine { me }
+    }
+}
+
+impl Engine for InstanceEngine {
+    fn login(&self, name: &str) -> Option<Credentials> {
+        let state = self.me.borrow();
+        let user = state.ring.as_ref()?.state.catalog.login(name).ok()?;
+        Some(Credentials {
+            id: user.id,
+            superuser: user.superuser,
+            verifier: user.verifier.as_ref().and_then(|v| scram::Verifier::parse(&v.0)),
+            settings: user.settings.clone().into_iter().collect(),
+        })
+    }
+
+    fn role(&self, member: UserId, name: &str) -> SqlResult<Role> {
+        let state = self.me.borrow();
+        let Some(ring) = &state.ring else { return Err(starting()) };
+        let role = ring.state.catalog.role_for(member, name)?;
+        Ok(Role { id: role.id, superuser: role.superuser })
+    }
+
+    fn salt_secret(&self) -> [u8; 32] {
+        self.me.borrow().salt_secret()
+    }
+
+    fn greeting(&self) -> Option<Notice> {
+        self.me.borrow().greeting()
+    }
+
+    fn catalog_version(&self) -> CatalogVersion {
+        self.me.borrow().catalog_version()
+    }
+
+    fn prepare(
+        &self,
+        context: &SessionContext,
+        sql: &str,
+        types: &[SqlType],
+    ) -> SqlResult<Arc<Prepared>> {
+        let state = &mut *self.me.borrow_mut();
+        let prepared = state.prepare(context, sql, types);
+        // An old catalog may lack what the statement is about; no text is right for that.
+        prepared.map_err(|error| match error.state {
+            SqlState::SyntaxError => error,
+            _ if state.caught_up => error,
+            _ => catalog_may_be_old(&error),
+        })
+    }
+
+    fn renew_catalog<'a>(
+        &'a self,
+        doubt: &'a SqlError,
+        interrupt: &'a Interrupt,
+    ) -> impl Future<Output = SqlResult<()>> + 'a {
+        renew_catalog(&self.me, doubt, interrupt)
+    }
+
+    fn try_execute(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Attempt {
+        let state = &mut *self.me.borrow_mut();
+        if let Plan::Explain(plan) = &call.prepared.plan
+            && state.routes.only().is_none()
+        {
+            return Attempt::Done(state.explain(call, plan, rows));
+        }
+        if !state.runs_here(call.prepared) || state.is_held_back(call.prepared).is_some() {
+            return Attempt::MustWait;
+        }
+        let transaction = call.context.transaction.as_ref();
+        if transaction.is_some_and(|own| own.may_have_lost_writes(state.routes.version())) {
+            return Attempt::MustWait;
+        }
+        let access = ClusterAccess::default();
+        if state.route(&statement_of(&call, &access)) != Route::One(state.own_group()) {
+            return Attempt::MustWait;
+        }
+        let ran = match state.try_point(call, rows) {
+            Some(ran) => ran,
+            None => match local::try_run(state, statement_of(&call, &access), rows) {
+                Poll::Ready(ran) => ran,
+                Poll::Pending => return Attempt::MustWait,
+            },
+        };
+        if matches!(&ran.0, Err(error) if error.is_rows_elsewhere()) {
+            rows.restart();
+            return Attempt::MustWait;
+        }
+        let began = state.now.mono;
+        Attempt::Done(state.outcome(ran, call, began))
+    }
+
+    fn execute<'a>(
+        &'a self,
+        call: &'a Call<'a>,
+        rows: &'a mut RowWriter<'_>,
+    ) -> impl Future<Output = Outcome> + 'a {
+        execute(&self.me, call, rows)
+    }
+
+    fn begin(&self) -> Transaction {
+        let state = &mut *self.me.borrow_mut();
+        let me = state.me();
+        let transaction =
+            Transaction::begin(state.transactions.begin(me), state.now.wall.since_2000());
+        transaction.confirm_writes(state.routes.version());
+        transaction
+    }
+
+    fn try_commit(&self, transaction: &Transaction) -> Attempt {
+        commit::try_commit(&self.me, transaction)
+    }
+
+    fn commit<'a>(
+        &'a self,
+        transaction: &'a Transaction,
+        interrupt: &'a Interrupt,
+    ) -> impl Future<Output = Outcome> + 'a {
+        commit::commit(&self.me, transaction, interrupt)
+    }
+
+    fn roll_back(&self, transaction: &Transaction) {
+        commit::roll_back(&self.me, transaction);
+    }
+
+    fn go_back(&self, transaction: &Transaction) {
+        commit::go_back(&self.me, transaction);
+    }
+
+    fn definition(&self, table: TableId) -> Option<TableRef> {
+        let state = self.me.borrow();
+        state.ring.as_ref()?.state.catalog.by_id(table).cloned()
+    }
+
+    fn rehearse(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
+        self.me.borrow().rehearse_change(call)
+    }
+
+    async fn expect_change(
+        &self,
+        transaction: &Transaction,
+        tables: &[(TableId, CatalogVersion)],
+    ) -> SqlResult<()> {
+        own_ddl::expect_change(&self.me, transaction, tables).await
+    }
+
+    async fn adopt(
+        &self,
+        transaction: &Transaction,
+        tables: &[(TableId, CatalogVersion)],
+    ) -> SqlResult<()> {
+        own_ddl::adopt(&self.me, transaction, tables).await
+    }
+
+    fn admit_prepared(&self) -> SqlResult<()> {
+        self.me.borrow().admit_session()
+    }
+
+    fn turn_is_full(&self) -> bool {
+        self.me.borrow().slices.are_enough()
+    }
+
+    fn timer(&self, at: Mono) -> Completion<()> {
+        self.me.borrow_mut().sleep_until(at)
+    }
+
+    fn deadline(&self, at: Mono) -> Completion<()> {
+        self.me.borrow_mut().deadline(at)
+    }
+
+    fn now(&self) -> Mono {
+        self.me.borrow().now.mono
+    }
+
+    fn wall(&self) -> i64 {
+        self.me.borrow().now.wall.since_2000()
+    }
+
+    fn locks_mark(&self) -> u64 {
+        self.me.borrow_mut().advisory.mark()
+    }
+
+    fn take_lock(
+        &self,
+        pid: i32,
+        lock: AdvisoryLock,
+        wait: LockWait,
+        interrupt: &Interrupt,
+    ) -> impl Future<Output = SqlResult<bool>> {
+        service::take_for_transaction(&self.me, (pid, lock), wait, interrupt)
+    }
+
+    fn end_locks(&self, pid: i32, end: LocksEnd) -> impl Future<Output = ()> {
+        service::end(&self.me, pid, end)
+    }
+
+    fn notify(&self, notifications: Vec<Notification>) -> impl Future<Output = ()> {
+        broadcast::notify(&self.me, notifications)
+    }
+
+    fn cancel_elsewhere(&self, key: CancelKey) -> impl Future<Output = ()> {
+        signals::cancel_elsewhere(self.me.clone(), key)
+    }
+}
+
+impl State {
+    /// What makes the salts of users that do not exist.
+    ///
+    /// A cluster without a secret makes them from its uuid: whoever knows that can tell which users
+    /// exist.
+    pub fn salt_secret(&self) -> [u8; 32] {
+        let known = self.ring.as_ref().and_then(|ring| ring.state.secret.as_ref());
+        let of_uuid = || {
+            let mut secret = [0; 32];
+            if let Some(identity) = &self.identity {
+                secret[..16].copy_from_slice(identity.cluster.as_bytes());
+            }
+            secret
+        };
+        known.map_or_else(of_uuid, |secret| secret.0)
+    }
+
+    /// A warning for the superuser, who may come in before anybody leads the ring.
+    pub fn greeting(&self) -> Option<Notice> {
+        let message = "nobody has led the ring since this instance started";
+        let warning = SqlError::new(SqlState::Warning, message)
+            .with_detail("What it knows of users, tables and instances may be old.");
+        (!self.caught_up).then(|| Notice::warning(warning))
+    }
+
+    fn outcome(&mut self, (result, wait): Ran, call: &Call<'_>, began: Mono) -> Outcome {
+        let writes = !call.prepared.touches.writes.is_empty();
+        let commits = writes && result.is_ok() && call.context.transaction.is_none();
+        let behind = if commits { Behind::Commit } else { Behind::Sight };
+        self.counting.statement(self.now.mono, began, wait, writes);
+        let gate = wait.map(|index| self.gate_at(index, behind));
+        Outcome { result: result.map(|tag| Done { tag: tag.into(), notices: Vec::new() }), gate }
+    }
+}
+
+/// Runs a statement that has to wait for somebody.
+async fn execute(me: &Shared, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Outcome {
+    let began = me.borrow().now.mono;
+    let access = ClusterAccess::default();
+    let outcome = match &call.prepared.plan {
+        Plan::Ddl(ddl, options) => propose::schema_change(me, call, ddl, options).await,
+        Plan::Access(_) | Plan::AlterSystem(_) => propose::decision(me, call).await,
+        _ => match run_and_finish(me, call, &access, rows).await {
+            Ended::Here(ran) => {
+                let mut outcome = me.borrow_mut().outcome(ran, call, began);
+                if let Ok(done) = &mut outcome.result {
+                    done.notices = as_notices(access.take_warnings());
+                }
+                return outcome;
+            }
+            Ended::Elsewhere(outcome) => outcome,
+        },
+    };
+    let state = &mut *me.borrow_mut();
+    state.counting.statement(state.now.mono, began, None, false);
+    outcome
+}
+
+fn as_notices(warnings: Vec<SqlError>) -> Vec<Notice> {
+    warnings.into_iter().map(Notice::warning).collect()
+}
+
+/// Where a statement was carried out.
+enum Ended {
+    Here(Ran),
+    Elsewhere(Outcome),
+}
+
+/// Runs a statement [on the leader](on_leader). Afterwards, an autocommit statement releases its advisory locks, and one inside
+/// a transaction checks that no bucket move has hidden that transaction's writes from it.
+async fn run_and_finish(
+    me: &Shared,
+    call: &Call<'_>,
+    access: &ClusterAccess,
+    rows: &mut RowWriter<'_>,
+) -> Ended {
+    let ended = on_leader(me, call, access, rows).await;
+    let Some(transaction) = &call.context.transaction else {
+        let pid = call.context.values.backend_pid;
+        service::end(me, pid, LocksEnd::Transaction { behind: 0 }).await;
+        return ended;
+    };
+    match commit::check_writes_in_place(me, transaction, call.interrupt).await {
+        Ok(()) => ended,
+        Err(error) => {
+            rows.restart();
+            Ended::Elsewhere(failed(error))
+        }
+    }
+}
+
+/// How often a statement whose leader was replaced while it ran is given a whole patience for the next one.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// Waits until this instance may run the statement, or sends it to the one that may.
+async fn on_leader(
+    me: &Shared,
+    call: &Call<'_>,
+    access: &ClusterAccess,
+    rows: &mut RowWriter<'_>,
+) -> Ended {
+    let failed = |error| Ended::Elsewhere(failed(error));
+    let patience = me.borrow().config.times.statement_patience;
+    let mut deadline = me.borrow().now.mono + patience;
+    let mut attempts = 0;
+    let writes = !call.prepared.touches.writes.is_empty();
+    // It has turned out to need rows of several replica sets.
+    let mut is_spread = false;
+    // Before its transaction commits, nothing is done that could not be repeated.
+    let commits = writes && call.context.transaction.is_none();
+    loop {
+        if let Err(error) = call.interrupt.check() {
+            return failed(error);
+        }
+        let route = match is_spread {
+            true => Route::Several,
+            false => me.borrow().route(&statement_of(&call, access)),
+        };
+        let Route::One(group) = route else {
+            let done =
+                coordinator::run(me, statement_of(&call, access), call.interrupt, rows).await;
+            if matches!(&done, Err(error) if error.is_rows_elsewhere())
+                && me.borrow().now.mono < deadline
+            {
+                // A bucket is on its way.
+                rows.restart();
+                wait::pause(me).await;
+                continue;
+            }
+            let notices = as_notices(access.take_warnings());
+            let result = done.map(|tag| Done { tag: tag.into(), notices });
+            return Ended::Elsewhere(Outcome { result, gate: None });
+        };
+        let runs_here = {
+            let state = me.borrow();
+            let runs_here = state.runs_here(call.prepared) && group == state.own_group();
+            if !runs_here && state.now.mono >= deadline {
+                return failed(no_leader(group));
+            }
+            runs_here
+        };
+        // A request that was not answered may still arrive somewhere.
+        call.context.transaction.iter().for_each(|transaction| transaction.next_attempt());
+        if runs_here {
+            match local::run(me, statement_of(&call, access), call.interrupt, rows).await {
+                Some((Err(error), _)) if error.is_rows_elsewhere() => {
+                    is_spread = true;
+                    rows.restart();
+                    continue;
+                }
+                Some(ran) => return Ended::Here(ran),
+                // While it ran, it did not wait for a leader.
+                None => {
+                    rows.restart();
+                    attempts += 1;
+                    if attempts < ATTEMPTS_MAX {
+                        deadline = me.borrow().now.mono + patience;
+                    }
+                }
+            }
+        }
+        let request = match forward::request_of(group, call) {
+            Ok(request) => request,
+            Err(error) => return failed(error),
+        };
+        let answer = if commits {
+            client::ask_once_unless(me, group, request, deadline, call.interrupt).await
+        } else {
+            let asked = client::ask_once(me, group, request, deadline);
+            unless_interrupted(call.interrupt, asked).await
+        };
+        let Some(answer) = answer else {
+            // It was sent: a write may be carried out all the same.
+            let error = if commits { Err(outcome_unknown()) } else { call.interrupt.check() };
+            return failed(error.err().unwrap_or_else(outcome_unknown));
+        };
+        match answer {
+            Answer::Response(answer @ ResponseKind::Rows { .. }) => {
+                let result = take_answer(call, group, answer, rows);
+                return Ended::Elsewhere(Outcome { result, gate: None });
+            }
+            Answer::Response(ResponseKind::Failed(error)) if error.is_rows_elsewhere() => {
+                is_spread = true;
+            }
+            Answer::Response(ResponseKind::Failed(error)) => {
+                if error.state == SqlState::QueryCanceled
+                    && let Err(why) = call.interrupt.check()
+                {
+                    return failed(why);
+                }
+                // It was planned here, so the rows are to blame.
+                if let Some(transaction) = call.context.transaction.as_ref()
+                    && error.state.is_about_data()
+                {
+                    transaction.look(group);
+                }
+                return failed(error);
+            }
+            Answer::Unknown if commits => return failed(outcome_unknown()),
+            _ => {
+                let led = wait::pause_for_leader(me, group, wait::RETRY, deadline);
+                unless_interrupted(call.interrupt, led).await;
+            }
+        }
+    }
+}
+
+/// Takes over what the leader of `group` answers to a statement: the rows, and what the session and its transaction
+/// have to remember.
+///
+/// # Errors
+/// `08007`: it was carried out, but its rows cannot be read.
+fn take_answer(
+    call: &Call<'_>,
+    group: GroupId,
+    answer: ResponseKind,
+    sink: &mut RowWriter<'_>,
+) -> SqlResult<Done> {
+    let ResponseKind::Rows { tag, count, types, rows, warnings, sequences } = answer else {
+        return Err(SqlError::internal("an answer to another question"));
+    };
+    if let Some(sequences) = sequences {
+        *call.context.sequences.borrow_mut() = sequences;
+    }
+    let taken = forward::take_rows(sink, &types, &rows);
+    let done = taken.and_then(|()| match CommandTag::from_wire(tag, count) {
+        Some(tag) => Ok(Done { tag: tag.into(), notices: as_notices(warnings) }),
+        None => Err(SqlError::internal("a reply with an unknown tag")),
+    });
+    let writes = !call.prepared.touches.writes.is_empty();
+    let Some(transaction) = &call.context.transaction else {
+        return if writes { done.map_err(|_| outcome_unknown()) } else { done };
+    };
+    if done.is_ok() {
+        transaction.advance(group, writes);
+        if writes {
+            let rows = usize::try_from(count).unwrap_or(usize::MAX);
+            transaction.count_written(rows, call.bytes());
+        }
+    }
+    done
+}
+
+/// Returns the statement that `call` runs, with `access` as its view of the cluster.
+fn statement_of<'a>(call: &Call<'a>, access: &'a ClusterAccess) -> Statement<'a> {
+    Statement { prepared: call.prepared, params: call.params, context: call.context, access }
+}

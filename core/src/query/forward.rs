@@ -1,0 +1,217 @@
+//! Statements that travel: from the instance a client is connected to, to the leader of the rows, and their
+//! results back.
+
+use std::sync::Arc;
+
+use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, limits};
+use basalt_consensus::group::commit_waiters::Release;
+use basalt_exec::{CommandTag, Memory, RowSink};
+use basalt_expr::SessionValues;
+use basalt_plan::Prepared;
+use basalt_session::{
+    Call, Interrupt, RowWriter, SessionContext, SessionSequences, depends_on_schema,
+};
+use basalt_sysviews::virtual_table::SHOWS_SESSION;
+use basalt_types::{Datum, SqlType, binary_format};
+use bytes::Bytes;
+
+use super::async_calls::{ClusterAccess, Statement};
+use super::local;
+use super::planning::{SESSION_USER, renew_catalog};
+use crate::errors::outcome_unknown;
+use crate::rpc::message::{Forwarded, RequestKind, ResponseKind};
+use crate::rpc::row_codec::{ResultRows, ResultWriter};
+use crate::state::Shared;
+
+/// The request that a statement travels in.
+///
+/// # Errors
+/// `54000`: it is too long; `0A000`: it looks at what only the session has.
+pub fn request_of(group: GroupId, call: &Call<'_>) -> SqlResult<RequestKind> {
+    if call.prepared.touches.reads.iter().any(|table| SHOWS_SESSION.contains(&table.0)) {
+        let what = "what the session has prepared, in a statement that runs on another instance";
+        return Err(SqlError::unsupported(what).with_hint("Read it in a statement of its own."));
+    }
+    let mut parameters = Vec::with_capacity(call.params.len());
+    for (ty, value) in call.prepared.params.iter().zip(call.params) {
+        let bytes = match value {
+            Datum::Null => None,
+            value => {
+                let mut out = Vec::new();
+                binary_format::encode(*ty, value, &mut out)?;
+                Some(Bytes::from(out))
+            }
+        };
+        parameters.push((*ty, bytes));
+    }
+    let sizes = parameters.iter().map(|(_, value)| value.as_ref().map_or(0, Bytes::len));
+    check_length(call.prepared.text.len() + sizes.sum::<usize>())?;
+    let mut settings = call.context.settings.borrow().changed();
+    let SessionValues { session_user, current_user, .. } = &call.context.values;
+    if session_user != current_user {
+        settings.push((SESSION_USER.to_owned(), session_user.to_string()));
+    }
+    let statement = Forwarded {
+        user: call.context.user,
+        sql: call.prepared.text.to_string(),
+        parameters,
+        search_path: call.context.search_path.to_vec(),
+        settings,
+        backend_pid: call.context.values.backend_pid,
+        definitions: call.prepared.touches.definitions.clone(),
+        transaction: call
+            .context
+            .transaction
+            .as_ref()
+            .map(|transaction| transaction.progress(group)),
+        sequences: call
+            .prepared
+            .touches
+            .uses_sequences
+            .then(|| call.context.sequences.borrow().clone()),
+    };
+    Ok(RequestKind::Statement { group, statement })
+}
+
+/// Gives the rows of a response to a client.
+pub fn take_rows(sink: &mut RowWriter<'_>, types: &[SqlType], rows: &ResultRows) -> SqlResult<()> {
+    rows.each(types, |row| sink.row(row))
+}
+
+/// Runs a statement that another instance sent here, and waits until its reply may leave.
+pub async fn run_forwarded(me: &Shared, asked: &Forwarded, interrupt: &Interrupt) -> ResponseKind {
+    let Answered { response, wait, commits, _kept } = match run_request(me, asked, interrupt).await
+    {
+        Ok(Some(answered)) => answered,
+        Ok(None) => return ResponseKind::NotLeader(None),
+        Err(error) => return ResponseKind::Failed(error),
+    };
+    let wait = wait.and_then(|index| {
+        let state = &mut *me.borrow_mut();
+        let spawner = state.spawner.clone();
+        state.shard.as_mut().map(|shard| shard.wait_committed(&spawner, index))
+    });
+    match wait {
+        Some(wait) => match wait.await {
+            Some(Release::Committed) => response,
+            // Nothing was done, and the next leader is asked.
+            Some(Release::Undone) => ResponseKind::NotLeader(None),
+            _ if !commits => ResponseKind::NotLeader(None),
+            _ => ResponseKind::Failed(outcome_unknown()),
+        },
+        None => response,
+    }
+}
+
+/// A response that may have to wait.
+struct Answered {
+    response: ResponseKind,
+    /// What it shows is committed with this position.
+    wait: Option<LogIndex>,
+    /// Something is done if that position is committed.
+    commits: bool,
+    /// Counts its rows while it waits.
+    _kept: Option<Memory>,
+}
+
+impl Answered {
+    fn with_rows(
+        tag: CommandTag,
+        rows: ResultWriter,
+        warnings: Vec<SqlError>,
+        (wait, commits): (Option<LogIndex>, bool),
+        sequences: Option<SessionSequences>,
+    ) -> Answered {
+        let (tag, count) = tag.to_wire();
+        let types = rows.types().to_vec();
+        let (rows, kept) = rows.finish();
+        let response = ResponseKind::Rows { tag, count, types, rows, warnings, sequences };
+        Answered { response, wait, commits, _kept: Some(kept) }
+    }
+}
+
+/// `None`: this instance does not lead, and nothing was done.
+async fn run_request(
+    me: &Shared,
+    asked: &Forwarded,
+    interrupt: &Interrupt,
+) -> SqlResult<Option<Answered>> {
+    let (types, params) = decode_parameters(&asked.parameters)?;
+    let context = me.borrow().forwarded_context(asked)?;
+    let prepared = plan_as_asked(me, asked, (&context, &types), interrupt).await?;
+    if !me.borrow().runs_here(&prepared) {
+        return Ok(None);
+    }
+    let access = ClusterAccess::default();
+    let statement =
+        Statement { prepared: &prepared, params: &params, context: &context, access: &access };
+    let columns = prepared.columns.as_deref().unwrap_or(&[]);
+    let types = columns.iter().map(|column| column.ty).collect();
+    let mut rows = ResultWriter::new(types, &me.borrow().workbench.results);
+    let ran = local::run(me, statement, interrupt, &mut rows).await;
+    let Some((result, wait)) = ran else { return Ok(None) };
+    Ok(Some(match result {
+        Ok(tag) => {
+            let commits = asked.transaction.is_none() && !prepared.touches.writes.is_empty();
+            let sequences =
+                prepared.touches.uses_sequences.then(|| context.sequences.borrow().clone());
+            Answered::with_rows(tag, rows, access.take_warnings(), (wait, commits), sequences)
+        }
+        Err(error) => {
+            let response = ResponseKind::Failed(error);
+            Answered { response, wait, commits: false, _kept: None }
+        }
+    }))
+}
+
+/// The plan of a forwarded statement. Error: `40001` where it is not that of the instance that sent the statement,
+/// whose client counts on it.
+async fn plan_as_asked(
+    me: &Shared,
+    asked: &Forwarded,
+    (context, types): (&SessionContext, &[SqlType]),
+    interrupt: &Interrupt,
+) -> SqlResult<Arc<Prepared>> {
+    let newest = asked.definitions.iter().max();
+    if newest.is_some_and(|version| *version > me.borrow().catalog_version()) {
+        basalt_runtime::sometimes!("statement: whoever sent it has a newer catalog");
+        let renewed = renew_catalog(me, &SqlError::table_changed(), interrupt).await;
+        interrupt.check()?;
+        // Soon another instance may lead.
+        renewed.map_err(|_| SqlError::table_changed())?;
+    }
+    match me.borrow_mut().prepare(context, &asked.sql, types) {
+        Ok(prepared) if prepared.touches.definitions == asked.definitions => Ok(prepared),
+        Err(error) if !depends_on_schema(&error) => Err(error),
+        _ => {
+            basalt_runtime::sometimes!("statement: whoever sent it has another catalog");
+            Err(SqlError::table_changed())
+        }
+    }
+}
+
+type Parameters = (Vec<SqlType>, Vec<Datum>);
+
+fn decode_parameters(parameters: &[(SqlType, Option<Bytes>)]) -> SqlResult<Parameters> {
+    let mut types = Vec::with_capacity(parameters.len());
+    let mut params = Vec::with_capacity(parameters.len());
+    for (ty, value) in parameters {
+        params.push(match value {
+            None => Datum::Null,
+            Some(bytes) => binary_format::decode(*ty, bytes)?,
+        });
+        types.push(*ty);
+    }
+    Ok((types, params))
+}
+
+/// What travels between two instances for one statement has a bound.
+fn check_length(bytes: usize) -> SqlResult<()> {
+    if bytes <= limits::FORWARDED_BYTES_MAX {
+        return Ok(());
+    }
+    let limit = limits::FORWARDED_BYTES_MAX;
+    let message = format!("a statement of {bytes} bytes, maximum {limit} through another instance");
+    Err(SqlError::new(SqlState::ProgramLimitExceeded, message)
+        .with_hint("Connect to the instance that leads the replica set."))
+}

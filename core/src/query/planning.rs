@@ -1,0 +1,227 @@
+//! Plans statements, by a catalog that is new enough, and says whether they may run, and here.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_catalog::catalog::Access;
+use basalt_catalog::roles::Privilege;
+use basalt_expr::SessionValues;
+use basalt_parser::{SessionStmt, SetScope};
+use basalt_plan::{Plan, Prepared};
+use basalt_planner::bind::BindContext;
+use basalt_planner::cache::CacheKey;
+use basalt_planner::prepare;
+use basalt_session::settings::{Fixed, Settings};
+use basalt_session::{Interrupt, SessionContext, Transaction, session_values};
+use basalt_types::SqlType;
+
+use super::catalog_view::CatalogView;
+use crate::errors::starting;
+use crate::membership::readiness;
+use crate::rpc::message::Forwarded;
+use crate::state::{Shared, State};
+use crate::wait::{self, unless_interrupted};
+
+/// Among the settings of a statement from another instance: who logged in, where that is not the current user.
+pub const SESSION_USER: &str = "session_authorization";
+/// The part of a statement's patience after which it is no use to ask for the newest catalog.
+const RENEWAL_PART: u32 = 4;
+
+impl State {
+    /// Plans a statement, or finds its plan; then checks that the user may run it. Rights change the
+    /// catalog version, so a plan is checked again whenever they did.
+    pub fn prepare(
+        &mut self,
+        context: &SessionContext,
+        sql: &str,
+        types: &[SqlType],
+    ) -> SqlResult<Arc<Prepared>> {
+        let Some(ring) = &self.ring else { return Err(starting()) };
+        let store = self.shard.as_ref().map(|shard| &shard.store);
+        let is_spread = self.routes.groups().len() > 1;
+        let catalog = CatalogView { ring: &ring.state, store, is_spread };
+        let key = CacheKey {
+            text: sql.into(),
+            params: types.to_vec(),
+            search_path: context.search_path.clone(),
+            catalog_version: ring.state.catalog.version,
+            style: context.values.style.clone(),
+        };
+        let known = self.workbench.plans.get(&key);
+        let plan = match known.filter(|plan| !plan.is_outgrown(&catalog)) {
+            Some(plan) => {
+                self.counting.metrics.plan_cache_hits += 1;
+                plan
+            }
+            None => {
+                self.counting.metrics.plan_cache_misses += 1;
+                let Some(parsed) = basalt_parser::parse_once(sql)? else {
+                    return Err(SqlError::internal("a statement without a token"));
+                };
+                let bind = BindContext {
+                    catalog: &catalog,
+                    search_path: &context.search_path,
+                    user: context.user,
+                    style: &context.values.style,
+                };
+                let source = parsed.source(sql);
+                let mut plan = prepare(&parsed.stmt, &source, bind, types.to_vec())?;
+                plan.text = key.text.clone();
+                let plan = Arc::new(plan);
+                // Who sends a definition owns what it makes, and it is sent once.
+                if !matches!(plan.plan, Plan::Ddl(..)) {
+                    self.workbench.plans.insert(key, plan.clone());
+                }
+                plan
+            }
+        };
+        self.check_rights(context, &plan)?;
+        Ok(plan)
+    }
+
+    fn check_rights(&self, context: &SessionContext, plan: &Prepared) -> SqlResult<()> {
+        let Some(ring) = &self.ring else { return Err(starting()) };
+        let catalog = &ring.state.catalog;
+        let touches = &plan.touches;
+        for (id, owner) in touches.view_reads.iter().filter(|(id, _)| !is_virtual(id)) {
+            if let Some(table) = catalog.by_id(*id) {
+                catalog.check(*owner, Access::Read(table))?;
+            }
+        }
+        for (id, owner) in &touches.view_writes {
+            if let Some(table) = catalog.by_id(*id) {
+                catalog.check(*owner, Access::Write(table))?;
+            }
+        }
+        if context.superuser && catalog.is_superuser(context.user) {
+            return Ok(());
+        }
+        let reads = touches.own_reads.iter().map(|id| (id, Privilege::Read));
+        let writes = touches.own_writes.iter().map(|id| (id, Privilege::Write));
+        let locks = touches.locks_any_rows();
+        let locked = touches.own_reads.iter().filter(|_| locks);
+        let locked = locked.map(|id| (id, Privilege::Write));
+        for (id, privilege) in reads.chain(writes).chain(locked).filter(|(id, _)| !is_virtual(id)) {
+            if let Some(table) = catalog.by_id(*id) {
+                if let Some(schema) = catalog.namespaces.get(&table.schema) {
+                    catalog.check(context.user, Access::Use(schema))?;
+                }
+                let access = match privilege {
+                    Privilege::Write => Access::Write(table),
+                    _ => Access::Read(table),
+                };
+                catalog.check(context.user, access)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a statement runs on this instance.
+    pub fn runs_here(&self, prepared: &Prepared) -> bool {
+        match &prepared.plan {
+            Plan::Ddl(..) | Plan::Access(_) | Plan::AlterSystem(_) => false,
+            _ if self.ring.is_none() => false,
+            _ if reads_ring_only(prepared) => true,
+            _ => self.leads_rows(),
+        }
+    }
+}
+
+pub fn reads_ring_only(prepared: &Prepared) -> bool {
+    let touches = &prepared.touches;
+    // Somebody keeps what its transaction has to satisfy in the end.
+    !is_about_constraints(prepared)
+        && touches.writes.is_empty()
+        && !touches.uses_sequences
+        && touches.reads.iter().all(is_virtual)
+}
+
+/// `SET CONSTRAINTS`.
+pub fn is_about_constraints(prepared: &Prepared) -> bool {
+    matches!(prepared.plan, Plan::Session(SessionStmt::SetConstraints { .. }))
+}
+
+/// A table computed from the ring; PostgreSQL reserves the ids below.
+fn is_virtual(table: &TableId) -> bool {
+    *table < TableId::FIRST_USER
+}
+
+/// Waits until this instance has the catalog as the ring's leader has it now. Errors: `57P03`, with
+/// `doubt` in its detail, or that of `interrupt`.
+pub async fn renew_catalog(me: &Shared, doubt: &SqlError, interrupt: &Interrupt) -> SqlResult<()> {
+    let (version, deadline) = {
+        let state = me.borrow();
+        (
+            state.catalog_version(),
+            state.now.mono + state.config.times.statement_patience / RENEWAL_PART,
+        )
+    };
+    let reached = async {
+        basalt_runtime::canary!(ServeOldCatalog)
+            || readiness::reach_ring(me, deadline).await.is_some()
+    };
+    match unless_interrupted(interrupt, reached).await {
+        Some(true) if me.borrow().catalog_version() == version => {
+            if doubt.is_table_changed() {
+                // The change is under way to the leader of the rows.
+                unless_interrupted(interrupt, wait::pause(me)).await;
+            }
+            interrupt.check()
+        }
+        Some(true) => {
+            basalt_runtime::sometimes!("statement: an error by an old catalog is not told");
+            Ok(())
+        }
+        Some(false) => Err(catalog_may_be_old(doubt)),
+        None => interrupt.check(),
+    }
+}
+
+/// `57P03`: what an instance says of its catalog before it has heard of the ring's leader.
+pub fn catalog_may_be_old(error: &SqlError) -> SqlError {
+    SqlError::new(SqlState::CannotConnectNow, "the instance does not know the present catalog yet")
+        .with_detail(format!("By the one it has: {}.", error.message))
+        .with_hint("Retry when a majority of the instances is up.")
+}
+
+impl State {
+    pub fn forwarded_context(&self, asked: &Forwarded) -> SqlResult<SessionContext> {
+        let Some(ring) = &self.ring else { return Err(starting()) };
+        let Some(known) = ring.state.catalog.users.get(asked.user) else {
+            return Err(SqlError::new(SqlState::UndefinedObject, "the user was dropped"));
+        };
+        let mut settings = Settings::new(&Fixed { user: &known.name, superuser: known.superuser });
+        let name: Arc<str> = known.name.as_str().into();
+        let mut session_user = name.clone();
+        for (name, value) in &asked.settings {
+            match name.as_str() {
+                SESSION_USER => session_user = value.as_str().into(),
+                name => {
+                    // Its rights come from the user that is named.
+                    if name == "role" {
+                        settings.allow_role(value);
+                    }
+                    settings.set_text(SetScope::Session, name, value)?;
+                }
+            }
+        }
+        let values = session_values(&name, asked.backend_pid, settings.text_style());
+        Ok(SessionContext {
+            user: asked.user,
+            superuser: known.superuser,
+            values: SessionValues { session_user, ..values },
+            search_path: asked.search_path.as_slice().into(),
+            settings: Rc::new(RefCell::new(settings)),
+            objects: Rc::default(),
+            sequences: Rc::new(RefCell::new(asked.sequences.clone().unwrap_or_default())),
+            channels: Rc::default(),
+            is_elsewhere: true,
+            transaction: {
+                let group = self.own_group();
+                asked.transaction.map(|progress| Rc::new(Transaction::at(group, progress)))
+            },
+        })
+    }
+}

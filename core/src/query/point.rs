@@ -1,0 +1,78 @@
+//! The point path: a `SELECT` of one row by its primary key, without operators and without a copy of the row.
+//!
+//! Pipelined statements before one `Sync` are a transaction, so the path also serves transactions. It takes the steps of
+//! [`running`](super::running) that such a statement needs: refresh the snapshot, read, add the key to the read set.
+
+use std::cell::RefCell;
+
+use basalt_base::{Timestamp, UserId};
+use basalt_exec::{CommandTag, RowSink};
+use basalt_plan::{Plan, PointPlan};
+use basalt_session::{Call, Transaction};
+use basalt_shard::reader::{Own, StoreReader};
+use basalt_types::Datum;
+
+use super::attempt::Ran;
+use crate::errors::starting;
+use crate::state::State;
+
+impl State {
+    /// Runs a statement that [`State::runs_here`] on the point path. `None`: it needs the general path, and nothing was done.
+    pub fn try_point(&mut self, call: &Call<'_>, sink: &mut dyn RowSink) -> Option<Ran> {
+        let Plan::Point(plan) = &call.prepared.plan else { return None };
+        if self.shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared()) {
+            return None;
+        }
+        let touches = &call.prepared.touches;
+        match &call.context.transaction {
+            None => Some(self.point(plan, call.params, sink)),
+            Some(_) if touches.locks_any_rows() || touches.reads_sequence => None,
+            Some(transaction) => Some(self.point_within(transaction, plan, call, sink)),
+        }
+    }
+
+    fn point(&mut self, plan: &PointPlan, params: &[Datum], sink: &mut dyn RowSink) -> Ran {
+        let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else {
+            return (Err(starting()), None);
+        };
+        let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], Timestamp::MAX);
+        let sent = reader.point(plan, params, &mut self.workbench.key, sink);
+        let observed = reader.observed();
+        (sent.map(CommandTag::Select), self.unsettled(observed))
+    }
+
+    /// Reads the transaction's snapshot, with its own writes on top.
+    fn point_within(
+        &mut self,
+        transaction: &Transaction,
+        plan: &PointPlan,
+        call: &Call<'_>,
+        sink: &mut dyn RowSink,
+    ) -> Ran {
+        let group = self.own_group();
+        let progress = transaction.progress(group);
+        let at = match self.begin_statement(progress, call.prepared.touches.tables()) {
+            Ok(at) => at,
+            Err(error) => return (Err(error), None),
+        };
+        let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else {
+            return (Err(starting()), None);
+        };
+        let reads = RefCell::new(self.transactions.take_reads(progress.id));
+        let writes = self.transactions.writes_of(progress.id);
+        let own = writes.map(|writes| Own { writes, reads: &reads, locking: None });
+        let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at).within(own);
+        let sent = reader.point(plan, call.params, &mut self.workbench.key, sink);
+        let observed = reader.observed();
+        let written = sent.is_ok().then_some(&[][..]);
+        let kept = self.transactions.record(shard, progress, reads.take(), written, Vec::new());
+        match (&sent, &kept) {
+            (Ok(_), Ok(())) => transaction.advance(group, false),
+            (Ok(_), Err(_)) => {}
+            // Its error, too, tells of rows.
+            (Err(_), _) => transaction.look(group),
+        }
+        let tag = sent.and_then(|rows| kept.map(|()| CommandTag::Select(rows)));
+        (tag, self.unsettled(observed))
+    }
+}

@@ -1,0 +1,160 @@
+//! `nextval` and its like, for one statement. [`shard::sequences`](crate::shard::sequences) counts.
+
+use std::cell::{Cell, RefCell};
+
+use basalt_base::{LogIndex, SqlError, SqlResult, SqlState, TableId};
+use basalt_catalog::catalog::Access;
+use basalt_cluster::RingState;
+use basalt_expr::CatalogFunctions;
+use basalt_expr::function::{self, Function};
+use basalt_session::SessionContext;
+use basalt_shard::ShardMember;
+use basalt_shard::sequences::{Counted, Sequences, place};
+use basalt_types::Datum;
+use basalt_types::schema::TableDef;
+use basalt_types::sequence::SequenceValue;
+
+use super::async_calls::ClusterAccess;
+
+/// `nextval`, `setval`, `currval` and `lastval` for one statement; others go on to `others`.
+pub struct SequenceFunctions<'a> {
+    pub ring: &'a RingState,
+    pub shard: Option<&'a ShardMember>,
+    pub sequences: &'a RefCell<Sequences>,
+    pub context: &'a SessionContext,
+    pub access: &'a ClusterAccess,
+    pub others: &'a dyn CatalogFunctions,
+    /// The highest position that covers a value it gave.
+    pub observed: Cell<LogIndex>,
+}
+
+impl CatalogFunctions for SequenceFunctions<'_> {
+    fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+        let number = match (function.name, args) {
+            ("nextval" | "currval" | "setval", [name @ Datum::Text(_), others @ ..]) => {
+                let oid = self.oid_of(name)?;
+                return self.call(function, &[&[oid], others].concat());
+            }
+            ("nextval", [Datum::Oid(oid)]) => self.next(*oid, Use::Next),
+            ("nextval_internal", [Datum::Oid(oid)]) => self.next(*oid, Use::NextOfIdentity),
+            ("setval", [Datum::Oid(oid), Datum::Int8(value)]) => self.set(*oid, *value, true),
+            ("setval", [Datum::Oid(oid), Datum::Int8(value), Datum::Bool(is_called)]) => {
+                self.set(*oid, *value, *is_called)
+            }
+            ("currval", [Datum::Oid(oid)]) => self.current(*oid),
+            ("lastval", []) => self.context.sequences.borrow().last_value(),
+            _ => return self.others.call(function, args),
+        };
+        number.map(Datum::Int8)
+    }
+}
+
+impl SequenceFunctions<'_> {
+    /// The oid of the relation with this name, as `name::regclass` gives it.
+    fn oid_of(&self, name: &Datum) -> SqlResult<Datum> {
+        let Some(regclassin) = function::named("regclassin").next() else {
+            return Err(SqlError::internal("there is no regclassin()"));
+        };
+        match self.others.call(regclassin, std::slice::from_ref(name))? {
+            Datum::Object { oid, .. } => Ok(Datum::Oid(oid)),
+            other => Ok(other),
+        }
+    }
+
+    /// The sequence with this oid, if the user may do this with it.
+    fn sequence(&self, oid: u32, wanted: Use) -> SqlResult<&TableDef> {
+        let catalog = &self.ring.catalog;
+        let Some(table) = catalog.by_id(TableId(oid)) else {
+            let message = format!("could not open relation with OID {oid}");
+            return Err(SqlError::new(SqlState::UndefinedTable, message));
+        };
+        if table.sequence().is_none() {
+            let message = format!("\"{}\" is not a sequence", table.name);
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        let may = |access| catalog.check(self.context.user, access).is_ok();
+        let is_allowed = match wanted {
+            Use::NextOfIdentity => true,
+            Use::Next => may(Access::UseSequence(table)) || may(Access::Write(table)),
+            Use::Look => may(Access::UseSequence(table)) || may(Access::Read(table)),
+            Use::Set => may(Access::Write(table)),
+        };
+        if is_allowed {
+            return Ok(table);
+        }
+        let message = format!("permission denied for sequence {}", table.name);
+        Err(SqlError::new(SqlState::InsufficientPrivilege, message))
+    }
+
+    /// The sequence as the log defines it.
+    fn counted(&self, table: &TableDef) -> SqlResult<Counted<'_>> {
+        let shard = self.shard.ok_or_else(|| SqlError::internal("no rows are at hand here"))?;
+        let (bucket, _) = place(table, self.ring.bucket_count(table))?;
+        if !shard.ledger.owns(bucket) {
+            return Err(SqlError::rows_elsewhere());
+        }
+        let known = shard.store.table(table.id).filter(|known| known.version == table.version);
+        let Some((known, def)) = known.and_then(|known| Some((known, known.sequence()?))) else {
+            return Err(SqlError::table_changed().with_table(&table.schema, &table.name));
+        };
+        Ok(Counted { shard, table: known, def, buckets: self.ring.bucket_count(known) })
+    }
+
+    fn check_may_write(&self, function: &str) -> SqlResult<()> {
+        if !self.context.settings.borrow().read_only() {
+            return Ok(());
+        }
+        let message = format!("cannot execute {function}() in a read-only transaction");
+        Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message))
+    }
+
+    fn next(&self, oid: u32, wanted: Use) -> SqlResult<i64> {
+        self.check_may_write("nextval")?;
+        let table = self.sequence(oid, wanted)?;
+        if let Some(value) = self.access.value_of(table.id) {
+            self.context.sequences.borrow_mut().given(table.id, value);
+            return Ok(value);
+        }
+        let (value, logged) = self.sequences.borrow_mut().next(self.counted(table)?)?;
+        self.observed.set(self.observed.get().max(logged));
+        self.context.sequences.borrow_mut().given(table.id, value);
+        Ok(value)
+    }
+
+    fn set(&self, oid: u32, value: i64, is_called: bool) -> SqlResult<i64> {
+        self.check_may_write("setval")?;
+        let table = self.sequence(oid, Use::Set)?;
+        let at = SequenceValue { last: value, is_called };
+        if self.access.is_spread() {
+            self.access.set_sequence(table.id, at)?;
+        } else {
+            let counted = self.counted(table)?;
+            counted.def.check_value(&table.name, value)?;
+            self.sequences.borrow_mut().set(counted, at)?;
+        }
+        if is_called {
+            self.context.sequences.borrow_mut().set(table.id, value);
+        }
+        Ok(value)
+    }
+
+    fn current(&self, oid: u32) -> SqlResult<i64> {
+        let table = self.sequence(oid, Use::Look)?;
+        self.context.sequences.borrow().current_value(table.id).ok_or_else(|| {
+            let name = &table.name;
+            let message =
+                format!("currval of sequence \"{name}\" is not yet defined in this session");
+            SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+        })
+    }
+}
+
+/// What is done with a sequence.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Use {
+    Next,
+    /// For an identity column: who may insert into its table may have its values.
+    NextOfIdentity,
+    Set,
+    Look,
+}

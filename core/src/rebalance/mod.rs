@@ -1,0 +1,4 @@
+//! TBD
+
+pub mod bucket_map;
+pub mod migration;

@@ -1,0 +1,220 @@
+//! Takes a snapshot: scans a group's state in slices into a file, marks it in the log, and forgets what it covers.
+
+use std::time::Duration;
+
+use basalt_base::{GroupId, LogIndex, Timestamp};
+use basalt_consensus::group::Group;
+use basalt_consensus::raft;
+use basalt_shard::ShardPosition;
+use basalt_storage::snapshot::{
+    self, ScanStep, SliceLimits, SnapshotDamage, SnapshotMeta, SnapshotScan, SnapshotWriter,
+};
+use basalt_types::schema::TableRef;
+
+use super::file::encode_position;
+use super::progress;
+use crate::membership::phase::Phase;
+use crate::state::{Shared, State};
+use crate::wait;
+
+/// Pause after a snapshot that failed: the disk is full, perhaps.
+const AFTER_FAILURE: Duration = Duration::from_secs(1);
+/// A leader that is short of memory transfers leadership each time so many snapshots in a row have failed. Where all members fare
+/// alike, the lead changes no more often than that.
+const FAILURES_BEFORE_TRANSFER: u32 = 5;
+
+/// Takes a snapshot of a group and cuts its log.
+pub async fn take(me: Shared, group: GroupId) {
+    if let Err(damage) = write_snapshot(&me, group).await {
+        // The log stays as it is; with more room on the disk a later attempt works.
+        tracing::warn!(%group, %damage, "no snapshot was taken");
+        me.borrow_mut().snapshot_failed(group);
+    }
+    me.borrow_mut().snapshots.taking.remove(&group);
+}
+
+async fn write_snapshot(me: &Shared, group: GroupId) -> Result<(), SnapshotDamage> {
+    let disk = me.borrow().disk.clone();
+    let (meta, position, mut scan) = {
+        let state = &mut *me.borrow_mut();
+        let Some(begun) = state.begin_snapshot(group) else { return Ok(()) };
+        begun
+    };
+    let written = match SnapshotWriter::create(disk.clone(), &meta).await {
+        Ok(mut writer) => match write_chunks(me, &mut writer, &mut scan).await {
+            Ok(true) => Ok(Some(writer)),
+            Ok(false) => writer.abandon().await.map(|()| None),
+            Err(damage) => writer.abandon().await.and(Err(damage)),
+        },
+        Err(damage) => Err(damage),
+    };
+    // Whatever came of it, rows that were kept for this scan alone may go.
+    if basalt_runtime::canary!(KeepHold) {
+        std::mem::forget(scan);
+    } else {
+        drop(scan);
+    }
+    let Some(writer) = written? else { return Ok(()) };
+    writer.finish().await?;
+    me.borrow_mut().snapshot_taken(group, position);
+    if let Err(damage) = sweep(me, group).await {
+        tracing::warn!(%group, %damage, "files of old snapshots could not be removed");
+        me.borrow_mut().snapshots.unswept.insert(group);
+    }
+    Ok(())
+}
+
+/// Writes all that a scan finds; `false` if another snapshot is to take its place, the leader's or one that is newer.
+async fn write_chunks(
+    me: &Shared,
+    writer: &mut SnapshotWriter,
+    scan: &mut Option<SnapshotScan>,
+) -> Result<bool, SnapshotDamage> {
+    let limits = slice_limits(me);
+    while let Some(running) = scan {
+        let Some(step) = next_slice(me, running, limits) else { return Ok(false) };
+        match step {
+            ScanStep::Chunk(chunk) => writer.append(chunk).await?,
+            ScanStep::Nothing => {
+                let pause = {
+                    let state = &mut *me.borrow_mut();
+                    let at = state.now.mono;
+                    state.sleep_until(at)
+                };
+                pause.await;
+            }
+            ScanStep::Done => break,
+            ScanStep::Outdated => return Ok(false),
+        }
+    }
+    Ok(true)
+}
+
+/// The next slice of a scan; `None` if a snapshot of the leader is to take this shard's place.
+fn next_slice(me: &Shared, scan: &mut SnapshotScan, limits: SliceLimits) -> Option<ScanStep> {
+    let state = me.borrow();
+    let shard = state.shard.as_ref().filter(|shard| scan.is_of(&shard.store))?;
+    if state.snapshots.fetching.contains_key(&shard.group.id()) {
+        return None;
+    }
+    let one = SliceLimits { bytes: 1, keys: 1 };
+    let limits =
+        if basalt_runtime::buggify!("snapshots: a slice of one row") { one } else { limits };
+    Some(scan.next_chunk(&shard.store, limits))
+}
+
+fn slice_limits(me: &Shared) -> SliceLimits {
+    SliceLimits { bytes: me.borrow().config.limits.snapshot_chunk, ..SliceLimits::default() }
+}
+
+/// Removes a group's files that nobody needs, once the log tells so too.
+async fn sweep(me: &Shared, group: GroupId) -> Result<(), SnapshotDamage> {
+    wait::log_is_durable(me).await;
+    let (disk, needed) = {
+        let state = me.borrow();
+        (state.disk.clone(), state.snapshots_needed(group))
+    };
+    match needed {
+        Some(needed) => snapshot::file::clean(&disk, group, &needed).await,
+        None => Ok(()),
+    }
+}
+
+/// After somebody who was sent a snapshot; none is taken meanwhile.
+pub async fn sweep_alone(me: Shared, group: GroupId) {
+    if let Err(damage) = sweep(&me, group).await {
+        tracing::warn!(%group, %damage, "files of old snapshots stay until another is taken");
+    }
+    me.borrow_mut().snapshots.taking.remove(&group);
+}
+
+impl State {
+    /// Fixes what a snapshot of `group` will show.
+    fn begin_snapshot(
+        &mut self,
+        group: GroupId,
+    ) -> Option<(SnapshotMeta, raft::SnapshotMeta, Option<SnapshotScan>)> {
+        let member = self.group(group)?;
+        let membership = member.membership().clone();
+        if group == GroupId::RING {
+            let ring = self.ring.as_ref()?;
+            let (index, term) = (ring.applied, member.node().entry_term(ring.applied)?);
+            let state = ring.state.encode_snapshot();
+            let meta = SnapshotMeta { group, index, term, ts: Timestamp(0), state };
+            return Some((meta, raft::SnapshotMeta { index, term, membership }, None));
+        }
+        let shard = self.shard.as_mut().filter(|shard| shard.is_at_rest())?;
+        let (index, term) = (shard.applied, shard.applied_term);
+        let ledger = shard.ledger.as_of(shard.applied);
+        let position = ShardPosition {
+            applied_at: shard.applied_at,
+            schema: shard.schema,
+            ledger,
+            closed: shard.closed_tables().clone(),
+        };
+        let tables: Vec<TableRef> = shard.store.tables().cloned().collect();
+        let state = encode_position(&position, &tables);
+        let meta = SnapshotMeta { group, index, term, ts: shard.applied_at, state };
+        let scan = shard.begin_snapshot(&meta);
+        Some((meta, raft::SnapshotMeta { index, term, membership }, Some(scan)))
+    }
+
+    /// Plans the next attempt, and transfers leadership where writes are refused for want of memory: a log that cannot be cut
+    /// stays in it, and another member may have room.
+    fn snapshot_failed(&mut self, group: GroupId) {
+        self.snapshots.not_before.insert(group, self.now.mono + AFTER_FAILURE);
+        // There may be files that nobody needs, in whose place the next attempt has room.
+        self.snapshots.unswept.insert(group);
+        let failures = self.snapshots.failures.entry(group).or_default();
+        *failures += 1;
+        if failures.is_multiple_of(FAILURES_BEFORE_TRANSFER)
+            && group != GroupId::RING
+            && self.is_short_of_memory()
+            && let Some(member) = self.group_mut(group).filter(|member| member.is_leader())
+            && let Some(successor) = member.successor()
+        {
+            tracing::warn!(%group, "memory is full and the log cannot be cut: another member is to lead");
+            member.transfer_leader(successor);
+        }
+    }
+
+    /// A snapshot is durable: marks it in the log and forgets what it covers.
+    fn snapshot_taken(&mut self, group: GroupId, position: raft::SnapshotMeta) {
+        self.snapshots.failures.remove(&group);
+        let Some(member) = self.group(group) else { return };
+        if position.index <= member.node().snapshot().index {
+            return;
+        }
+        let before = member.node().snapshot().index;
+        let cut = self.may_cut(member, position.index);
+        let Some(member) = self.group_mut(group) else { return };
+        member.set_snapshot(position.clone());
+        member.truncate(cut);
+        if self.snapshots.unreadable.get(&group) != Some(&before) {
+            self.snapshots.older.insert(group, before);
+        }
+        let older = self.snapshots.older.get(&group).copied().unwrap_or(position.index);
+        self.durability.mark_snapshot(group, &position, older);
+        self.counting.metrics.snapshots_written += 1;
+    }
+
+    /// How far the log of a group may be cut in memory that a snapshot covers up to `covered`.
+    pub fn may_cut(&self, member: &Group, covered: LogIndex) -> LogIndex {
+        let needs = match basalt_runtime::buggify!("snapshots: cut for all") {
+            true => Vec::new(),
+            false => self.snapshots.receivers.needs(member),
+        };
+        let limit = self.config.limits.log_before_snapshot;
+        let bytes = member.node().log_bytes() as u64;
+        progress::may_cut(&needs, (member.node().first_index(), covered), bytes, limit)
+    }
+
+    /// The snapshots that recovery would ask for, and those that followers are being sent; `None` if this
+    /// instance looks after no files any more.
+    fn snapshots_needed(&self, group: GroupId) -> Option<Vec<LogIndex>> {
+        let member = self.group(group).filter(|_| self.phase != Phase::Stopped)?;
+        let older = self.snapshots.older.get(&group).copied();
+        let offered = member.node().snapshot_receivers().map(|(_, offered, _)| offered);
+        Some(older.into_iter().chain(offered).chain([member.node().snapshot().index]).collect())
+    }
+}

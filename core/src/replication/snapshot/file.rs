@@ -1,0 +1,112 @@
+//! What the file of a snapshot says, and how it is loaded.
+
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::{CatalogVersion, GroupId, LogIndex, Timestamp, Wire};
+use basalt_cluster::RingState;
+use basalt_runtime::WorkMeter;
+use basalt_shard::ShardPosition;
+use basalt_storage::snapshot::{SnapshotDamage, SnapshotLoad, SnapshotMeta, SnapshotReader};
+use basalt_storage::{DiskHandle, Store};
+use basalt_types::schema::{TableDef, TableRef};
+use bytes::Bytes;
+
+use crate::state::Shared;
+use crate::wait::next_turn;
+
+/// Bytes of a snapshot that are read at once at a start: nobody else waits for the disk.
+const PIECE_BYTES: usize = 4 << 20;
+
+/// Loads the ring's snapshot at a position that a mark in the log names.
+pub async fn load_ring(disk: &DiskHandle, index: LogIndex) -> Result<RingState, SnapshotDamage> {
+    let mut reader =
+        SnapshotReader::open(disk.clone(), (GroupId::RING, index), PIECE_BYTES).await?;
+    let first = first_chunk(&mut reader).await;
+    // A damaged one is closed as well.
+    let closed = reader.close().await;
+    let state = RingState::decode_snapshot(SnapshotMeta::from_chunk(&first?)?.state)?;
+    closed?;
+    Ok(state)
+}
+
+/// Loads a replica set's snapshot at a position that a mark in the log names.
+pub async fn load_shard(
+    me: &Shared,
+    group: GroupId,
+    index: LogIndex,
+) -> Result<(Store, ShardPosition), SnapshotDamage> {
+    let disk = me.borrow().disk.clone();
+    let mut reader = SnapshotReader::open(disk, (group, index), PIECE_BYTES).await?;
+    let loaded = read_shard(me, &mut reader).await;
+    let closed = reader.close().await;
+    let loaded = loaded?;
+    closed?;
+    Ok(loaded)
+}
+
+async fn read_shard(
+    me: &Shared,
+    reader: &mut SnapshotReader,
+) -> Result<(Store, ShardPosition), SnapshotDamage> {
+    let first = first_chunk(reader).await?;
+    let (mut load, mut store, position) = begin_load(&first, &me.borrow().work)?;
+    while let Some(chunk) = reader.next_chunk().await? {
+        load.chunk(&mut store, &chunk)?;
+        next_turn(me).await;
+    }
+    while !fill_some(me, &mut load, &mut store) {
+        next_turn(me).await;
+    }
+    load.finish(&mut store);
+    Ok((store, position))
+}
+
+/// Puts as many rows into the indexes as one turn has time for, once all are loaded; `false` if there may be more.
+pub fn fill_some(me: &Shared, load: &mut SnapshotLoad, store: &mut Store) -> bool {
+    let rows = me.borrow().config.limits.slice_rows;
+    load.fill_indexes(store, rows.max(1))
+}
+
+async fn first_chunk(reader: &mut SnapshotReader) -> Result<Bytes, SnapshotDamage> {
+    match reader.next_chunk().await? {
+        Some(chunk) => Ok(chunk),
+        None => Err(SnapshotDamage::Corrupt("a snapshot without chunks".into())),
+    }
+}
+
+pub fn begin_load(
+    first: &Bytes,
+    work: &WorkMeter,
+) -> Result<(SnapshotLoad, Store, ShardPosition), SnapshotDamage> {
+    let load = SnapshotLoad::start(first)?;
+    let (position, tables) = decode_position(load.meta().state.clone())?;
+    let mut store = Store::with_work(work);
+    for table in tables {
+        store.create_table(table);
+    }
+    Ok((load, store, position))
+}
+
+/// What a shard keeps besides rows, as a snapshot's state.
+pub fn encode_position(position: &ShardPosition, tables: &[TableRef]) -> Bytes {
+    let mut w = Writer::new();
+    w.u64(position.applied_at.0);
+    w.varint(position.schema.0);
+    w.list(tables, |w, table| table.write(w));
+    position.ledger.write(&mut w);
+    let closed: Vec<_> = position.closed.iter().copied().collect();
+    closed.write(&mut w);
+    w.into_bytes()
+}
+
+fn decode_position(bytes: Bytes) -> CodecResult<(ShardPosition, Vec<TableRef>)> {
+    let mut r = Reader::new(bytes, "shard snapshot");
+    let applied_at = Timestamp(r.u64()?);
+    let schema = CatalogVersion(r.varint()?);
+    let tables = r.list(|r| Ok(TableRef::new(TableDef::read(r)?)))?;
+    let ledger = Wire::read(&mut r)?;
+    // Snapshots of older versions end here.
+    let closed: Vec<_> = if r.left() > 0 { Wire::read(&mut r)? } else { Vec::new() };
+    r.finish()?;
+    let closed = closed.into_iter().collect();
+    Ok((ShardPosition { applied_at, schema, ledger, closed }, tables))
+}

@@ -1,0 +1,563 @@
+//! What instances say to each other.
+//!
+//! ```text
+//! version   u8       1
+//! cluster   u64      first 8 bytes of the cluster's uuid; 0 while the sender has none
+//! tag       u8       below
+//! body               per variant, fields in the order of the struct
+//! ```
+//! Tags are append-only. A message of another cluster is dropped by the receiver.
+
+pub use super::request::{BootId, Forwarded, Page, Request, RequestKind, Response, ResponseKind};
+pub use super::signal::{Signal, Signalled};
+pub use crate::membership::message::{
+    Envelope, GroupReport, Hello, HelloRow, Join, JoinReply, Report,
+};
+pub use crate::txn::message::{Found, Lookup, LookupKind, PartRequest, Waiter};
+
+use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
+use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, Wire};
+use basalt_consensus::raft;
+use basalt_runtime::{Recorded, Traced};
+use bytes::Bytes;
+use uuid::Uuid;
+
+const VERSION: u8 = 1;
+
+/// A message with the cluster it belongs to.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Msg {
+    pub cluster: u64,
+    pub body: Body,
+}
+
+/// What a message says.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Body {
+    /// What a turn had for one peer, of any number of groups.
+    Raft(Vec<(GroupId, raft::Message)>),
+    /// Boxed, since it is by far the largest and hardly ever sent.
+    Join(Box<Join>),
+    JoinReply(JoinReply),
+    /// Statement or ring change for the instance that leads.
+    Request(Request),
+    Response(Response),
+    SnapshotPull(SnapshotPull),
+    SnapshotChunk(SnapshotChunk),
+    Report(Report),
+    Status {
+        request: u64,
+    },
+    StatusReply {
+        request: u64,
+        text: String,
+    },
+    Hello(Hello),
+    Envelope(Envelope),
+    /// An operator takes an instance out of the cluster.
+    Expel {
+        request: u64,
+        uuid: Uuid,
+        /// Also if it is online.
+        force: bool,
+    },
+    /// An operator takes a whole replica set out of the cluster.
+    ExpelReplicaset {
+        request: u64,
+        name: String,
+    },
+    /// What became of the instance or replica set, or why not.
+    ExpelReply {
+        request: u64,
+        outcome: Result<String, SqlError>,
+    },
+    /// The receiver was expelled and can stop; nobody else tells it, since it hears no ring any more.
+    Expelled(InstanceId),
+    /// The sender does not want the answer to its request any more.
+    Withdraw {
+        request: u64,
+    },
+    /// The receiver sent its report to somebody who is no member of its cluster, but of the one of this name, or
+    /// of none yet.
+    Stranger {
+        cluster: Option<String>,
+    },
+}
+
+/// The follower asks for consecutive chunks of the snapshot it was offered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotPull {
+    pub group: GroupId,
+    pub index: LogIndex,
+    /// The first one.
+    pub chunk: u32,
+    /// The number of chunks wanted; fewer come at the end of the file. With 0 it only reports that the follower has come as
+    /// far as `chunk`.
+    pub count: u8,
+}
+
+impl SnapshotPull {
+    /// The most chunks that one round trip brings. With one, a follower in another data centre could fall behind faster than
+    /// it fetches.
+    pub const COUNT_MAX: u8 = 8;
+}
+
+/// One chunk; an empty one says that the snapshot is not there any more.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SnapshotChunk {
+    pub group: GroupId,
+    pub index: LogIndex,
+    pub chunk: u32,
+    pub last: bool,
+    pub data: Bytes,
+}
+
+impl Msg {
+    /// The cluster's short name in messages.
+    pub fn cluster_tag(cluster: Uuid) -> u64 {
+        cluster.as_u64_pair().0
+    }
+
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let mut w = Writer::append_to(std::mem::take(out));
+        self.write(&mut w);
+        *out = w.into_vec();
+    }
+
+    fn write(&self, w: &mut Writer) {
+        w.u8(VERSION);
+        w.u64(self.cluster);
+        match &self.body {
+            Body::Raft(messages) => {
+                w.u8(1);
+                w.list(messages, |w, (group, message)| {
+                    w.varint(group.0);
+                    message.encode(w);
+                });
+            }
+            Body::Join(join) => {
+                w.u8(2);
+                join.write(w);
+            }
+            Body::JoinReply(reply) => {
+                w.u8(3);
+                reply.write(w);
+            }
+            Body::Request(request) => {
+                w.u8(4);
+                w.varint(request.id);
+                w.option(request.boot.map(|boot| boot.0), Writer::u64);
+                request.what.write(w);
+            }
+            Body::Response(response) => {
+                w.u8(5);
+                w.varint(response.id);
+                response.what.write(w);
+            }
+            Body::SnapshotPull(pull) => {
+                w.u8(6);
+                w.varint(pull.group.0);
+                w.varint(pull.index.0);
+                w.u32(pull.chunk);
+                w.u8(pull.count);
+            }
+            Body::SnapshotChunk(chunk) => {
+                w.u8(7);
+                w.varint(chunk.group.0);
+                w.varint(chunk.index.0);
+                w.u32(chunk.chunk);
+                w.bool(chunk.last);
+                w.bytes(&chunk.data);
+            }
+            Body::Report(report) => {
+                w.u8(8);
+                report.write(w);
+            }
+            Body::Status { request } => {
+                w.u8(9);
+                w.varint(*request);
+            }
+            Body::StatusReply { request, text } => {
+                w.u8(10);
+                w.varint(*request);
+                w.str(text);
+            }
+            Body::Hello(hello) => {
+                w.u8(11);
+                hello.write(w);
+            }
+            Body::Envelope(envelope) => {
+                w.u8(12);
+                envelope.write(w);
+            }
+            Body::Expel { request, uuid, force } => {
+                w.u8(13);
+                w.varint(*request);
+                uuid.write(w);
+                w.bool(*force);
+            }
+            Body::ExpelReplicaset { request, name } => {
+                w.u8(18);
+                w.varint(*request);
+                name.write(w);
+            }
+            Body::ExpelReply { request, outcome } => {
+                w.u8(14);
+                w.varint(*request);
+                w.bool(outcome.is_ok());
+                match outcome {
+                    Ok(name) => w.str(name),
+                    Err(error) => error.write(w),
+                }
+            }
+            Body::Expelled(id) => {
+                w.u8(15);
+                w.varint(id.0);
+            }
+            Body::Withdraw { request } => {
+                w.u8(16);
+                w.varint(*request);
+            }
+            Body::Stranger { cluster } => {
+                w.u8(17);
+                w.option(cluster.as_deref(), Writer::str);
+            }
+        }
+    }
+
+    pub fn decode(bytes: Bytes) -> CodecResult<Msg> {
+        let mut r = Reader::new(bytes, "peer message");
+        let version = r.u8()?;
+        if version != VERSION {
+            return Err(CodecError::NewerVersion { what: "peer message", version: version.into() });
+        }
+        let cluster = r.u64()?;
+        let body = match r.u8()? {
+            1 => {
+                let message =
+                    |r: &mut Reader| Ok((GroupId(r.varint()?), raft::Message::decode(r)?));
+                Body::Raft(r.list(message)?)
+            }
+            2 => Body::Join(Box::new(Join::read(&mut r)?)),
+            3 => Body::JoinReply(JoinReply::read(&mut r)?),
+            4 => Body::Request(Request {
+                id: r.varint()?,
+                boot: r.option(|r| Ok(BootId(r.u64()?)))?,
+                what: RequestKind::read(&mut r)?,
+            }),
+            5 => Body::Response(Response { id: r.varint()?, what: ResponseKind::read(&mut r)? }),
+            6 => Body::SnapshotPull(SnapshotPull {
+                group: GroupId(r.varint()?),
+                index: LogIndex(r.varint()?),
+                chunk: r.u32()?,
+                count: r.u8()?,
+            }),
+            7 => Body::SnapshotChunk(SnapshotChunk {
+                group: GroupId(r.varint()?),
+                index: LogIndex(r.varint()?),
+                chunk: r.u32()?,
+                last: r.bool()?,
+                data: r.bytes()?,
+            }),
+            8 => Body::Report(Report::read(&mut r)?),
+            9 => Body::Status { request: r.varint()? },
+            10 => Body::StatusReply { request: r.varint()?, text: r.string()? },
+            11 => Body::Hello(Hello::read(&mut r)?),
+            12 => Body::Envelope(Envelope::read(&mut r)?),
+            13 => Body::Expel { request: r.varint()?, uuid: Wire::read(&mut r)?, force: r.bool()? },
+            14 => {
+                let request = r.varint()?;
+                let outcome =
+                    if r.bool()? { Ok(r.string()?) } else { Err(SqlError::read(&mut r)?) };
+                Body::ExpelReply { request, outcome }
+            }
+            15 => Body::Expelled(InstanceId(r.varint()?)),
+            16 => Body::Withdraw { request: r.varint()? },
+            17 => Body::Stranger { cluster: r.option(Reader::string)? },
+            18 => Body::ExpelReplicaset { request: r.varint()?, name: r.string()? },
+            tag => return r.unknown_tag(tag),
+        };
+        r.finish()?;
+        Ok(Msg { cluster, body })
+    }
+}
+
+impl Traced for Msg {
+    fn with_wire(&self, see: &mut dyn FnMut(&[u8])) {
+        let mut w = Writer::new();
+        self.write(&mut w);
+        see(w.as_slice());
+    }
+}
+
+impl Recorded for Msg {
+    fn to_wire(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.encode(&mut bytes);
+        bytes
+    }
+
+    fn from_wire(bytes: Bytes) -> CodecResult<Msg> {
+        Msg::decode(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::row_codec::{ResultRows, ResultWriter};
+    use basalt_base::TransactionProgress;
+    use basalt_base::{BucketId, CatalogVersion, SqlState, TableId, Term, TransactionId, UserId};
+    use basalt_cluster::activity::Activity;
+    use basalt_cluster::activity::{
+        AdvisoryClaim, Backend, BackendState, Counts, Load, LockHolder, Wait, WaitEvent, WantedLock,
+    };
+    use basalt_exec::{Pool, RowSink};
+    use basalt_runtime::Lane;
+    use basalt_runtime::memory::MemoryUse;
+    use basalt_shard::row_locks::RowWait;
+    use basalt_types::{Datum, SqlType};
+    use proptest::prelude::*;
+
+    fn progress() -> TransactionProgress {
+        TransactionProgress {
+            id: TransactionId { instance: InstanceId(2), number: 1 << 60 },
+            began: -5,
+            done: 300,
+            last_here: 299,
+            attempt: 2,
+            first_answered: Some(1),
+            void: (1, 2),
+            has_written: false,
+            is_elsewhere: true,
+        }
+    }
+
+    fn activity() -> ResponseKind {
+        let transaction = progress().id;
+        let lock = WantedLock { transaction, table: TableId(16_384), blockers: vec![transaction] };
+        let event = WaitEvent::TransactionEnd;
+        ResponseKind::Activity(Box::new(Activity {
+            backends: vec![Backend {
+                pid: 1 << 18 | 1,
+                user: UserId(10),
+                application_name: "psql".into(),
+                client: Some(("10.0.0.1".into(), 40_000)),
+                started: -1,
+                state: BackendState::IdleInTransaction,
+                state_changed: 5,
+                waits_for: Some(WaitEvent::ClientRead),
+                query: "select 1".into(),
+                query_started: Some(4),
+                transaction: Some(transaction),
+                transaction_started: None,
+                copy: None,
+            }],
+            waits: vec![Wait { pid: 7, event, since: 3, lock: Some(lock) }],
+            advisory: vec![AdvisoryClaim {
+                pid: 5,
+                lock: crate::advisory::message::claims().held[0].lock,
+                waits_since: Some(-1),
+                blockers: vec![6],
+            }],
+            holders: vec![LockHolder { transaction, tables: vec![TableId(16_384)] }],
+            rows: [(TableId(16_384), 3)].into(),
+            counts: Counts {
+                commits: 1,
+                rollbacks: 2,
+                deadlocks: 3,
+                sessions: 4,
+                sessions_terminated: 5,
+            },
+            loads: [(InstanceId(2), vec![Load { statements: 9, mean_us: 80, p99_us: 500 }])].into(),
+        }))
+    }
+
+    fn round_trip(body: Body) {
+        let msg = Msg { cluster: 7, body };
+        let mut bytes = Vec::new();
+        msg.encode(&mut bytes);
+        assert_eq!(Msg::decode(Bytes::from(bytes)).unwrap(), msg);
+    }
+
+    #[test]
+    fn each_body_is_read_as_written() {
+        round_trip(Body::Join(Box::new(Join {
+            uuid: Uuid::from_u128(5),
+            address: "a:1".into(),
+            pg_address: "a:2".into(),
+            http_address: String::new(),
+            name: Some("i1".into()),
+            replicaset: None,
+            tier: "default".into(),
+            failure_domain: vec![("DC".into(), "dc1".into())],
+            version: "0.1.0".into(),
+            cluster_name: None,
+            replaces: Some(Uuid::from_u128(6)),
+        })));
+        round_trip(Body::JoinReply(JoinReply::Accepted {
+            uuid: Uuid::from_u128(3),
+            cluster: Uuid::from_u128(9),
+            id: InstanceId(3),
+            name: "default_1_3".into(),
+            group: GroupId(1),
+            ring_founder: InstanceId(1),
+            group_founder: InstanceId(2),
+            addresses: vec![(InstanceId(1), "a:1".into())],
+        }));
+        round_trip(Body::Request(Request {
+            id: 4,
+            boot: Some(BootId(u64::MAX)),
+            what: RequestKind::Statement {
+                group: GroupId(1),
+                statement: Forwarded {
+                    user: UserId(10),
+                    sql: "select $1".into(),
+                    parameters: vec![
+                        (SqlType::Int4, Some(Bytes::from_static(&[0, 0, 0, 1]))),
+                        (SqlType::Int4, None),
+                    ],
+                    search_path: vec!["s".into(), "public".into()],
+                    settings: vec![("datestyle".into(), "ISO".into())],
+                    backend_pid: 77,
+                    definitions: vec![CatalogVersion(300)],
+                    transaction: Some(progress()),
+                    sequences: None,
+                },
+            },
+        }));
+        round_trip(Body::Request(Request {
+            id: 5,
+            boot: None,
+            what: RequestKind::Membership {
+                group: GroupId(0),
+                changes: vec![raft::Change::AddLearner(InstanceId(2))],
+            },
+        }));
+        let pool = Pool::new(usize::MAX, "All");
+        let mut rows = ResultWriter::new(vec![SqlType::Int4, SqlType::Text], &pool);
+        rows.row(&[Datum::Null, Datum::text("x")]).unwrap();
+        round_trip(Body::Response(Response {
+            id: 4,
+            what: ResponseKind::Rows {
+                tag: 1,
+                count: 1,
+                types: vec![SqlType::Int4],
+                rows: rows.finish().0,
+                warnings: vec![SqlError::new(SqlState::Warning, "careful")],
+                sequences: None,
+            },
+        }));
+        round_trip(Body::Response(Response {
+            id: 4,
+            what: ResponseKind::Failed(
+                SqlError::new(SqlState::UniqueViolation, "duplicate").with_table("public", "t"),
+            ),
+        }));
+        round_trip(Body::Report(Report {
+            from: InstanceId(2),
+            leaving: false,
+            memory: MemoryUse { limit: 1 << 30, counted: 700, held: 800, resident: 900 },
+            groups: vec![GroupReport {
+                group: GroupId(1),
+                term: Term(4),
+                leads: true,
+                committed: LogIndex(9),
+                applied: LogIndex(9),
+                schema: CatalogVersion(2),
+                membership: Some(raft::Membership::single(InstanceId(2))),
+                progress: vec![(InstanceId(1), LogIndex(3), true)],
+                changing: true,
+                is_needed: true,
+                refused: Some((CatalogVersion(2), SqlError::internal("no"))),
+            }],
+        }));
+        let what = RequestKind::Finish { group: GroupId(1), transaction: progress(), commit: true };
+        round_trip(Body::Request(Request { id: 6, boot: None, what }));
+        let what = RequestKind::IsOpen { transaction: progress().id };
+        round_trip(Body::Request(Request { id: 6, boot: None, what }));
+        let what = RequestKind::Describe(Page::Cluster);
+        round_trip(Body::Request(Request { id: 6, boot: None, what }));
+        let what = ResponseKind::Text("two instances".into());
+        round_trip(Body::Response(Response { id: 6, what }));
+        let signal = Signal::Terminate { by: UserId(10), wait_ms: 300 };
+        let what = RequestKind::Signal { pid: 1 << 18 | 1, signal };
+        round_trip(Body::Request(Request { id: 6, boot: None, what }));
+        let signal = Signal::CancelByKey { secret: Bytes::from_static(b"1234") };
+        let what = RequestKind::Signal { pid: 1, signal };
+        round_trip(Body::Request(Request { id: 6, boot: None, what }));
+        let what = ResponseKind::Signalled(Signalled::NotEnded);
+        round_trip(Body::Response(Response { id: 6, what }));
+        round_trip(Body::Request(Request { id: 6, boot: None, what: RequestKind::Activity }));
+        crate::advisory::message::examples().into_iter().for_each(|what| {
+            let what = RequestKind::Advisory(what);
+            round_trip(Body::Request(Request { id: 6, boot: None, what }));
+        });
+        for what in crate::txn::message::examples(progress()) {
+            let what = RequestKind::Part { group: GroupId(2), what };
+            round_trip(Body::Request(Request { id: 6, boot: None, what }));
+        }
+        let after = Some((BucketId(4), b"key".to_vec()));
+        let rows = vec![Bytes::from_static(b"row")];
+        let found = Found { rows, after, done: false, buckets: 5, schema: CatalogVersion(3) };
+        let what = ResponseKind::Found(vec![found]);
+        round_trip(Body::Response(Response { id: 6, what }));
+        let what = ResponseKind::Prepared { has_read: true };
+        round_trip(Body::Response(Response { id: 6, what }));
+        let rows = ResultRows::default();
+        let what = ResponseKind::Part { rows, buckets: 3, schema: CatalogVersion(4) };
+        round_trip(Body::Response(Response { id: 6, what }));
+        let id = progress().id;
+        let what = ResponseKind::Transactions(vec![id]);
+        round_trip(Body::Response(Response { id: 6, what }));
+        let what = ResponseKind::Waits(vec![RowWait { who: id, number: 4, blockers: vec![id] }]);
+        round_trip(Body::Response(Response { id: 6, what }));
+        round_trip(Body::Response(Response { id: 6, what: activity() }));
+        round_trip(Body::Response(Response { id: 6, what: ResponseKind::Locked(true) }));
+        let what = ResponseKind::Taken(vec![true, false]);
+        round_trip(Body::Response(Response { id: 6, what }));
+        let registration = crate::advisory::message::Registration { term: 300, number: 1 };
+        let what = ResponseKind::Registered(registration);
+        round_trip(Body::Response(Response { id: 6, what }));
+        let what = ResponseKind::Claims(crate::advisory::message::claims());
+        round_trip(Body::Response(Response { id: 6, what }));
+        round_trip(Body::Status { request: 8 });
+        round_trip(Body::Expel { request: 9, uuid: Uuid::from_u128(5), force: true });
+        round_trip(Body::ExpelReply { request: 9, outcome: Ok("i2".into()) });
+        round_trip(Body::ExpelReplicaset { request: 9, name: "default_2".into() });
+        round_trip(Body::Expelled(InstanceId(4)));
+        round_trip(Body::Withdraw { request: 9 });
+        round_trip(Body::Response(Response { id: 9, what: ResponseKind::OtherBoot(BootId(3)) }));
+        round_trip(Body::Response(Response { id: 9, what: ResponseKind::StillRunning }));
+        let outcome = Err(SqlError::new(SqlState::UndefinedObject, "no such instance"));
+        round_trip(Body::ExpelReply { request: 9, outcome });
+        round_trip(Body::Hello(Hello {
+            from: InstanceId(2),
+            rows: vec![HelloRow {
+                of: InstanceId(3),
+                age_ns: 1 << 40,
+                address: "c:1".into(),
+                hears: vec![InstanceId(1)],
+            }],
+        }));
+        round_trip(Body::Stranger { cluster: Some("other".into()) });
+        round_trip(Body::Stranger { cluster: None });
+        round_trip(Body::Envelope(Envelope {
+            from: "a:1".into(),
+            to: "b:1".into(),
+            lane: Lane::Bulk,
+            message: Bytes::from_static(b"anything"),
+        }));
+    }
+
+    proptest! {
+        #[test]
+        fn no_bytes_make_the_decoder_panic(tag in 0u8..18, input in any::<Vec<u8>>()) {
+            let mut bytes = vec![VERSION];
+            bytes.extend([0; 8]);
+            bytes.push(tag);
+            bytes.extend(input);
+            let _ = Msg::decode(Bytes::from(bytes));
+        }
+    }
+}

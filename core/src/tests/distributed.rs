@@ -1,0 +1,837 @@
+//! Rows in several replica sets.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use basalt_base::{BucketId, SqlState};
+use basalt_cluster::RingEntry;
+use basalt_exec::{KeyRange, ScanSource};
+use basalt_session::Transaction;
+use basalt_shard::txn::ledger::Record;
+use basalt_types::{Datum, SqlType};
+
+use super::buckets::give;
+use super::*;
+use crate::rpc::message::{Lookup, LookupKind, PartRequest, ResponseKind};
+use crate::rpc::pending::Answer;
+use crate::txn::leader_state::LockedTables;
+
+const A: ConnId = ConnId(1);
+const B: ConnId = ConnId(2);
+
+/// The buckets that each instance serves as a leader.
+pub fn served(world: &World, at: usize) -> usize {
+    world.state(at, |s| {
+        let shard = s.shard.as_ref().unwrap();
+        let leads = shard.group.is_leader();
+        (1..=3000).filter(|b| leads && shard.ledger.owns(BucketId(*b))).count()
+    })
+}
+
+/// So many replica sets of one instance each, with a table of accounts spread over them.
+pub fn sets(count: usize) -> World {
+    let mut world = World::new();
+    world.add(1);
+    world.run(Duration::from_millis(300));
+    world.connect(0, A);
+    assert!(world.says(0, A, "alter system set governor_move_buckets = true", "ALTER SYSTEM"));
+    let create = "create table account (id int primary key, owner text, balance bigint); create index on account (owner)";
+    assert!(world.says(0, A, create, "CREATE INDEX"), "{:?}", world.answer(0, A));
+    let insert = "insert into account select g, 'o' || g % 10, 100 from generate_series(1, 1000) g";
+    assert!(world.says(0, A, insert, "INSERT 0 1000"));
+    for at in 1..count {
+        world.add(1);
+        world.run(Duration::from_millis(500));
+        world.connect(at, A);
+    }
+    for _ in 0..200 {
+        let counts: Vec<usize> = (0..count).map(|at| served(&world, at)).collect();
+        if counts.iter().all(|n| *n >= 3000 / count) {
+            world.run(Duration::from_secs(1));
+            return world;
+        }
+        world.run(Duration::from_millis(100));
+    }
+    let counts: Vec<usize> = (0..count).map(|at| served(&world, at)).collect();
+    panic!("buckets do not spread: {counts:?}");
+}
+
+#[test]
+fn buckets_spread_and_every_instance_answers_for_all_rows() {
+    let mut world = sets(3);
+    for at in 0..3 {
+        let before = format!("n1000{}", 100_000 + 1001 * at);
+        let after = format!("n{}", 100_000 + 1001 * (at + 1));
+        for (sql, expected) in [
+            ("select 'n', count(*), sum(balance) from account", &*before),
+            ("select owner from account where id = 7", "o7"),
+            ("select 'n', count(*) from account where owner = 'o3'", "n100"),
+            ("select 'n', count(*) from account a join account b on a.id = b.id + 1", "n999"),
+            ("select 'n', count(*) from account where id in (1, 2, 3, 4)", "n4"),
+            ("update account set balance = balance + 1 where id = 8", "UPDATE 1"),
+            ("update account set balance = balance + 1", "UPDATE 1000"),
+            ("select 'n', sum(balance) from account", &after),
+            ("insert into account values (7, 'x', 0)", "23505"),
+            ("insert into account values (7, 'x', 0) on conflict do nothing", "INSERT 0 0"),
+            ("insert into account select g, 'new', 0 from generate_series(995, 1005) g", "23505"),
+            (
+                "insert into account select g, 'new', 0 from generate_series(1001, 1050) g",
+                "INSERT 0 50",
+            ),
+            ("update account set id = id + 100 where id > 1000", "UPDATE 50"),
+            ("delete from account where id > 1000", "DELETE 50"),
+        ] {
+            assert!(world.says(at, A, sql, expected), "{at}: {sql}: {:?}", world.answer(at, A));
+        }
+    }
+    world.check_stores();
+}
+
+/// The bucket of a row whose key is this number.
+pub fn bucket_of(id: u32) -> BucketId {
+    let id = Datum::Int4(id as i32);
+    basalt_types::bucket::bucket_of(&[(SqlType::Int4, &id)], 3000).unwrap()
+}
+
+/// Accounts of a replica set, each in a bucket of its own.
+pub fn accounts_of(world: &World, set: usize) -> impl Iterator<Item = u32> {
+    let is_there =
+        move |id: &u32| world.state(0, |s| s.routes.owner(bucket_of(*id)).0 as usize) == set;
+    let mut buckets = BTreeSet::new();
+    (1..1000).filter(is_there).filter(move |id| buckets.insert(bucket_of(*id)))
+}
+
+/// An account of each replica set.
+pub fn one_of_each(world: &World, count: usize) -> Vec<u32> {
+    (1..=count).map(|set| accounts_of(world, set).next().unwrap()).collect()
+}
+
+#[test]
+fn a_transaction_over_replica_sets_is_whole_or_never_was() {
+    let mut world = sets(2);
+    (0..2).for_each(|at| world.connect(at, B));
+    let ids = one_of_each(&world, 2);
+    let [a, b] = ids[..] else { unreachable!() };
+    let both =
+        format!("select 'n', sum(balance), min(balance) from account where id in ({a}, {b})");
+    for at in 0..2 {
+        assert!(world.says(at, A, "begin", "BEGIN"));
+        let take = format!("update account set balance = balance - 30 where id = {a}");
+        assert!(world.says(at, A, &take, "UPDATE 1"), "{:?}", world.answer(at, A));
+        let give = format!("update account set balance = balance + 30 where id = {b}");
+        assert!(world.says(at, A, &give, "UPDATE 1"), "{:?}", world.answer(at, A));
+        let (before, after) = (100 - 30 * at, 70 - 30 * at);
+        assert!(world.says(at, A, &both, &format!("n200{after}")), "{:?}", world.answer(at, A));
+        assert!(world.says(at, B, &both, &format!("n200{before}")), "{:?}", world.answer(at, B));
+        assert!(world.says(at, A, "commit", "COMMIT"), "{:?}", world.answer(at, A));
+        for reader in 0..2 {
+            assert!(
+                world.says(reader, B, &both, &format!("n200{after}")),
+                "{:?}",
+                world.answer(reader, B)
+            );
+        }
+        // One that is rolled back, and one that somebody else was faster than.
+        assert!(world.says(at, A, "begin", "BEGIN"));
+        assert!(world.says(at, A, &take, "UPDATE 1") && world.says(at, A, &give, "UPDATE 1"));
+        assert!(world.says(at, A, "rollback", "ROLLBACK"));
+        assert!(world.says(at, A, "begin", "BEGIN"));
+        assert!(world.says(at, A, &both, &format!("n200{after}")));
+        let touch = format!("update account set owner = 'x' where id = {b}");
+        assert!(world.says(1 - at, B, &touch, "UPDATE 1"), "{:?}", world.answer(1 - at, B));
+        assert!(world.says(at, A, &take, "UPDATE 1"), "{:?}", world.answer(at, A));
+        assert!(world.says(at, A, "commit", "40001"), "{:?}", world.answer(at, A));
+        assert!(world.says(at, B, &both, &format!("n200{after}")), "{:?}", world.answer(at, B));
+    }
+    world.run(Duration::from_secs(3));
+    for at in 0..2 {
+        let (prepared, open) = world.state(at, |s| {
+            (s.shard.as_ref().unwrap().ledger.has_prepared(), s.transactions.count())
+        });
+        assert!(!prepared && open == 0, "{at}: {open} transactions are kept");
+    }
+    world.check_stores();
+}
+
+/// Sequences, tables without a key, and what else a statement may ask for.
+#[test]
+fn every_kind_of_statement_finds_its_rows() {
+    let mut world = sets(2);
+    for at in 0..2 {
+        for (sql, expected) in [
+            (format!("create table s{at} (id serial primary key, v text)"), "CREATE TABLE"),
+            (format!("insert into s{at} (v) values ('a'), ('b'), ('c')"), "INSERT 0 3"),
+            (format!("insert into s{at} (v) select 'x' from generate_series(1, 20)"), "INSERT 0 20"),
+            (format!("select 'n', count(*), max(id) from s{at}"), "n2323"),
+            (format!("create table h{at} (v text)"), "CREATE TABLE"),
+            (format!("insert into h{at} select v from s{at}"), "INSERT 0 23"),
+            (format!("select 'n', count(*), count(distinct v) from h{at}"), "n234"),
+            (format!("create table g{at} (id int primary key, v int) distributed globally"), "CREATE TABLE"),
+            (format!("insert into g{at} values (1, 2), (2, 3)"), "INSERT 0 2"),
+            (format!("select 'n', sum(s.id + g.v) from s{at} s join g{at} g on s.id = g.id"), "n8"),
+            (format!("create unique index on s{at} (id, v)"), "CREATE INDEX"),
+            (format!("truncate s{at}"), "TRUNCATE"),
+            (format!("select 'n', count(*) from s{at}"), "n0"),
+            ("select 'n', (select count(*) from account) + (select count(*) from pg_class where relname = 'account')".to_owned(), "n1001"),
+            (format!("drop table s{at}, h{at}, g{at}"), "DROP TABLE"),
+        ] {
+            assert!(world.says(at, A, &sql, expected), "{at}: {sql}: {:?}", world.answer(at, A));
+        }
+    }
+    world.check_stores();
+}
+
+/// What one replica set cannot tell alone.
+#[test]
+fn constraints_hold_over_all_replica_sets() {
+    let mut world = sets(2);
+    (0..2).for_each(|at| world.connect(at, B));
+    for at in 0..2 {
+        for (sql, expected) in [
+            (format!("create table p{at} (id int primary key, email text unique)"), "CREATE TABLE"),
+            (
+                format!("insert into p{at} select g, 'e' || g from generate_series(1, 40) g"),
+                "INSERT 0 40",
+            ),
+            (format!("insert into p{at} values (100, 'e7')"), "23505"),
+            (format!("insert into p{at} select g, 'e1' from generate_series(200, 201) g"), "23505"),
+            (
+                format!(
+                    "insert into p{at} values (100, 'e7') on conflict (email) do update set id = 300"
+                ),
+                "INSERT 0 1",
+            ),
+            (format!("select 'n', id from p{at} where email = 'e7'"), "n300"),
+            (
+                format!(
+                    "create table c{at} (id int primary key, p int references p{at} on delete cascade)"
+                ),
+                "CREATE TABLE",
+            ),
+            (format!("insert into c{at} select g, g from generate_series(1, 6) g"), "INSERT 0 6"),
+            (format!("insert into c{at} values (50, 7)"), "23503"),
+            (format!("delete from p{at} where id = 3"), "DELETE 1"),
+            (format!("select 'n', count(*) from c{at}"), "n5"),
+        ] {
+            assert!(world.says(at, A, &sql, expected), "{at}: {sql}: {:?}", world.answer(at, A));
+        }
+        // The same new value at the same time, in rows of any replica set: one of them is first.
+        for round in 0..8 {
+            let insert = |id: i32| format!("insert into p{at} values ({id}, 'new{round}')");
+            world.query(0, A, &insert(1000 + round));
+            world.query(1, B, &insert(2000 + round));
+            world.run(Duration::from_secs(2));
+            let done = [(0, A), (1, B)].map(|(at, conn)| world.said(at, conn, "INSERT 0 1"));
+            assert_eq!(
+                done.iter().filter(|done| **done).count(),
+                1,
+                "{:?} {:?}",
+                world.answer(0, A),
+                world.answer(1, B)
+            );
+        }
+    }
+    world.check_stores();
+}
+
+/// Each child has another parent, most of them elsewhere.
+#[test]
+fn many_parents_are_looked_for_together() {
+    let mut world = sets(2);
+    world.expect(
+        0,
+        A,
+        &[
+            ("create table p (id int primary key)", "CREATE TABLE"),
+            ("insert into p select generate_series(1, 1500)", "INSERT 0 1500"),
+            ("create table c (id int primary key, p int references p)", "CREATE TABLE"),
+            ("insert into c select g, 1501 - g from generate_series(1, 1500) g", "INSERT 0 1500"),
+            ("insert into c select g, g from generate_series(1501, 1600) g", "23503"),
+            ("select 'n', count(*) from c", "n1500"),
+        ],
+    );
+}
+
+#[test]
+fn nobody_is_stopped_for_a_snapshot_while_another_replica_set_lets_writers_go_first() {
+    let mut world = sets(2);
+    let stopped = |world: &World| (0..2).any(|at| world.state(at, |s| !s.frozen.by.is_empty()));
+    assert!(world.says(0, A, "begin read only", "BEGIN"));
+    let other = world.nodes[1].instance.as_ref().unwrap().state.clone();
+    let now = other.borrow().now.mono;
+    other.borrow_mut().frozen.not_before = now + Duration::from_millis(400);
+    world.query(0, A, "select 'n', count(*) from account");
+    for _ in 0..30 {
+        world.run(Duration::from_millis(10));
+        assert!(!stopped(&world));
+    }
+    world.run(Duration::from_millis(200));
+    assert!(world.said(0, A, "n1000"), "{:?}", world.answer(0, A));
+}
+
+/// It finds rows of one replica set as of a later moment than those of the other.
+#[test]
+fn who_only_reads_is_compared_again_after_one_more_row() {
+    let mut world = sets(2);
+    world.connect(0, B);
+    let ids = one_of_each(&world, 2);
+    let [here, there] = ids[..] else { unreachable!() };
+    for (conn, sql, expected) in [
+        (A, "create table other (id int primary key, v int)", "CREATE TABLE"),
+        (A, &*format!("insert into other values ({here}, 0)"), "INSERT 0 1"),
+        (A, "begin", "BEGIN"),
+        (A, "select 'n', sum(balance) from account", "n100000"),
+        (B, &*format!("update account set balance = 0 where id = {there}"), "UPDATE 1"),
+        (B, &*format!("update other set v = 7 where id = {here}"), "UPDATE 1"),
+        (A, &*format!("select 'v', v from other where id = {here}"), "v7"),
+        (A, "commit", "40001"),
+    ] {
+        assert!(world.says(0, conn, sql, expected), "{sql}: {:?}", world.answer(0, conn));
+    }
+}
+
+/// Each replica set is read at a moment of its own, and what they show together may never have been.
+#[test]
+fn no_statement_fails_for_what_never_was() {
+    let mut world = sets(2);
+    (0..2).for_each(|at| world.connect(at, B));
+    let ids = one_of_each(&world, 2);
+    let [a, b] = ids[..] else { unreachable!() };
+    world.expect(
+        0,
+        A,
+        &[
+            ("create table flag (id int primary key, active bool)", "CREATE TABLE"),
+            (&*format!("insert into flag values ({a}, true), ({b}, false)"), "INSERT 0 2"),
+        ],
+    );
+    let query = ("select 'id', (select id from flag where active)", "SELECT 1");
+    let block = [("begin", "BEGIN"), query, ("commit", "COMMIT")];
+    for (at, statements) in [(0, &block[1..2]), (1, &block[1..2]), (0, &block), (1, &block)] {
+        let toggle = "update flag set active = not active";
+        world.query(1 - at, B, toggle);
+        for (sql, expected) in std::iter::repeat_n(statements, 60).flatten() {
+            world.query(at, A, sql);
+            for step in 0.. {
+                world.run(Duration::from_micros(300));
+                if world.answer(1 - at, B).is_some() {
+                    assert!(world.said(1 - at, B, "UPDATE 2"), "{:?}", world.answer(1 - at, B));
+                    world.query(1 - at, B, toggle);
+                }
+                if world.answer(at, A).is_some() {
+                    break;
+                }
+                assert!(step < 10_000, "no answer after three seconds");
+            }
+            assert!(world.said(at, A, expected), "{sql}: {:?}", world.answer(at, A));
+        }
+        world.run(Duration::from_secs(1));
+    }
+}
+
+/// Moves one bucket, as the governor would.
+pub fn move_bucket(world: &mut World, bucket: BucketId, to: GroupId) {
+    let from = world.state(0, |s| s.routes.owner(bucket)).0 as usize - 1;
+    give(world, from, vec![bucket], to);
+    for _ in 0..50 {
+        world.run(Duration::from_millis(100));
+        if world.state(0, |s| s.routes.owner(bucket)) == to {
+            return;
+        }
+    }
+    panic!("{bucket} does not move");
+}
+
+/// What it has written stays with the old owner, and the new one has the row as it was.
+#[test]
+fn a_transaction_does_not_read_past_its_writes_in_a_bucket_that_has_left() {
+    let mut world = sets(2);
+    let id = one_of_each(&world, 2)[0];
+    let delete = format!("delete from account where id = {id}");
+    world.expect(0, A, &[("begin", "BEGIN"), (&delete, "DELETE 1")]);
+    move_bucket(&mut world, bucket_of(id), GroupId(2));
+    world.expect(0, A, &[(&format!("select owner from account where id = {id}"), "40001")]);
+}
+
+/// The first replica set has taken its share of the writes when the second refuses a row that a stale map has sent there.
+#[test]
+fn a_statement_that_is_run_again_for_a_moved_bucket_writes_once() {
+    let mut world = sets(2);
+    let keep_moved = "alter system set governor_move_buckets = false";
+    world.expect(0, A, &[(keep_moved, "ALTER SYSTEM"), ("begin", "BEGIN")]);
+    world.nodes[1].loses = |body| match body {
+        Body::Request(Request { what: RequestKind::Ring { entry }, .. }) => {
+            matches!(RingEntry::decode(entry.clone()), Ok(RingEntry::SetBucketOwner { .. }))
+        }
+        _ => false,
+    };
+    give(&world, 1, vec![bucket_of(one_of_each(&world, 2)[1])], GroupId(1));
+    world.run(Duration::from_millis(500));
+    world.query(0, A, "update account set balance = balance + 1");
+    world.run(Duration::from_millis(100));
+    world.nodes[1].loses = |_| false;
+    world.run(Duration::from_secs(5));
+    assert!(world.said(0, A, "UPDATE 1000"), "{:?}", world.answer(0, A));
+    world.expect(
+        0,
+        A,
+        &[("commit", "COMMIT"), ("select 'n', sum(balance) from account", "n101000")],
+    );
+}
+
+/// Also where its bucket comes back to a leader that has counted it before.
+#[test]
+fn a_sequence_gives_no_value_twice_when_its_bucket_moves() {
+    let mut world = sets(2);
+    assert!(world.says(0, A, "alter system set governor_move_buckets = false", "ALTER SYSTEM"));
+    assert!(world.says(0, A, "create sequence s", "CREATE SEQUENCE"));
+    let bucket = world.state(0, |s| {
+        let tables = &s.ring.as_ref().unwrap().state.catalog.tables;
+        let sequence = tables.iter().find(|table| table.name == "s").unwrap();
+        basalt_shard::sequences::place(sequence, 3000).unwrap().0
+    });
+    let first = world.state(0, |s| s.routes.owner(bucket));
+    let mut last = 0;
+    for to in [GroupId(3 - first.0), first, GroupId(3 - first.0), first] {
+        for _ in 0..3 {
+            assert!(world.says(0, A, "select 'v' || nextval('s') || 'v'", "SELECT 1"));
+            let (said, _) = world.answer(0, A).unwrap();
+            let value: i64 = said.split('v').rev().nth(1).unwrap().parse().unwrap();
+            assert!(value > last, "{value} after {last}");
+            last = value;
+        }
+        move_bucket(&mut world, bucket, to);
+    }
+}
+
+/// It has read them, and still sleeps before it writes.
+#[test]
+fn a_long_change_begins_again_where_rows_that_it_has_read_move_away() {
+    let mut world = sets(2);
+    world.connect(0, B);
+    let ids: Vec<u32> = accounts_of(&world, 1).take(2).collect();
+    let [read, written] = ids[..] else { unreachable!() };
+    world.expect(
+        0,
+        A,
+        &[
+            ("alter system set governor_move_buckets = false", "ALTER SYSTEM"),
+            ("create table total (id int primary key, n bigint)", "CREATE TABLE"),
+            (&*format!("insert into total values ({written}, 0)"), "INSERT 0 1"),
+        ],
+    );
+    let sum = format!("select balance from account where id = {read}");
+    let update = format!("update total set n = ({sum}) where id = {written}");
+    world.query(0, A, &format!("{update} and pg_sleep(6) is not null"));
+    world.run(Duration::from_millis(100));
+    move_bucket(&mut world, bucket_of(read), GroupId(2));
+    let change = format!("update account set balance = 7 where id = {read}");
+    assert!(world.says(0, B, &change, "UPDATE 1"), "{:?}", world.answer(0, B));
+    assert_eq!(world.answer(0, A), None, "it was too fast for this test");
+    world.run(Duration::from_secs(15));
+    assert!(world.said(0, A, "UPDATE 1"), "{:?}", world.answer(0, A));
+    assert!(world.says(0, A, "select 'n', n from total", "n7"), "{:?}", world.answer(0, A));
+}
+
+/// More rows than one entry of a log should have, in each replica set.
+#[test]
+fn large_transactions_span_replica_sets() {
+    let mut world = sets(2);
+    world.connect(1, B);
+    for (at, sql, expected) in [
+        (
+            0,
+            "insert into account select g, 'big', 1 from generate_series(2001, 8000) g",
+            "INSERT 0 6000",
+        ),
+        (1, "select 'n', count(*), sum(balance) from account where owner = 'big'", "n60006000"),
+        (1, "update account set balance = balance + 1 where owner = 'big'", "UPDATE 6000"),
+        (0, "begin", "BEGIN"),
+        (0, "update account set balance = balance + 1 where owner = 'big'", "UPDATE 6000"),
+        (0, "delete from account where id > 7000", "DELETE 1000"),
+        (1, "select 'n', count(*), sum(balance) from account where owner = 'big'", "n600012000"),
+        (0, "select 'n', count(*), sum(balance) from account where owner = 'big'", "n500015000"),
+        (0, "rollback", "ROLLBACK"),
+        (0, "begin", "BEGIN"),
+        (0, "delete from account where id > 3000", "DELETE 5000"),
+        (0, "commit", "COMMIT"),
+        (1, "select 'n', count(*), sum(balance) from account where owner = 'big'", "n10002000"),
+    ] {
+        assert!(world.says(at, A, sql, expected), "{sql}: {:?}", world.answer(at, A));
+    }
+    // One of them takes longer than who has prepared waits before it asks what became of the transaction.
+    assert!(world.says(0, A, "begin", "BEGIN"));
+    let update = "update account set balance = 7 where id > 1";
+    assert!(world.says(0, A, update, "UPDATE 1999"), "{:?}", world.answer(0, A));
+    let slow = world.nodes[1].instance.as_ref().unwrap().state.clone();
+    let other = Rc::new(std::collections::BTreeSet::new());
+    slow.borrow_mut().large = LockedTables(Rc::downgrade(&other));
+    world.query(0, A, "commit");
+    world.run(Duration::from_secs(4));
+    drop(other);
+    world.run(Duration::from_secs(2));
+    assert!(world.said(0, A, "COMMIT"), "{:?}", world.answer(0, A));
+    // The instance of its client dies at any moment of the commit: all of it is there, or nothing.
+    for after in [1, 3, 6, 10, 15, 25, 60, 200] {
+        world.query(
+            1,
+            B,
+            "insert into account select g, 'late', 1 from generate_series(9001, 12000) g",
+        );
+        world.run(Duration::from_millis(after));
+        world.kill(1);
+        world.run(Duration::from_secs(1));
+        world.start(1);
+        world.run(Duration::from_secs(4));
+        world.connect(1, A);
+        world.connect(1, B);
+        let count = "select 'n', count(*) from account where owner = 'late'";
+        let said = |world: &mut World, n: u32| world.says(0, A, count, &format!("n{n}C"));
+        assert!(said(&mut world, 0) || said(&mut world, 3000), "{after}: {:?}", world.answer(0, A));
+        let delete = "delete from account where owner = 'late'";
+        assert!(world.says(1, A, delete, "DELETE"), "{after}: {:?}", world.answer(1, A));
+    }
+    world.run(Duration::from_secs(3));
+    world.check_stores();
+}
+
+/// Who has prepared a large transaction and does not hear how it ended goes on with what else there is, for as long as
+/// it takes.
+#[test]
+fn a_log_is_cut_behind_what_is_prepared() {
+    let mut world = sets(2);
+    let insert = "insert into account select g, 'late', 1 from generate_series(2001, 8000) g";
+    world.query(0, A, insert);
+    let has_decided = |s: &State| {
+        let mut known = s.shard.as_ref().unwrap().ledger.transactions_behind(None);
+        known.any(|(_, record)| matches!(record, Record::Committed { .. }))
+    };
+    let anchor = loop {
+        if let Some(at) = (0..2).find(|at| world.state(*at, has_decided)) {
+            break at;
+        }
+        world.run(Duration::from_micros(50));
+    };
+    let other = 1 - anchor;
+    world.nodes[anchor].deaf = vec![other];
+    world.run(Duration::from_secs(1));
+    let me = world.nodes[other].instance.as_ref().unwrap().state.clone();
+    let group = me.borrow().shard.as_ref().unwrap().group.id();
+    let spawner = me.borrow().spawner.clone();
+    spawner.spawn(create::take(me, group));
+    world.run(Duration::from_secs(1));
+    let is_cut = |s: &State| {
+        let shard = s.shard.as_ref().unwrap();
+        let covered = shard.group.node().snapshot().index;
+        shard.store.has_open_intents() && covered == shard.applied
+    };
+    assert!(world.state(other, is_cut));
+    world.kill(other);
+    world.start(other);
+    world.run(Duration::from_secs(1));
+    assert!(world.state(other, |s| s.shard.as_ref().unwrap().store.has_open_intents()));
+    world.nodes[anchor].deaf.clear();
+    world.run(Duration::from_secs(5));
+    world.connect(0, B);
+    let count = "select 'n', count(*) from account where owner = 'late'";
+    assert!(world.says(0, B, count, "n6000C"), "{:?}", world.answer(0, B));
+    world.check_stores();
+}
+
+/// Whoever reads all rows of a busy table gets an answer, and it is of one moment.
+#[test]
+fn a_busy_table_is_read_as_of_one_moment() {
+    let mut world = sets(2);
+    (0..2).for_each(|at| world.connect(at, B));
+    for at in 0..2 {
+        for round in 0..5 {
+            world.query(at, A, "select 'n', count(*), sum(balance) from account");
+            let mut transfers = 0;
+            for step in 0.. {
+                world.run(Duration::from_millis(1));
+                if world.answer(at, A).is_some() {
+                    break;
+                }
+                assert!(step < 3_000, "no answer after three seconds");
+                if step == 0 || world.answer(1 - at, B).is_some() {
+                    transfers += 1;
+                    let (from, to) = (1 + (step * 7 + round) % 1000, 1 + (step * 13 + 5) % 1000);
+                    let transfer = format!(
+                        "update account set balance = balance + case when id = {from} then 1 else -1 end
+                         where id in ({from}, {to}) and {from} <> {to}"
+                    );
+                    world.query(1 - at, B, &transfer);
+                }
+            }
+            assert!(world.said(at, A, "n1000100000"), "{:?}", world.answer(at, A));
+            assert!(transfers > 0);
+            world.run(Duration::from_millis(100));
+        }
+    }
+}
+
+/// Begins a transaction whose first statement others overtake until it takes a snapshot of all replica sets.
+fn begin_on_a_fixed_snapshot(world: &mut World) {
+    let there = one_of_each(world, 2)[1];
+    assert!(world.says(0, A, "begin", "BEGIN"));
+    world.query(0, A, "select sum(balance) from account");
+    let write = format!("update account set balance = balance + 1 where id = {there}");
+    world.query(1, B, &write);
+    let late = world.now + 3_000 * MS;
+    while world.answer(0, A).is_none() {
+        assert!(world.now < late, "no answer after three seconds");
+        world.run(Duration::from_micros(100));
+        if world.answer(1, B).is_some() {
+            world.query(1, B, &write);
+        }
+    }
+    world.run(Duration::from_secs(6));
+    assert!(world.state(0, |s| s.transactions.has_pinned_buckets(s.now.mono)));
+}
+
+/// Run again, it would see the same rows for ever, and keep all other writers of its table waiting.
+#[test]
+fn a_long_change_on_a_fixed_snapshot_comes_to_an_end() {
+    let mut world = sets(2);
+    (0..2).for_each(|at| world.connect(at, B));
+    let create = "create table g (k int, id int, v int, primary key (k, id)) distributed by (k)";
+    let fill = "insert into g select 1, generate_series(1, 20000), 0";
+    world.expect(0, A, &[(create, "CREATE TABLE"), (fill, "INSERT 0 20000")]);
+    let overtake = [("update g set v = v + 1 where k = 1 and id = 7", "UPDATE 1")];
+    begin_on_a_fixed_snapshot(&mut world);
+    world.expect(0, B, &overtake);
+    world.expect(
+        0,
+        A,
+        &[("update g set v = 9 where k = 1 and id % 1000 = 7", "UPDATE 20"), ("commit", "40001")],
+    );
+    begin_on_a_fixed_snapshot(&mut world);
+    world.expect(0, B, &overtake);
+    world.expect(0, A, &[("select id from g where k = 1 and v = 1 for update", "40001")]);
+}
+
+/// Rows that are here come without any wait, and are no reason for others to wait all the same.
+#[test]
+fn a_long_statement_over_replica_sets_takes_many_turns() {
+    let mut world = sets(2);
+    let insert = "insert into account select g, 'long', 1 from generate_series(2001, 42000) g";
+    assert!(world.says(0, A, insert, "INSERT 0 40000"), "{:?}", world.answer(0, A));
+    world.turn_time = MS;
+    for (at, sql, expected, most_ms) in [
+        (0, "select id from account", "SELECT 41000", 5),
+        (1, "select id from account", "SELECT 41000", 5),
+        (1, "update account set balance = 2", "UPDATE 41000", 10),
+    ] {
+        let cost = |world: &mut World| {
+            let work = world.nodes[at].instance.as_mut().unwrap().take_work();
+            Duration::from_nanos(work.cost_ns())
+        };
+        cost(&mut world);
+        world.query(at, A, sql);
+        let mut longest = Duration::ZERO;
+        while world.answer(at, A).is_none() {
+            world.run(Duration::from_micros(100));
+            longest = longest.max(cost(&mut world));
+        }
+        assert!(world.said(at, A, expected), "{:?}", world.answer(at, A));
+        assert!(longest < Duration::from_millis(most_ms), "{at}: {sql}: a turn of {longest:?}");
+    }
+}
+
+/// Each new row is looked for first, and what comes back may begin the statement anew: not once for every slice.
+#[test]
+fn rows_for_several_replica_sets_take_time_in_proportion() {
+    let mut world = sets(2);
+    world.turn_time = MS;
+    let mut steps = |from: u32, to: u32| {
+        let insert =
+            format!("insert into account select g, 'new', 1 from generate_series({from}, {to}) g");
+        let before = world.now;
+        world.query(0, A, &insert);
+        while world.answer(0, A).is_none() {
+            world.run(Duration::from_millis(1));
+        }
+        assert!(
+            world.said(0, A, &format!("INSERT 0 {}", to - from + 1)),
+            "{:?}",
+            world.answer(0, A)
+        );
+        world.now - before
+    };
+    let (few, many) = (steps(10_001, 20_000), steps(20_001, 100_000));
+    assert!(many < few * 16, "8 times as many rows: {few:?}, then {many:?}");
+}
+
+/// Buckets may come to a replica set right after a snapshot was taken without it, which would not be of one moment.
+#[test]
+fn a_snapshot_has_no_rows_of_a_replica_set_that_was_not_part_of_it() {
+    let mut world = sets(2);
+    let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
+    let answers = Rc::new(RefCell::new(Vec::new()));
+    let reader = {
+        let (me, answers) = (me.clone(), answers.clone());
+        async move {
+            let (id, deadline) = {
+                let state = &mut *me.borrow_mut();
+                let instance = state.me();
+                (state.transactions.begin(instance), state.now.mono + Duration::from_secs(5))
+            };
+            let transaction = Transaction::begin(id, 0);
+            let groups = [GroupId(1), GroupId(2)];
+            for known in [&groups[..1], &groups[..]] {
+                let known = known.iter().copied().collect();
+                let taken = (&known, Vec::new());
+                crate::txn::global_snapshot::take(&me, &transaction, taken, deadline)
+                    .await
+                    .unwrap();
+                for group in groups {
+                    let progress = transaction.progress(group);
+                    let what = PartRequest::Read { transaction: progress, lookups: Vec::new() };
+                    let answer = crate::rpc::client::ask_part(&me, group, what, deadline).await;
+                    answers.borrow_mut().push(answer);
+                }
+            }
+        }
+    };
+    me.borrow().spawner.spawn(reader);
+    world.run(Duration::from_secs(2));
+    let answers = answers.take();
+    assert!(
+        matches!(&answers[..], [
+            Answer::Response(ResponseKind::Found(_)),
+            Answer::Response(ResponseKind::Failed(error)),
+            // The next snapshot is of both.
+            Answer::Response(ResponseKind::Found(_)),
+            Answer::Response(ResponseKind::Found(_)),
+        ] if error.state == SqlState::SerializationFailure),
+        "{answers:?}"
+    );
+}
+
+/// An attempt that came to nothing has read something, and others have changed it since.
+#[test]
+fn a_snapshot_is_of_now_whatever_was_read_before() {
+    let mut world = sets(2);
+    let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
+    let (transaction, lookup) = {
+        let state = &mut *me.borrow_mut();
+        let instance = state.me();
+        let catalog = &state.ring.as_ref().unwrap().state.catalog;
+        let table = catalog.tables.by_name("public", "account").unwrap();
+        let range = KeyRange { start: Vec::new(), end: None };
+        let source = ScanSource::AllBuckets;
+        let what = LookupKind::Range { source, range, filter: None, after: None };
+        let lookup = Lookup { table: table.id, version: table.version, what };
+        (Rc::new(Transaction::begin(state.transactions.begin(instance), 0)), lookup)
+    };
+    let answers = Rc::new(RefCell::new(Vec::new()));
+    for takes_snapshot in [false, true] {
+        let (me, answers) = (me.clone(), answers.clone());
+        let (transaction, lookup) = (transaction.clone(), lookup.clone());
+        let state = me.clone();
+        state.borrow().spawner.spawn(async move {
+            let groups = [GroupId(1), GroupId(2)];
+            let deadline = me.borrow().now.mono + Duration::from_secs(1);
+            if takes_snapshot {
+                let all = (&groups.into(), Vec::new());
+                let taken = crate::txn::global_snapshot::take(&me, &transaction, all, deadline);
+                taken.await.unwrap();
+            }
+            for group in groups {
+                let (transaction, lookups) = (transaction.progress(group), vec![lookup.clone()]);
+                let what = PartRequest::Read { transaction, lookups };
+                let answer = crate::rpc::client::ask_part(&me, group, what, deadline).await;
+                answers.borrow_mut().push(format!("{answer:?}"));
+            }
+        });
+        world.run(Duration::from_millis(500));
+        let update = "update account set balance = balance + 1";
+        assert!(world.says(0, A, update, "UPDATE 1000"), "{:?}", world.answer(0, A));
+    }
+    let answers = answers.take();
+    assert!(answers.iter().all(|answer| answer.contains("Found")), "{answers:?}");
+    assert!(answers[0] != answers[2] && answers[1] != answers[3], "rows of before the change");
+}
+
+/// Filters, groups and the first rows of an order are worked out beside the rows; the answers are those of one place.
+#[test]
+fn parts_of_queries_are_done_beside_the_rows() {
+    let mut world = sets(3);
+    for at in 0..3 {
+        for (sql, expected) in [
+            (
+                "select 'n', count(*) filter (where id > 500), min(id), max(id), avg(id) from account where balance = 100",
+                "n50011000500.5000000000000000",
+            ),
+            ("select 'n' || id from account order by id desc limit 2 offset 3", "n997D"),
+            ("select 'n', count(*) from (select distinct owner from account) x", "n10C"),
+            (
+                "select 'n', sum(n) from (select count(*) n from account group by owner having count(*) = 100) x",
+                "n1000C",
+            ),
+            ("select 'n', count(*) from account where id % 7 = 3 and owner <> 'o3'", "n128C"),
+            ("select 'n' || id from account where balance = 100 and id % 1000 = 999", "n999C"),
+            ("select 'n', count(*) from account where now() > timestamptz '2000-01-01'", "n1000C"),
+            ("select 'n', count(*) from account where id > (select avg(id) from account)", "n500C"),
+            ("select 'n', count(*) from account where 1 / (id - 5) = 0", "22012"),
+            ("select 'n', string_agg(owner, '') from account where id < 3 and id > 1", "no2C"),
+            ("begin", "BEGIN"),
+            ("update account set balance = 0 where id <= 10", "UPDATE 10"),
+            ("select 'n', sum(balance) from account", "n99000C"),
+            ("rollback", "ROLLBACK"),
+            ("select 'n', sum(balance) from account", "n100000C"),
+        ] {
+            assert!(world.says(at, A, sql, expected), "{at}: {sql}: {:?}", world.answer(at, A));
+        }
+    }
+}
+
+/// Its rows are newer than the snapshot, all of them.
+#[test]
+fn a_snapshot_does_not_show_a_table_that_was_written_anew_as_empty() {
+    let mut world = sets(2);
+    world.connect(1, B);
+    let ask = |world: &mut World, at: usize, conn: ConnId, sql: &str, expected: &str| {
+        assert!(world.says(at, conn, sql, expected), "{sql}: {:?}", world.answer(at, conn));
+    };
+    ask(&mut world, 0, A, "create table loaded (id int, v text)", "CREATE TABLE");
+    let insert = "insert into loaded select g, 'v' from generate_series(1, 100) g";
+    ask(&mut world, 0, A, insert, "INSERT 0 100");
+    ask(&mut world, 0, A, "begin read only", "BEGIN");
+    ask(&mut world, 0, A, "select 'n', count(*) from account", "n1000");
+    ask(&mut world, 1, B, "alter table loaded add primary key (id)", "ALTER TABLE");
+    ask(&mut world, 0, A, "select 'n', count(*) from loaded", "40001");
+    ask(&mut world, 0, A, "rollback", "ROLLBACK");
+    ask(&mut world, 0, A, "select 'n', count(*) from loaded", "n100");
+}
+
+/// The last instance of a replica set gives its buckets away before it leaves; the first replica set those of global
+/// tables, too.
+#[test]
+fn a_replica_set_is_emptied_before_it_ends() {
+    let mut world = sets(3);
+    let create = "create table rate (code text primary key, rate int) distributed globally";
+    assert!(world.says(0, A, create, "CREATE TABLE"), "{:?}", world.answer(0, A));
+    assert!(world.says(0, A, "insert into rate values ('a', 7)", "INSERT 0 1"));
+    for (leaves, served_then) in [(2, [1500, 1500]), (0, [0, 3000])] {
+        let id = world.state(leaves, |s| s.identity.as_ref().unwrap().uuid);
+        let leader = world.leaders(GroupId::RING)[0];
+        let me = world.nodes[leader].instance.as_ref().unwrap().state.clone();
+        let expel =
+            crate::membership::shutdown::expel(me.clone(), PeerAddr::new("operator"), 1, id, false);
+        me.borrow().spawner.spawn(expel);
+        let all = "select 'n', count(*), sum(balance), max(rate) from account, rate";
+        for _ in 0..200 {
+            assert!(world.says(1, A, all, "n10001000007"), "{:?}", world.answer(1, A));
+            if world.nodes[leaves].stopped.is_some() {
+                break;
+            }
+        }
+        assert_eq!(world.nodes[leaves].stopped, Some(StopReason::Expelled));
+        let still =
+            |at: usize| if world.nodes[at].stopped.is_some() { 0 } else { served(&world, at) };
+        assert_eq!([still(0), still(1)], served_then);
+    }
+    assert!(world.says(1, A, "update account set balance = 0", "UPDATE 1000"));
+    assert!(world.says(1, A, "update rate set rate = 8", "UPDATE 1"), "{:?}", world.answer(1, A));
+}

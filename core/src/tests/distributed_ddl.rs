@@ -1,0 +1,217 @@
+//! Changes of the schema where rows lie in several replica sets.
+
+use super::distributed::{one_of_each, sets};
+use super::*;
+
+const A: ConnId = ConnId(1);
+const B: ConnId = ConnId(2);
+
+/// Constraints that a table gets when its rows lie in several replica sets already.
+#[test]
+fn new_constraints_are_judged_over_all_replica_sets() {
+    let mut world = sets(2);
+    for at in 0..2 {
+        for (sql, expected) in [
+            ("create table p (id int primary key, email text)", "CREATE TABLE"),
+            ("insert into p select g, 'e' || g / 2 from generate_series(1, 60) g", "INSERT 0 60"),
+            ("create table c (id int primary key, p int)", "CREATE TABLE"),
+            ("insert into c select g, g + 1 from generate_series(1, 60) g", "INSERT 0 60"),
+            ("create unique index on p (email)", "23505"),
+            ("alter table p add unique (email)", "could not create unique index"),
+            ("alter table c add constraint up foreign key (p) references p", "23503"),
+            (
+                "select 'n', count(*) from pg_constraint where conname in ('up', 'p_email_key')",
+                "n0C",
+            ),
+            ("update p set email = 'e' || id", "UPDATE 60"),
+            ("delete from c where p > 60", "DELETE 1"),
+            ("alter table p add unique (email)", "ALTER TABLE"),
+            ("alter table c add constraint up foreign key (p) references p", "ALTER TABLE"),
+            ("select 'n' || convalidated from pg_constraint where conname = 'up'", "ntrue"),
+            ("insert into p values (100, 'e7')", "23505"),
+            ("insert into c values (100, 777)", "23503"),
+            ("delete from p where id = 7", "23503"),
+            ("alter table c drop constraint up", "ALTER TABLE"),
+            ("insert into c values (100, 777)", "INSERT 0 1"),
+            (
+                "alter table c add constraint up foreign key (p) references p not valid",
+                "ALTER TABLE",
+            ),
+            ("select 'n' || convalidated from pg_constraint where conname = 'up'", "nfalse"),
+            ("alter table c validate constraint up", "23503"),
+            ("delete from c where id = 100", "DELETE 1"),
+            ("alter table c validate constraint up", "ALTER TABLE"),
+            ("select 'n' || convalidated from pg_constraint where conname = 'up'", "ntrue"),
+            ("truncate p, c", "TRUNCATE"),
+            ("select 'n', (select count(*) from p) + (select count(*) from c)", "n0C"),
+            ("drop table c, p", "DROP TABLE"),
+        ] {
+            assert!(world.says(at, A, sql, expected), "{at}: {sql}: {:?}", world.answer(at, A));
+        }
+    }
+    world.check_stores();
+}
+
+/// Whoever asked for a constraint may die before anybody has looked at all rows. It does not stay for that.
+#[test]
+fn a_constraint_that_lost_its_client_is_judged_all_the_same() {
+    let mut world = sets(2);
+    let ids = one_of_each(&world, 2);
+    let insert = format!("insert into p values ({}, 'e'), ({}, 'e')", ids[0], ids[1]);
+    world.expect(
+        0,
+        A,
+        &[
+            ("create table p (id int primary key, email text)", "CREATE TABLE"),
+            (&*insert, "INSERT 0 2"),
+            ("create table c (id int primary key, p int)", "CREATE TABLE"),
+            ("insert into c values (1, 1001)", "INSERT 0 1"),
+        ],
+    );
+    let left = "select 'n', (select count(*) from pg_class where relname = 'once') \
+                + (select count(*) from pg_constraint where conname = 'up')";
+    for after in [3, 6, 10, 20, 40, 80] {
+        for sql in [
+            "create unique index once on p (email)",
+            "alter table c add constraint up foreign key (p) references p",
+        ] {
+            world.query(1, A, sql);
+            world.run(Duration::from_millis(after));
+            world.kill(1);
+            world.run(Duration::from_secs(1));
+            world.start(1);
+            world.run(Duration::from_secs(6));
+            world.connect(1, A);
+            assert!(world.says(0, A, left, "n0C"), "{after}: {sql}: {:?}", world.answer(0, A));
+        }
+    }
+    assert!(world.says(1, A, "insert into c values (2, 2002)", "INSERT 0 1"));
+    world.check_stores();
+}
+
+#[test]
+fn who_adds_an_index_is_not_told_of_one_that_another_session_adds() {
+    let mut world = sets(2);
+    world.connect(1, B);
+    let ids = one_of_each(&world, 2);
+    // Each replica set has one of them, and nothing against the index.
+    let insert = format!("insert into p values ({}, 'e'), ({}, 'e')", ids[0], ids[1]);
+    assert!(world.says(0, A, "create table p (id int primary key, email text)", "CREATE TABLE"));
+    assert!(world.says(0, A, &insert, "INSERT 0 2"));
+    world.query(0, A, "create unique index once on p (email)");
+    world.query(1, B, "create unique index both on p (email, id)");
+    let is_behind = |world: &mut World| {
+        world.run(Duration::from_millis(2));
+        world.kept(0).schema_behind == 1
+    };
+    assert!((0..1_000).filter(|_| is_behind(&mut world)).count() > 0);
+    assert!(!is_behind(&mut world), "everything is settled");
+    let told = [world.answer(0, A), world.answer(1, B)];
+    assert!(world.said(0, A, "could not create unique index \"once\""), "{told:?}");
+    assert!(world.said(1, B, "CREATE INDEX"), "{told:?}");
+    let left = "select 'n', relname from pg_class where relname in ('once', 'both')";
+    assert!(world.says(0, A, left, "nbothCSELECT 1"), "{:?}", world.answer(0, A));
+}
+
+/// Most rows belong to another replica set under the new key. Who writes meanwhile waits.
+/// Nor is it left half changed where a row of one replica set does not fit.
+#[test]
+fn a_change_that_one_replica_set_refuses_leaves_the_others_as_they_were() {
+    let mut world = sets(2);
+    for odd in one_of_each(&world, 2) {
+        let name = |owner: &str| format!("update account set owner = '{owner}' where id = {odd}");
+        assert!(world.says(0, A, &name("odd"), "UPDATE 1"));
+        let alter = "alter table account alter owner type int using substr(owner, 2)::int";
+        assert!(world.says(0, A, alter, "22P02"), "{:?}", world.answer(0, A));
+        let all = "select 'n', count(*), min(owner), max(owner), sum(balance) from account";
+        assert!(world.says(1, A, all, "n1000o0odd"), "{:?}", world.answer(1, A));
+        assert!(world.says(0, A, &name("o1"), "UPDATE 1"));
+    }
+    let alter = "alter table account alter owner type int using substr(owner, 2)::int";
+    assert!(world.says(0, A, alter, "ALTER TABLE"), "{:?}", world.answer(0, A));
+    let all = "select 'n', count(*), min(owner), max(owner) from account";
+    assert!(world.says(1, A, all, "n100009"), "{:?}", world.answer(1, A));
+    world.check_stores();
+}
+
+#[test]
+fn a_table_gets_another_key_over_all_replica_sets() {
+    let mut world = sets(3);
+    let ask = |world: &mut World, at: usize, sql: &str, expected: &str| {
+        assert!(world.says(at, A, sql, expected), "{at}: {sql}: {:?}", world.answer(at, A));
+    };
+    world.connect(1, B);
+    for (at, table) in [(0, "loaded"), (1, "other"), (2, "third")] {
+        ask(&mut world, at, &format!("create table {table} (id int, v text)"), "CREATE TABLE");
+        let insert =
+            format!("insert into {table} select g, 'v' || g from generate_series(1, 3000) g");
+        ask(&mut world, at, &insert, "INSERT 0 3000");
+        world.query(at, A, &format!("alter table {table} add primary key (id)"));
+        // Rows for all replica sets. Some of these have the new definition while the catalog still has the old one.
+        let mut late = 0;
+        while !world.said(at, A, "ALTER TABLE") {
+            let (first, last) = (5000 + late, 5009 + late);
+            let insert = format!(
+                "insert into {table} select g, 'late' from generate_series({first}, {last}) g"
+            );
+            world.query(1, B, &insert);
+            while world.answer(1, B).is_none() {
+                world.run(Duration::from_millis(1));
+            }
+            assert!(world.said(1, B, "INSERT 0 10"), "{table}: {:?}", world.answer(1, B));
+            late += 10;
+        }
+        for asked in 0..3 {
+            let sum = format!("select 'n', count(*), count(distinct v) from {table}");
+            ask(&mut world, asked, &sum, &format!("n{}3001", 3000 + late));
+            let one = format!("select v from {table} where id = {}", 17 + asked);
+            ask(&mut world, asked, &one, &format!("v{}", 17 + asked));
+        }
+        ask(&mut world, at, &format!("insert into {table} values (8, 'twice')"), "23505");
+        ask(
+            &mut world,
+            at,
+            &format!("alter table {table} alter column id type bigint"),
+            "ALTER TABLE",
+        );
+        ask(&mut world, at, &format!("select v from {table} where id = 2999"), "v2999");
+    }
+    ask(&mut world, 0, "create table twice (id int)", "CREATE TABLE");
+    ask(
+        &mut world,
+        0,
+        "insert into twice select g % 2999 from generate_series(1, 3000) g",
+        "INSERT 0 3000",
+    );
+    ask(&mut world, 1, "alter table twice add primary key (id)", "23505");
+    ask(&mut world, 2, "insert into twice values (1)", "INSERT 0 1");
+    ask(&mut world, 2, "select 'n', count(*) from twice", "n3001");
+    ask(&mut world, 2, "alter table third drop constraint third_pkey", "0A000");
+    world.run(Duration::from_secs(1));
+    world.check_stores();
+}
+
+/// What only all replica sets can judge is judged when the change is in force: nothing may be lost by then.
+#[test]
+fn a_change_that_fails_late_takes_nothing_with_it() {
+    let mut world = sets(2);
+    let ids = one_of_each(&world, 2);
+    let rows = format!("insert into t values ({}, 7, 'a'), ({}, 8, 'a')", ids[0], ids[1]);
+    world.expect(
+        0,
+        A,
+        &[
+            ("create table t (id int primary key, old int, email text)", "CREATE TABLE"),
+            (&rows, "INSERT 0 2"),
+            ("alter table t drop column old, add unique (email)", "0A000"),
+            ("alter table t add unique (email)", "23505"),
+            ("select 'n', sum(old), count(*) from t", "n152"),
+            ("update t set email = 'A' where old = 7", "UPDATE 1"),
+            ("alter table t add unique (email)", "ALTER TABLE"),
+            ("alter table t alter email type text using lower(email)", "0A000"),
+            ("select 'n', count(*) from t where email = 'A'", "n1"),
+            ("insert into t values (5, 9, 'a')", "23505"),
+            ("alter table t alter old type bigint, alter email type varchar", "ALTER TABLE"),
+        ],
+    );
+}

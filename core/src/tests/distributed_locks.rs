@@ -1,0 +1,312 @@
+//! Who waits for rows of several replica sets, and for how long.
+
+use std::rc::Rc;
+
+use super::buckets::part_of;
+use super::distributed::{accounts_of, bucket_of, move_bucket, one_of_each, sets};
+use super::transactions::play;
+use super::*;
+use crate::rpc::message::PartRequest;
+
+const A: ConnId = ConnId(1);
+const B: ConnId = ConnId(2);
+
+/// A statement that makes others wait may itself wait for a row that one of them has in another replica set.
+#[test]
+fn who_has_rows_elsewhere_does_not_wait_for_an_exclusive_statement() {
+    let mut world = sets(2);
+    world.connect(0, B);
+    let ids = one_of_each(&world, 2);
+    let [here, there] = ids[..] else { unreachable!() };
+    let update = |id: u32| format!("update account set balance = 0 where id = {id}");
+    assert!(world.says(0, A, "begin", "BEGIN"));
+    assert!(world.says(0, A, &update(there), "UPDATE 1"), "{:?}", world.answer(0, A));
+    let tables = Rc::new(
+        world.state(0, |s| s.shard.as_ref().unwrap().store.tables().map(|t| t.id).collect()),
+    );
+    let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
+    me.borrow_mut().slices.exclusive.push(Rc::downgrade(&tables));
+    world.query(0, B, &update(here));
+    world.query(0, A, &update(here));
+    world.run(Duration::from_millis(300));
+    assert!(world.said(0, A, "UPDATE 1"), "{:?}", world.answer(0, A));
+    assert_eq!(world.answer(0, B), None, "nobody waits for anything that it has");
+    drop(tables);
+    assert!(world.says(0, A, "commit", "COMMIT"), "{:?}", world.answer(0, A));
+    assert!(world.said(0, B, "UPDATE 1"), "{:?}", world.answer(0, B));
+}
+
+/// Rows of both replica sets that are locked: others wait for as long as it takes, and only a cycle ends that.
+#[test]
+fn who_wants_a_locked_row_waits_and_cycles_are_found() {
+    let mut world = sets(2);
+    (0..2).for_each(|at| world.connect(at, B));
+    let ids = one_of_each(&world, 2);
+    let [a, b] = ids[..] else { unreachable!() };
+    let add = |id: u32| format!("update account set balance = balance + 1 where id = {id}");
+    // In a transaction that has rows of both; a statement of both; one of its own.
+    let both = format!("update account set balance = balance + 1 where id in ({a}, {b})");
+    for (at, waiting) in [(0, &both), (1, &both), (0, &add(b)), (1, &add(a))] {
+        assert!(world.says(at, A, "begin", "BEGIN"));
+        assert!(world.says(at, A, &add(a), "UPDATE 1") && world.says(at, A, &add(b), "UPDATE 1"));
+        world.query(1 - at, B, waiting);
+        world.run(Duration::from_secs(8));
+        assert_eq!(world.answer(1 - at, B), None, "it did not wait");
+        assert!(world.says(at, A, "commit", "COMMIT"), "{:?}", world.answer(at, A));
+        assert!(world.said(1 - at, B, "UPDATE"), "{:?}", world.answer(1 - at, B));
+        // The same within a transaction, which goes on.
+        assert!(world.says(at, A, "begin", "BEGIN") && world.says(1 - at, B, "begin", "BEGIN"));
+        assert!(world.says(at, A, &both, "UPDATE 2"));
+        world.query(1 - at, B, waiting);
+        world.run(Duration::from_secs(2));
+        assert!(world.says(at, A, "commit", "COMMIT"), "{:?}", world.answer(at, A));
+        assert!(world.said(1 - at, B, "UPDATE"), "{:?}", world.answer(1 - at, B));
+        assert!(world.says(1 - at, B, "commit", "COMMIT"), "{:?}", world.answer(1 - at, B));
+    }
+    let sum = format!("select 'n', sum(balance) from account where id in ({a}, {b})");
+    assert!(world.says(0, A, &sum, "n228"), "{:?}", world.answer(0, A));
+    for (first, second) in [((0, A, a), (1, B, b)), ((0, A, b), (0, B, a))] {
+        for (at, conn, id) in [first, second] {
+            assert!(world.says(at, conn, "begin", "BEGIN"));
+            assert!(world.says(at, conn, &add(id), "UPDATE 1"));
+        }
+        world.query(first.0, first.1, &add(second.2));
+        world.query(second.0, second.1, &add(first.2));
+        world.run(Duration::from_secs(2));
+        let ends = [first, second].map(|(at, conn, _)| world.answer(at, conn).unwrap().0);
+        let refused = ends.iter().filter(|said| said.contains("40P01")).count();
+        let done = ends.iter().filter(|said| said.contains("UPDATE 1")).count();
+        assert_eq!((refused, done), (1, 1), "{ends:?}");
+        for (at, conn, _) in [first, second] {
+            assert!(world.says(at, conn, "rollback", "ROLLBACK"));
+        }
+    }
+}
+
+/// Each has to read the row again when it gets it, and nobody overtakes it meanwhile.
+#[test]
+fn a_row_goes_to_those_that_wait_in_their_order() {
+    let mut world = sets(2);
+    (0..2).for_each(|at| world.connect(at, B));
+    let ids = one_of_each(&world, 2);
+    let [a, b] = ids[..] else { unreachable!() };
+    assert!(world.says(0, A, "begin", "BEGIN"));
+    let first = format!("update account set owner = '' where id = {b}");
+    assert!(world.says(0, A, &first, "UPDATE 1"), "{:?}", world.answer(0, A));
+    let waiting = [(1, A, 'x'), (0, B, 'y'), (1, B, 'z')];
+    for (at, conn, letter) in waiting {
+        let add = format!("update account set owner = owner || '{letter}' where id in ({a}, {b})");
+        world.query(at, conn, &add);
+        world.run(Duration::from_millis(20));
+    }
+    assert!(world.says(0, A, "commit", "COMMIT"), "{:?}", world.answer(0, A));
+    world.run(Duration::from_millis(300));
+    for (at, conn, _) in waiting {
+        assert!(world.said(at, conn, "UPDATE 2"), "{:?}", world.answer(at, conn));
+    }
+    let owner = format!("select owner from account where id = {b}");
+    assert!(world.says(0, A, &owner, "xyz"), "{:?}", world.answer(0, A));
+}
+
+#[test]
+fn rows_that_are_found_in_several_replica_sets_are_locked() {
+    let mut world = sets(2);
+    (0..2).for_each(|at| world.connect(at, B));
+    for at in 0..2 {
+        assert!(world.says(at, A, "begin", "BEGIN"));
+        world.expect(
+            at,
+            A,
+            &[
+                ("select id from account where owner = 'o3' for update", "SELECT 100"),
+                ("savepoint s", "SAVEPOINT"),
+                ("select id from account where owner = 'o4' for update", "SELECT 100"),
+                ("rollback to s", "ROLLBACK"),
+            ],
+        );
+        world.expect(
+            1 - at,
+            B,
+            &[
+                ("begin", "BEGIN"),
+                ("select id from account where owner = 'o4' for update", "SELECT 100"),
+                ("rollback", "ROLLBACK"),
+            ],
+        );
+        world.query(1 - at, B, "update account set balance = 0 where owner = 'o3'");
+        world.run(Duration::from_secs(2));
+        assert_eq!(world.answer(1 - at, B), None, "it did not wait");
+        let update = "update account set balance = balance + 7 where owner = 'o3'";
+        assert!(world.says(at, A, update, "UPDATE 100"), "{:?}", world.answer(at, A));
+        assert!(world.says(at, A, "commit", "COMMIT"), "{:?}", world.answer(at, A));
+        world.run(Duration::from_secs(1));
+        assert!(world.said(1 - at, B, "UPDATE 100"), "{:?}", world.answer(1 - at, B));
+        let left = "select 'n', sum(balance) from account where owner = 'o3'";
+        assert!(world.says(at, A, left, "n0"), "{:?}", world.answer(at, A));
+    }
+}
+
+/// As in one replica set: whoever has locked the row that is in the way may take it away, or not.
+#[test]
+fn a_new_row_waits_for_one_of_any_replica_set() {
+    let mut world = sets(2);
+    for (conn, at) in [(2, 0), (2, 1), (3, 0)] {
+        world.connect(at, ConnId(conn));
+    }
+    for at in [[0, 1, 0], [1, 0, 0]] {
+        world.expect(
+            0,
+            A,
+            &[
+                ("create table t (id int primary key, v int not null)", "CREATE TABLE"),
+                ("create unique index on t (v)", "CREATE INDEX"),
+                ("insert into t values (1, 10), (2, 20), (3, 30)", "INSERT 0 3"),
+            ],
+        );
+        play(
+            &mut world,
+            at,
+            "a: begin => BEGIN
+             a: delete from t where id = 1 => DELETE 1
+             b: insert into t values (1, 11) => ...
+             a: commit => COMMIT
+             b => INSERT 0 1
+             a: begin => BEGIN
+             a: update t set v = 21 where id = 2 => UPDATE 1
+             b: insert into t values (4, 20) => ...
+             a: rollback => ROLLBACK
+             b => 23505
+             c: begin => BEGIN
+             c: delete from t where v = 30 => DELETE 1
+             b: begin => BEGIN
+             b: update t set v = 30 where id = 2 => ...
+             c: commit => COMMIT
+             b => UPDATE 1
+             b: commit => COMMIT
+             a: select id, v from t order by id => D111D230",
+        );
+        assert!(world.says(0, A, "drop table t", "DROP TABLE"), "{:?}", world.answer(0, A));
+    }
+}
+
+/// Its client would wait for ever for an answer that somebody else has to give.
+#[test]
+fn a_row_that_is_prepared_is_not_waited_for_for_ever() {
+    let mut world = sets(2);
+    let more = "insert into account select g, 'big', 1 from generate_series(2001, 8000) g";
+    assert!(world.says(0, A, more, "INSERT 0 6000"), "{:?}", world.answer(0, A));
+    let ids = one_of_each(&world, 2);
+    let [here, there] = ids[..] else { unreachable!() };
+    // Of a large one, all tables that it has written to are locked.
+    let (few, all) =
+        (format!("id in ({here}, {there})"), format!("id in ({here}, {there}) or id > 2000"));
+    for (rows, count, locked) in [(few, 2, "57P03"), (all, 6002, "55P03")] {
+        world.nodes[1].loses = |body| matches!(part_of(body), Some(PartRequest::End { .. }));
+        world.nodes[0].loses = |body| matches!(part_of(body), Some(PartRequest::Outcome { .. }));
+        let update = format!("update account set balance = {count} where {rows}");
+        for (sql, expected) in
+            [("begin", "BEGIN"), (&*update, &*format!("UPDATE {count}")), ("commit", "COMMIT")]
+        {
+            assert!(world.says(1, A, sql, expected), "{sql}: {:?}", world.answer(1, A));
+        }
+        for (sql, error) in
+            [("select balance from account", "57P03"), ("update account set balance = 8", locked)]
+        {
+            world.query(0, A, &format!("{sql} where id = {here}"));
+            world.run(Duration::from_secs(9));
+            assert_eq!(world.answer(0, A), None, "{sql}");
+            world.run(Duration::from_secs(3));
+            assert!(world.said(0, A, error), "{sql}: {:?}", world.answer(0, A));
+        }
+        world.nodes.iter_mut().for_each(|node| node.loses = |_| false);
+        world.run(Duration::from_secs(3));
+        let written = format!("select 'n', count(*) from account where balance = {count}");
+        assert!(world.says(0, A, &written, &format!("n{count}")), "{:?}", world.answer(0, A));
+    }
+}
+
+#[test]
+fn who_has_locked_rows_that_have_moved_since_is_told() {
+    let mut world = sets(2);
+    let off = "alter system set governor_move_buckets = false";
+    assert!(world.says(0, A, off, "ALTER SYSTEM"));
+    let ids: Vec<u32> = accounts_of(&world, 1).take(2).collect();
+    // It may have read others that have.
+    for (moves, expected) in [(ids[1], "COMMIT"), (ids[0], "40001")] {
+        let lock = format!("select 'n', balance from account where id = {} for update", ids[0]);
+        let look = format!("select 'n', balance from account where id = {}", ids[1]);
+        assert!(world.says(0, A, "begin", "BEGIN"));
+        assert!(world.says(0, A, &look, "n100"), "{:?}", world.answer(0, A));
+        assert!(world.says(0, A, &lock, "n100"), "{:?}", world.answer(0, A));
+        move_bucket(&mut world, bucket_of(moves), GroupId(2));
+        assert!(world.says(0, A, "commit", expected), "{moves}: {:?}", world.answer(0, A));
+        move_bucket(&mut world, bucket_of(moves), GroupId(1));
+    }
+}
+
+/// Workers take jobs from a table whose rows lie everywhere: none waits for another, and none has to begin again.
+#[test]
+fn locked_rows_are_skipped_in_all_replica_sets() {
+    let mut world = sets(2);
+    (0..2).for_each(|at| world.connect(at, B));
+    let next = "select id from job where state = 'new' order by id limit 1 for update skip locked";
+    let take = format!("update job set state = 'done' where id = ({next}) returning 'n', id");
+    let next = next.replace("select", "select 'n',");
+    for (at, conn, sql, expected) in [
+        (0, A, "create table job (id int primary key, state text)", "CREATE TABLE"),
+        (0, A, "insert into job select g, 'new' from generate_series(1, 60) g", "INSERT 0 60"),
+        (0, A, "begin", "BEGIN"),
+        (0, A, &*next, "n1C"),
+        (1, B, "begin", "BEGIN"),
+        (1, B, &*next, "n2C"),
+        (0, B, &*take, "n3C"),
+        (1, A, "begin", "BEGIN"),
+        (
+            1,
+            A,
+            "select id from job where id in (1, 9) for update nowait",
+            "lock on row in relation \"job\"",
+        ),
+        (1, A, "rollback", "ROLLBACK"),
+        (1, A, "select 'n', count(*) from (select id from job for update skip locked) x", "n58C"),
+        (0, A, "update job set state = 'done' where id = 1", "UPDATE 1"),
+        (1, B, "update job set state = 'done' where id = 2", "UPDATE 1"),
+        (0, A, "commit", "COMMIT"),
+        (1, B, "commit", "COMMIT"),
+        (1, A, "select 'n', sum(id) from job where state = 'done'", "n6C"),
+    ] {
+        assert!(world.says(at, conn, sql, expected), "{at}: {sql}: {:?}", world.answer(at, conn));
+    }
+    let workers = [(0, A), (1, B), (0, B), (1, A)];
+    for _ in 0..5 {
+        workers.iter().for_each(|(at, conn)| world.query(*at, *conn, &take));
+        world.run(Duration::from_secs(1));
+        for (at, conn) in workers {
+            assert!(world.said(at, conn, "UPDATE 1"), "{:?}", world.answer(at, conn));
+        }
+    }
+    let done = "select 'n', count(*) from job where state = 'done'";
+    assert!(world.says(0, A, done, "n23C"), "each job was taken once: {:?}", world.answer(0, A));
+    world.check_stores();
+}
+
+/// A row that nobody changes meanwhile need not be had alone.
+#[test]
+fn rows_are_shared_over_replica_sets() {
+    let mut world = sets(2);
+    (0..2).for_each(|at| world.connect(at, B));
+    let ids = one_of_each(&world, 2);
+    let both = format!("in ({}, {})", ids[0], ids[1]);
+    let share = format!("select 'n', id from account where id {both} for share");
+    let update = format!("update account set balance = 0 where id {both}");
+    for (at, conn) in [(0, A), (1, B)] {
+        assert!(world.says(at, conn, "begin", "BEGIN"));
+        assert!(world.says(at, conn, &share, "SELECT 2"), "{:?}", world.answer(at, conn));
+    }
+    world.query(1, A, &update);
+    assert!(world.says(0, A, "commit", "COMMIT"), "{:?}", world.answer(0, A));
+    assert_eq!(world.answer(1, A), None, "it waits for the other one as well");
+    assert!(world.says(1, B, &update, "UPDATE 2"), "{:?}", world.answer(1, B));
+    assert!(world.says(1, B, "commit", "COMMIT"), "{:?}", world.answer(1, B));
+    assert!(world.said(1, A, "UPDATE 2"), "{:?}", world.answer(1, A));
+}

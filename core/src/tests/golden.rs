@@ -1,0 +1,518 @@
+//! The golden scripts of SQL, told to an instance as a client tells them: what the parts of a database do with a
+//! statement, the whole has to do as well.
+
+use basalt_base::golden;
+use basalt_pgwire::client::{self, Client, ClientEvent, Login, Reply, ResultEnd, ServerError};
+use bytes::BytesMut;
+
+use super::*;
+
+const CONN: ConnId = ConnId(7);
+const STEP: Duration = Duration::from_millis(5);
+/// Simulated seconds that a statement may take, in steps.
+const PATIENCE: u32 = 10_000;
+
+struct Session {
+    world: World,
+    client: Client,
+}
+
+impl Session {
+    fn new() -> Session {
+        let mut world = World::new();
+        world.add(1);
+        world.run(Duration::from_secs(2));
+        Session::in_world(world)
+    }
+
+    fn in_world(world: World) -> Session {
+        let login = Login { user: "admin", database: "basalt", password: None, nonce: "n" };
+        let mut session = Session { world, client: Client::new(login) };
+        let accepted = Event::Accepted { conn: CONN, kind: ConnKind::Admin, remote: "x".into() };
+        session.world.push(0, 0, Happening::Event(Box::new(accepted)));
+        let mut startup = BytesMut::new();
+        session.client.startup(&mut startup);
+        assert_eq!(session.say(startup), ClientEvent::Ready);
+        session
+    }
+
+    fn say(&mut self, bytes: BytesMut) -> ClientEvent {
+        self.world.send(0, CONN, bytes.to_vec());
+        for _ in 0..PATIENCE {
+            self.world.run(STEP);
+            if let Some((said, _)) = self.world.nodes[0].said.remove(&CONN) {
+                let mut more = BytesMut::new();
+                self.client.receive(said.into(), &mut more).unwrap();
+                assert!(more.is_empty(), "nobody asks for a password");
+            }
+            if let Some(event) = self.client.event() {
+                return event;
+            }
+        }
+        panic!("no answer");
+    }
+
+    /// Runs what `\bind a, b` gives its parameters, or a plain text.
+    fn run(&mut self, statement: &str) -> String {
+        let mut message = BytesMut::new();
+        match statement.split_once("\\bind") {
+            None if statement.contains("$1") => {
+                client::extended_query(&mut message, statement, &[]);
+            }
+            None => client::query(&mut message, statement),
+            Some((text, params)) => {
+                let params = params.split(',').map(str::trim).filter(|p| !p.is_empty());
+                let params: Vec<Option<&str>> =
+                    params.map(|p| (p != "NULL").then_some(p)).collect();
+                client::extended_query(&mut message, text, &params);
+            }
+        }
+        match self.say(message) {
+            ClientEvent::Reply(reply) => shown(&reply),
+            other => panic!("{statement}: {other:?}"),
+        }
+    }
+}
+
+/// As the scripts show an answer.
+fn shown(reply: &Reply) -> String {
+    if let Some(error) = &reply.error {
+        return shown_error(error);
+    }
+    let mut lines: Vec<String> =
+        reply.notices.iter().map(|notice| format!("NOTICE {}", notice.message())).collect();
+    for result in &reply.results {
+        if !result.columns.is_empty() || !result.rows.is_empty() {
+            let names: Vec<&str> = result.columns.iter().map(|c| c.name.as_str()).collect();
+            lines.push(names.join(" | "));
+        }
+        for row in &result.rows {
+            let cell = |value: &Option<Bytes>| match value {
+                None => "NULL".to_owned(),
+                Some(value) => String::from_utf8(value.to_vec()).unwrap(),
+            };
+            lines.push(row.iter().map(cell).collect::<Vec<_>>().join(" | "));
+        }
+        if let ResultEnd::Complete(tag) = &result.end {
+            lines.push(tag.clone());
+        }
+    }
+    lines.join("\n")
+}
+
+fn shown_error(error: &ServerError) -> String {
+    let mut text = format!("ERROR {} {}", error.code(), error.message());
+    for (letter, prefix) in [(b'P', " @"), (b'D', "\n  DETAIL "), (b'H', "\n  HINT ")] {
+        if let Some(field) = error.fields.get(&letter) {
+            text += &format!("{prefix}{field}");
+        }
+    }
+    // The scripts run statements that have no name.
+    text.replace("prepared statement \"\" requires", "prepared statement requires")
+}
+
+fn check(name: &str, script: &str) {
+    let mut session = Session::new();
+    golden::check_rows(name, script, |statement| session.run(statement));
+}
+
+/// As [`check`], where others have their turn after each row that a statement looks at.
+fn check_in_slices(name: &str, script: &str) {
+    let mut session = Session::new();
+    let state = session.world.nodes[0].instance.as_ref().unwrap().state.clone();
+    state.borrow_mut().config.limits.slice_rows = 1;
+    golden::check_rows(name, script, |statement| session.run(statement));
+}
+
+/// Every part of a statement gets somewhere in the shortest slice. (Numbers of sequences are left out by statements that
+/// run again for the next one, so scripts that show them are not among these.)
+#[test]
+fn short_slices_change_no_answer() {
+    check_in_slices("foreign_keys.txt", include_str!("scripts/foreign_keys.txt"));
+    check_in_slices("deferred_keys.txt", include_str!("scripts/deferred_keys.txt"));
+    check_in_slices("constraints.txt", include_str!("scripts/constraints.txt"));
+}
+
+#[test]
+fn short_slices_change_no_answer_to_changes() {
+    check_in_slices("merge.txt", include_str!("scripts/merge.txt"));
+    check_in_slices("change.txt", include_str!("../../testkit/golden/change.txt"));
+    check_in_slices("with_change.txt", include_str!("../../testkit/golden/with_change.txt"));
+}
+
+/// What a script says holds over rows in two replica sets, too.
+#[test]
+fn queries_over_replica_sets_script() {
+    let mut session = Session::in_world(distributed::sets(2));
+    for (name, script) in [
+        ("grouping.txt", include_str!("../../testkit/golden/grouping.txt")),
+        ("lateral.txt", include_str!("../../testkit/golden/lateral.txt")),
+        ("plans.txt", include_str!("../../testkit/golden/plans.txt")),
+        ("with_change.txt", include_str!("../../testkit/golden/with_change.txt")),
+        ("statistics.txt", include_str!("../../testkit/golden/statistics.txt")),
+        ("counts.txt", include_str!("scripts/counts.txt")),
+        ("enums.txt", include_str!("scripts/enums.txt")),
+        ("domains.txt", include_str!("scripts/domains.txt")),
+        ("merge.txt", include_str!("scripts/merge.txt")),
+        ("arrays.txt", include_str!("scripts/arrays.txt")),
+        ("deferred_keys.txt", include_str!("scripts/deferred_keys.txt")),
+        ("sequences.txt", include_str!("scripts/sequences.txt")),
+        ("temporary.txt", include_str!("scripts/temporary.txt")),
+        ("generated.txt", include_str!("scripts/generated.txt")),
+        ("indexes.txt", include_str!("scripts/indexes.txt")),
+        ("undone.txt", include_str!("scripts/undone.txt")),
+        ("undone_drops.txt", include_str!("scripts/undone_drops.txt")),
+        ("migrations.txt", include_str!("scripts/migrations.txt")),
+        ("migrations_refused.txt", include_str!("scripts/migrations_refused.txt")),
+        ("alter_keys.txt", include_str!("scripts/alter_keys.txt")),
+        ("alter_domains.txt", include_str!("scripts/alter_domains.txt")),
+        ("functions.txt", include_str!("scripts/functions.txt")),
+        ("composites.txt", include_str!("scripts/composites.txt")),
+        ("first_rows.txt", include_str!("scripts/first_rows.txt")),
+        ("access_paths.txt", include_str!("scripts/access_paths.txt")),
+        ("unneeded_subqueries.txt", include_str!("scripts/unneeded_subqueries.txt")),
+        ("late.txt", include_str!("scripts/late.txt")),
+    ] {
+        session.run("drop schema public cascade");
+        session.run("create schema public");
+        golden::check_results(name, script, |statement| session.run(statement));
+    }
+}
+
+#[test]
+fn explain_over_replica_sets_script() {
+    let mut session = Session::in_world(distributed::sets(2));
+    let script = include_str!("scripts/explain_spread.txt");
+    golden::check_rows("explain_spread.txt", script, |statement| session.run(statement));
+}
+
+#[test]
+fn activity_script() {
+    check("activity.txt", include_str!("activity.txt"));
+}
+
+#[test]
+fn select_script() {
+    check("select.txt", include_str!("../../testkit/golden/select.txt"));
+}
+
+#[test]
+fn subquery_script() {
+    check("subquery.txt", include_str!("../../testkit/golden/subquery.txt"));
+}
+
+#[test]
+fn with_script() {
+    check("with.txt", include_str!("../../testkit/golden/with.txt"));
+}
+
+#[test]
+fn set_script() {
+    check("sets.txt", include_str!("../../testkit/golden/sets.txt"));
+}
+
+#[test]
+fn spelling_script() {
+    check("spellings.txt", include_str!("../../testkit/golden/spellings.txt"));
+}
+
+#[test]
+fn array_script() {
+    check("arrays.txt", include_str!("scripts/arrays.txt"));
+}
+
+#[test]
+fn object_script() {
+    check("objects.txt", include_str!("../../testkit/golden/objects.txt"));
+}
+
+#[test]
+fn join_script() {
+    check("join.txt", include_str!("../../testkit/golden/join.txt"));
+}
+
+#[test]
+fn aggregate_script() {
+    check("aggregate.txt", include_str!("../../testkit/golden/aggregate.txt"));
+}
+
+#[test]
+fn with_change_script() {
+    check("with_change.txt", include_str!("../../testkit/golden/with_change.txt"));
+}
+
+#[test]
+fn change_script() {
+    check("change.txt", include_str!("../../testkit/golden/change.txt"));
+}
+
+#[test]
+fn error_script() {
+    check("errors.txt", include_str!("../../testkit/golden/errors.txt"));
+}
+
+/// The answer of a line in short: rows with ` / ` between them, or the error.
+fn answer(session: &mut Session, line: &str) -> String {
+    let is_statement =
+        ["set ", "show ", "select "].iter().any(|word| line.to_ascii_lowercase().starts_with(word));
+    let statement = if is_statement { line.to_owned() } else { format!("select {line}") };
+    let mut message = BytesMut::new();
+    client::query(&mut message, &statement);
+    let reply = match session.say(message) {
+        ClientEvent::Reply(reply) => reply,
+        other => panic!("{line}: {other:?}"),
+    };
+    if let Some(error) = &reply.error {
+        return format!("! {} {}", error.code(), error.message());
+    }
+    let cell = |value: &Option<Bytes>| match value {
+        None => "NULL".to_owned(),
+        Some(value) => String::from_utf8_lossy(value).into_owned(),
+    };
+    let row = |row: &Vec<Option<Bytes>>| row.iter().map(cell).collect::<Vec<_>>().join(" | ");
+    let result = &reply.results[0];
+    match &result.end {
+        ResultEnd::Complete(tag) if tag == "SET" => "SET".to_owned(),
+        _ => result.rows.iter().map(row).collect::<Vec<_>>().join(" / "),
+    }
+}
+
+/// Each line is `expression => answer`, as PostgreSQL 15 gives it in a session that follows the lines.
+fn check_answers(script: &str) {
+    let mut session = Session::new();
+    let mut wrong = Vec::new();
+    for line in script.lines().filter(|line| !line.starts_with('#')) {
+        let (asked, expected) = line.rsplit_once(" => ").unwrap_or((line, ""));
+        let got = answer(&mut session, asked);
+        if got != expected {
+            wrong.push(format!("{asked}\n  expected {expected}\n  got      {got}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{} lines differ:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+#[test]
+fn times_are_as_in_postgresql() {
+    check_answers(include_str!("../../testkit/golden/times.txt"));
+}
+
+#[test]
+fn values_are_as_in_postgresql() {
+    check_answers(include_str!("../../testkit/golden/values.txt"));
+}
+
+#[test]
+fn json_is_as_in_postgresql() {
+    check_answers(include_str!("../../testkit/golden/json.txt"));
+}
+
+#[test]
+fn recursive_queries_are_as_in_postgresql() {
+    check_answers(include_str!("../../testkit/golden/recursion.txt"));
+}
+
+/// The answers in these are PostgreSQL's.
+#[test]
+fn schemas_script() {
+    check("schemas.txt", include_str!("scripts/schemas.txt"));
+}
+
+#[test]
+fn sequences_script() {
+    check("sequences.txt", include_str!("scripts/sequences.txt"));
+}
+
+#[test]
+fn views_script() {
+    check("views.txt", include_str!("scripts/views.txt"));
+}
+
+#[test]
+fn constraints_script() {
+    check("constraints.txt", include_str!("scripts/constraints.txt"));
+}
+
+#[test]
+fn generated_script() {
+    check("generated.txt", include_str!("scripts/generated.txt"));
+}
+
+#[test]
+fn indexes_script() {
+    check("indexes.txt", include_str!("scripts/indexes.txt"));
+}
+
+#[test]
+fn unneeded_subqueries_script() {
+    check("unneeded_subqueries.txt", include_str!("scripts/unneeded_subqueries.txt"));
+}
+
+#[test]
+fn late_evaluation_script() {
+    check("late.txt", include_str!("scripts/late.txt"));
+}
+
+#[test]
+fn access_paths_script() {
+    check("access_paths.txt", include_str!("scripts/access_paths.txt"));
+}
+
+#[test]
+fn first_rows_script() {
+    check("first_rows.txt", include_str!("scripts/first_rows.txt"));
+}
+
+#[test]
+fn alter_script() {
+    check("alter.txt", include_str!("scripts/alter.txt"));
+}
+
+#[test]
+fn foreign_keys_script() {
+    check("foreign_keys.txt", include_str!("scripts/foreign_keys.txt"));
+}
+
+#[test]
+fn counts_script() {
+    check("counts.txt", include_str!("scripts/counts.txt"));
+}
+
+#[test]
+fn enums_script() {
+    check("enums.txt", include_str!("scripts/enums.txt"));
+}
+
+#[test]
+fn domains_script() {
+    check("domains.txt", include_str!("scripts/domains.txt"));
+}
+
+#[test]
+fn temporary_script() {
+    check("temporary.txt", include_str!("scripts/temporary.txt"));
+}
+
+#[test]
+fn merge_script() {
+    check("merge.txt", include_str!("scripts/merge.txt"));
+}
+
+#[test]
+fn create_as_script() {
+    check("create_as.txt", include_str!("scripts/create_as.txt"));
+}
+
+#[test]
+fn deferred_keys_script() {
+    check("deferred_keys.txt", include_str!("scripts/deferred_keys.txt"));
+}
+
+#[test]
+fn undone_script() {
+    check("undone.txt", include_str!("scripts/undone.txt"));
+}
+
+#[test]
+fn undone_drops_script() {
+    check("undone_drops.txt", include_str!("scripts/undone_drops.txt"));
+}
+
+#[test]
+fn migrations_script() {
+    check("migrations.txt", include_str!("scripts/migrations.txt"));
+}
+
+#[test]
+fn migrations_refused_script() {
+    check("migrations_refused.txt", include_str!("scripts/migrations_refused.txt"));
+}
+
+#[test]
+fn alter_keys_script() {
+    check("alter_keys.txt", include_str!("scripts/alter_keys.txt"));
+}
+
+#[test]
+fn alter_domains_script() {
+    check("alter_domains.txt", include_str!("scripts/alter_domains.txt"));
+}
+
+#[test]
+fn updatable_views_script() {
+    check("updatable_views.txt", include_str!("scripts/updatable_views.txt"));
+}
+
+#[test]
+fn idioms_script() {
+    check("idioms.txt", include_str!("scripts/idioms.txt"));
+}
+
+#[test]
+fn functions_script() {
+    check("functions.txt", include_str!("scripts/functions.txt"));
+}
+
+#[test]
+fn records_script() {
+    check("records.txt", include_str!("scripts/records.txt"));
+}
+
+#[test]
+fn composites_script() {
+    check("composites.txt", include_str!("scripts/composites.txt"));
+}
+
+#[test]
+fn tools_script() {
+    check("tools.txt", include_str!("scripts/tools.txt"));
+}
+
+#[test]
+fn extensions_script() {
+    check("extensions.txt", include_str!("scripts/extensions.txt"));
+}
+
+#[test]
+fn comments_script() {
+    check("comments.txt", include_str!("scripts/comments.txt"));
+}
+
+#[test]
+fn materialized_script() {
+    check("materialized.txt", include_str!("scripts/materialized.txt"));
+}
+
+#[test]
+fn inet_script() {
+    check("inet.txt", include_str!("scripts/inet.txt"));
+}
+
+#[test]
+fn parts_script() {
+    check("parts.txt", include_str!("scripts/parts.txt"));
+}
+
+#[test]
+fn paths_script() {
+    check("paths.txt", include_str!("scripts/paths.txt"));
+}
+
+#[test]
+fn ranges_script() {
+    check("ranges.txt", include_str!("scripts/ranges.txt"));
+}
+
+#[test]
+fn listed_script() {
+    check("listed.txt", include_str!("scripts/listed.txt"));
+}
+
+#[test]
+fn roles_script() {
+    check("roles.txt", include_str!("scripts/roles.txt"));
+}
+
+#[test]
+fn view_changes_script() {
+    check("view_changes.txt", include_str!("scripts/view_changes.txt"));
+}

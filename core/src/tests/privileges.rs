@@ -1,0 +1,292 @@
+//! Whose rights a statement has.
+
+use basalt_pgwire::client::{self, Client, ClientEvent, Login};
+use bytes::BytesMut;
+
+use super::*;
+
+const ADMIN: ConnId = ConnId(1);
+const ANN: ConnId = ConnId(2);
+
+/// A world with tables of `admin`, and a session of `ann`, who may only log in.
+fn with_ann(statements: &[(&str, &str)]) -> World {
+    let mut world = World::new();
+    world.add(1);
+    world.run(Duration::from_secs(2));
+    world.connect(0, ADMIN);
+    world.expect(0, ADMIN, &[("create user ann with password 'Secret-word1'", "CREATE")]);
+    world.expect(0, ADMIN, statements);
+    let password = Some("Secret-word1");
+    log_in(&mut world, Login { user: "ann", database: "basalt", password, nonce: "n" });
+    world
+}
+
+fn log_in(world: &mut World, login: Login<'_>) {
+    let accepted = Event::Accepted { conn: ANN, kind: ConnKind::Postgres, remote: "x".into() };
+    world.push(0, 0, Happening::Event(Box::new(accepted)));
+    let (mut client, mut out) = (Client::new(login), BytesMut::new());
+    client.startup(&mut out);
+    while !out.is_empty() {
+        world.send(0, ANN, out.split().to_vec());
+        world.run(Duration::from_secs(1));
+        let (said, _) = world.nodes[0].said.remove(&ANN).unwrap();
+        client.receive(said.into(), &mut out).unwrap();
+    }
+    assert_eq!(client.event(), Some(ClientEvent::Ready));
+}
+
+/// Whoever may only write finds out nothing by that, and holds nobody up.
+#[test]
+fn rows_are_shown_and_locked_by_right_only() {
+    let mut world = with_ann(&[
+        ("create table audit (id int primary key, what text)", "CREATE TABLE"),
+        ("insert into audit values (7, 'x')", "INSERT 0 1"),
+        ("create table shown (id int primary key)", "CREATE TABLE"),
+        ("grant insert on audit to ann", "GRANT"),
+        ("grant select on shown to ann", "GRANT"),
+    ]);
+    world.expect(
+        0,
+        ANN,
+        &[
+            ("insert into audit values (8, 'y')", "INSERT 0 1"),
+            ("insert into audit values (9, 'y') returning what", "42501"),
+            ("update audit set what = 'z' returning id", "42501"),
+            ("update audit set what = what || id", "42501"),
+            ("delete from audit returning *", "42501"),
+            ("select * from shown", "SELECT 0"),
+            ("select * from shown for update", "42501"),
+            ("select * from shown for share skip locked", "42501"),
+        ],
+    );
+}
+
+#[test]
+fn a_view_reads_as_its_owner_and_a_function_in_it_as_who_asks() {
+    let mut world = with_ann(&[
+        ("create table secret (id int primary key)", "CREATE TABLE"),
+        ("insert into secret values (7)", "INSERT 0 1"),
+        (
+            "create function told() returns bigint language sql as 'select max(id) from secret'",
+            "CREATE FUNCTION",
+        ),
+        ("create view direct as select id from secret", "CREATE VIEW"),
+        ("create view by_function as select told() as id", "CREATE VIEW"),
+        ("grant select on direct, by_function to ann", "GRANT"),
+        ("select id from by_function", "SELECT 1"),
+    ]);
+    world.expect(
+        0,
+        ANN,
+        &[
+            ("select id from direct", "SELECT 1"),
+            ("select id from secret", "42501"),
+            ("select id from by_function", "42501"),
+        ],
+    );
+}
+
+#[test]
+fn what_is_made_belongs_to_who_makes_it_though_another_has_sent_the_same_text() {
+    let mut world = with_ann(&[]);
+    for conn in [ADMIN, ANN] {
+        assert!(world.says(0, conn, "set search_path = public", "SET"));
+    }
+    for (sql, tag) in [
+        ("create table made (id int primary key, n serial)", "CREATE TABLE"),
+        ("create table made_as as select 1 as id", "SELECT"),
+        ("create view made_view as select 1 as id", "CREATE VIEW"),
+        ("create sequence made_sequence", "CREATE SEQUENCE"),
+        ("create function made() returns int language sql as 'select 1'", "CREATE FUNCTION"),
+        ("create type made_enum as enum ('a')", "CREATE TYPE"),
+        ("create domain made_domain as int", "CREATE DOMAIN"),
+        ("create schema made", "CREATE SCHEMA"),
+    ] {
+        // She has it planned, no more.
+        let length = (sql.len() as u32 + 8).to_be_bytes();
+        let parse = [b"P", &length[..], b"\0", sql.as_bytes(), b"\0\0\0", b"S\0\0\0\x04"];
+        world.send(0, ANN, parse.concat());
+        world.run(Duration::from_secs(1));
+        assert!(!world.said(0, ANN, "ERROR"), "{sql}: {:?}", world.answer(0, ANN));
+        assert!(world.says(0, ADMIN, sql, tag), "{sql}: {:?}", world.answer(0, ADMIN));
+    }
+    let of_ann = "select relname from pg_class where relowner = 'ann'::regrole \
+                  union all select proname from pg_proc where proowner = 'ann'::regrole \
+                  union all select typname from pg_type where typowner = 'ann'::regrole \
+                  union all select nspname from pg_namespace where nspowner = 'ann'::regrole";
+    assert!(world.says(0, ADMIN, of_ann, "SELECT 0"), "{:?}", world.answer(0, ADMIN));
+}
+
+#[test]
+fn a_right_to_alter_users_is_none_to_become_the_superuser() {
+    let mut world = with_ann(&[
+        ("create user bob with password 'Secret-word1'", "CREATE"),
+        ("create user dan with password 'Secret-word1'", "CREATE"),
+        ("grant admin to dan", "GRANT"),
+        ("grant alter user to ann", "GRANT"),
+        ("grant drop user to ann", "GRANT"),
+    ]);
+    world.expect(
+        0,
+        ANN,
+        &[
+            ("alter user bob password 'Secret-word2'", "ALTER ROLE"),
+            ("alter user admin password 'Secret-word2'", "must be superuser to alter superuser"),
+            ("alter user admin set search_path = ann", "42501"),
+            ("drop user admin", "must be superuser to drop superusers"),
+            // He has all rights of the superuser.
+            ("alter user dan password 'Secret-word2'", "42501"),
+            ("drop user dan", "42501"),
+            ("drop user bob", "DROP ROLE"),
+        ],
+    );
+}
+
+#[test]
+fn who_creates_a_user_may_alter_and_drop_it() {
+    let mut world = with_ann(&[
+        ("create user bob with password 'Secret-word1'", "CREATE"),
+        ("grant create user to ann", "GRANT"),
+    ]);
+    world.expect(
+        0,
+        ANN,
+        &[
+            ("create user carl with password 'Secret-word1'", "CREATE ROLE"),
+            ("alter user carl nologin", "ALTER ROLE"),
+            ("drop user carl", "DROP ROLE"),
+            ("alter user bob nologin", "42501"),
+            ("drop user bob", "42501"),
+            ("alter user ann password 'Secret-word2'", "ALTER ROLE"),
+            ("alter user ann set search_path = ann", "ALTER ROLE"),
+            ("alter user ann login", "42501"),
+            ("alter user ann rename to anna", "42501"),
+        ],
+    );
+}
+
+/// A view reads what its owner may read.
+#[test]
+fn nobody_gives_what_is_theirs_to_those_who_may_more_nor_takes_what_is_others() {
+    let mut world = with_ann(&[
+        ("create table secret (id int primary key)", "CREATE TABLE"),
+        ("create table shared (id int primary key)", "CREATE TABLE"),
+        ("grant select on secret to ann", "GRANT"),
+        ("grant alter on shared to ann", "GRANT"),
+        ("grant create table to ann", "GRANT"),
+        ("grant create on database basalt to ann", "GRANT"),
+        ("create role staff", "CREATE ROLE"),
+        ("grant staff to ann", "GRANT"),
+    ]);
+    let no_member = "must be member of role \"admin\"";
+    world.expect(0, ANN, &[("create view peek as select id from secret", "CREATE VIEW")]);
+    assert!(world.says(0, ADMIN, "revoke select on secret from ann", "REVOKE"));
+    world.expect(
+        0,
+        ANN,
+        &[
+            ("alter view peek owner to admin", no_member),
+            ("select id from peek", "42501"),
+            ("alter view peek owner to staff", "ALTER VIEW"),
+            ("alter table shared add v int", "ALTER TABLE"),
+            ("alter table shared owner to ann", "must be owner of table shared"),
+            ("create schema theirs authorization admin", no_member),
+            ("create schema own", "CREATE SCHEMA"),
+            ("alter schema own owner to admin", no_member),
+            ("create type mood as enum ('fine')", "CREATE TYPE"),
+            ("alter type mood owner to admin", no_member),
+            ("create function one() returns int language sql as 'select 1'", "CREATE FUNCTION"),
+            ("alter function one owner to admin", no_member),
+        ],
+    );
+}
+
+#[test]
+fn a_role_brings_its_rights_and_no_others() {
+    let mut world = with_ann(&[
+        ("create table shown (id int primary key)", "CREATE TABLE"),
+        ("create table own (id int primary key)", "CREATE TABLE"),
+        ("create role reader", "CREATE ROLE"),
+        ("create role other", "CREATE ROLE"),
+        ("grant select on shown to reader", "GRANT"),
+        ("grant reader to ann", "GRANT"),
+        ("grant select, insert on own to ann", "GRANT"),
+    ]);
+    world.expect(
+        0,
+        ANN,
+        &[
+            ("prepare p as select * from own", "PREPARE"),
+            ("execute p", "SELECT 0"),
+            ("set role other", "42501Mpermission denied to set role \"other\""),
+            ("set role nobody", "22023Mrole \"nobody\" does not exist"),
+            ("set role public", "22023"),
+            ("set role admin", "42501"),
+            ("select set_config('role', 'other', false)", "42501"),
+            ("select set_config('role', 'nobody', false)", "22023"),
+            ("select set_config('role', 'public', false)", "22023"),
+            ("set role reader", "SET"),
+            ("select current_user || '/' || session_user", "reader/ann"),
+            ("select * from shown", "SELECT 0"),
+            ("select * from own", "42501"),
+            ("execute p", "42501"),
+            ("reset all; select current_user", "reader"),
+            ("begin; set local role none; execute p", "SELECT 0"),
+            ("commit; select current_user", "reader"),
+            ("reset role; select current_user", "ann"),
+            ("begin; select set_config('role', 'reader', true)", "SELECT 1"),
+            ("select * from own", "42501"),
+            ("rollback; select * from own", "SELECT 0"),
+            ("set role reader; discard all", "DISCARD ALL"),
+            ("select current_user", "ann"),
+        ],
+    );
+    world.expect(
+        0,
+        ADMIN,
+        &[
+            ("set role reader", "is_superuseroff"),
+            ("delete from shown", "42501"),
+            ("set role none", "is_superuseron"),
+            ("delete from shown", "DELETE 0"),
+            ("set role reader; drop role reader", "42501"),
+        ],
+    );
+}
+
+#[test]
+fn a_session_may_begin_with_a_role() {
+    let mut world = with_ann(&[("create table t (id int primary key)", "CREATE TABLE")]);
+    for (conn, role, expected) in [(3, "ann", "is_superuseroff"), (4, "nobody", "FATAL")] {
+        let conn = ConnId(conn);
+        let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote: "x".into() };
+        world.push(0, 0, Happening::Event(Box::new(accepted)));
+        let mut out = BytesMut::new();
+        client::startup_packet(&mut out, 0, &[("user", "admin"), ("role", role)]);
+        world.send(0, conn, out.to_vec());
+        world.run(Duration::from_secs(1));
+        assert!(world.said(0, conn, expected), "{role}: {:?}", world.answer(0, conn));
+    }
+    let conn = ConnId(3);
+    assert!(world.says(0, conn, "select * from t", "42501"), "{:?}", world.answer(0, conn));
+    assert!(world.says(0, conn, "reset role; select current_user", "ann"));
+}
+
+/// What a session does by itself runs where the rows are led, like its statements.
+#[test]
+fn a_session_with_a_role_ends_its_temporary_rows_on_a_follower() {
+    let mut world = three();
+    let follower = (world.leaders(GroupId(1))[0] + 1) % 3;
+    world.connect(follower, ADMIN);
+    for (sql, expected) in [
+        ("create role reader", "CREATE ROLE"),
+        ("grant create table to reader", "GRANT"),
+        ("set role reader", "SET"),
+        ("create temp table s (a int) on commit delete rows", "CREATE TABLE"),
+        ("begin; insert into s values (1); commit", "COMMIT"),
+        ("select 'n', count(*) from s", "n0"),
+    ] {
+        let said = world.says(follower, ADMIN, sql, expected);
+        assert!(said, "{sql}: {:?}", world.answer(follower, ADMIN));
+    }
+}

@@ -1,0 +1,737 @@
+//! Transactions over several statements, as clients on any instance see them.
+
+use std::rc::Rc;
+
+use super::*;
+use crate::txn::leader_state::LockedTables;
+
+/// Runs lines `client: statement => what the answer has in it`, one after the other. `...` is a statement that waits;
+/// `client => …` is its answer later. `a`, `b` and `c` are clients of the instances given.
+pub(super) fn play(world: &mut World, at: [usize; 3], script: &str) {
+    let mut waits = [false; 3];
+    for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        let (asked, expected) = line.rsplit_once(" => ").expect("an answer");
+        let client = usize::from(asked.as_bytes()[0] - b'a');
+        let conn = ConnId(client as u64 + 1);
+        if let Some((_, sql)) = asked.split_once(": ") {
+            assert!(!waits[client], "{line}: it has not answered yet");
+            world.query(at[client], conn, sql);
+        }
+        world.run(Duration::from_millis(300));
+        let answer = world.answer(at[client], conn).map(|(answer, _)| answer);
+        waits[client] = expected == "...";
+        match answer {
+            None => assert_eq!(expected, "...", "{line}"),
+            Some(answer) => assert!(answer.contains(expected), "{line}: {answer:?}"),
+        }
+    }
+}
+
+/// Three instances with a table, clients `a`, `b` and `c`; `c` is where the leader is, the others are not if `far`.
+pub(super) fn clients(far: bool) -> (World, [usize; 3]) {
+    let mut world = three();
+    let leader = world.leaders(GroupId(1))[0];
+    let at = if far { [(leader + 1) % 3, (leader + 2) % 3, leader] } else { [leader; 3] };
+    for (client, at) in at.iter().enumerate() {
+        world.connect(*at, ConnId(client as u64 + 1));
+    }
+    play(
+        &mut world,
+        at,
+        "c: create table t (id int primary key, v int not null) => CREATE TABLE
+         c: create index t_v on t (v) => CREATE INDEX
+         c: insert into t values (1, 10), (2, 20), (3, 30) => INSERT 0 3",
+    );
+    (world, at)
+}
+
+/// Plays a script with the clients at the leader, and with two of them elsewhere. At the end nothing is kept.
+pub(super) fn everywhere(script: &str) {
+    for far in [false, true] {
+        let (mut world, at) = clients(far);
+        play(&mut world, at, script);
+        world.run(Duration::from_secs(1));
+        for at in 0..3 {
+            let kept = world.kept(at);
+            assert_eq!((kept.transactions, kept.locked_rows, kept.holds), (0, 0, 0), "at {at}");
+            assert_eq!(kept.statement_bytes, 0, "at {at}");
+            assert!(world.state(at, |state| state.advisory.are_none()), "at {at}");
+        }
+    }
+}
+
+#[test]
+fn a_transaction_is_seen_whole_or_not_at_all() {
+    everywhere(
+        "a: begin => BEGIN
+         a: update t set v = v + 1 where id = 1 => UPDATE 1
+         a: insert into t values (4, 40) => INSERT 0 1
+         a: delete from t where id = 2 => DELETE 1
+         a: select sum(v) from t => 81
+         b: select sum(v) from t => 60
+         a: select v from t where id = 1 => 11
+         a: select count(*) from t where v between 11 and 40 => 3
+         b: select count(*) from t where v between 11 and 40 => 2
+         a: commit => COMMIT
+         b: select sum(v) from t => 81
+         a: begin => BEGIN
+         a: delete from t => DELETE 3
+         a: insert into t values (1, 7) => INSERT 0 1
+         a: select sum(v) from t => 7
+         a: rollback => ROLLBACK
+         b: select sum(v) from t => 81",
+    );
+}
+
+#[test]
+fn savepoints_take_back_a_part() {
+    everywhere(
+        "a: begin => BEGIN
+         a: update t set v = 11 where id = 1 => UPDATE 1
+         a: savepoint s => SAVEPOINT
+         a: update t set v = 12 where id = 1 => UPDATE 1
+         a: insert into t values (3, 0) => 23505
+         a: select 1 => 25P02
+         a: rollback to s => ROLLBACK
+         a: select v from t where id = 1 => 11
+         a: insert into t values (5, 50) => INSERT 0 1
+         a: rollback to s => ROLLBACK
+         a: rollback to x => 3B001
+         a: rollback to s => ROLLBACK
+         a: commit => COMMIT
+         b: select sum(v) from t => 61
+         a: begin => BEGIN
+         a: select 1/0 => 22012
+         a: commit => ROLLBACK",
+    );
+}
+
+/// Neither sees the other's change: one of them must begin again.
+#[test]
+fn write_skew_is_refused() {
+    everywhere(
+        "a: begin => BEGIN
+         b: begin => BEGIN
+         a: select sum(v) from t where id <= 2 => 30
+         b: select sum(v) from t where id <= 2 => 30
+         a: update t set v = 0 where id = 1 => UPDATE 1
+         b: update t set v = 0 where id = 2 => UPDATE 1
+         a: commit => COMMIT
+         b: commit => 40001
+         b: select sum(v) from t => 50",
+    );
+}
+
+/// Reads by the primary key have a path of their own, and follow the same rules.
+#[test]
+fn point_reads_are_part_of_their_transaction() {
+    everywhere(
+        "a: begin => BEGIN
+         a: select v from t where id = 1 => 10
+         b: update t set v = v + 5 where id <= 2 => UPDATE 2
+         a: select v from t where id = 2 => 20
+         a: commit => COMMIT
+         a: begin => BEGIN
+         a: select v from t where id = 4 => SELECT 0
+         a: select v from t where id = 1 => 15
+         a: delete from t where id = 3 => DELETE 1
+         a: select v from t where id = 3 => SELECT 0
+         b: insert into t values (4, 40) => INSERT 0 1
+         a: commit => 40001",
+    );
+}
+
+/// What a transaction has seen that there is nothing cannot appear, by primary key or by index.
+#[test]
+fn phantoms_are_noticed() {
+    for (query, row) in [
+        ("select count(*) from t where id > 3", "4, 0"),
+        ("select count(*) from t where id = 4", "4, 0"),
+        ("select count(*) from t where v between 1 and 5", "4, 3"),
+    ] {
+        everywhere(&format!(
+            "a: begin => BEGIN
+             a: {query} => 0
+             b: insert into t values ({row}) => INSERT 0 1
+             a: insert into t values (9, 90) => 40001
+             a: rollback => ROLLBACK
+             a: begin => BEGIN
+             a: {query} => 1
+             a: insert into t values (9, 90) => INSERT 0 1
+             b: delete from t where id = 4 => DELETE 1
+             a: commit => 40001"
+        ));
+    }
+    everywhere(
+        "a: begin => BEGIN
+         a: select count(*) from t where v between 1 and 5 => 0
+         a: insert into t values (9, 90) => INSERT 0 1
+         b: update t set v = 7 where id = 1 => UPDATE 1
+         a: commit => COMMIT",
+    );
+}
+
+/// Who wants to change a changed row waits, and then changes what is there.
+#[test]
+fn changed_rows_are_waited_for() {
+    everywhere(
+        "a: begin => BEGIN
+         a: update t set v = v + 1 where id = 1 => UPDATE 1
+         b: begin => BEGIN
+         b: update t set v = v + 100 where id = 1 => ...
+         c: update t set v = v + 1000 where id = 1 => ...
+         a: commit => COMMIT
+         b => UPDATE 1
+         b: select v from t where id = 1 => 111
+         b: commit => COMMIT
+         c => UPDATE 1
+         c: select v from t where id = 1 => 1111
+         a: begin => BEGIN
+         a: insert into t values (7, 7) => INSERT 0 1
+         c: insert into t values (7, 8) => ...
+         a: rollback => ROLLBACK
+         c => INSERT 0 1
+         a: begin => BEGIN
+         a: delete from t where id = 7 => DELETE 1
+         c: set lock_timeout = '50ms' => SET
+         c: delete from t where id = 7 => 55P03
+         a: commit => COMMIT",
+    );
+}
+
+/// A row that was waited for stays with the one it was handed to.
+#[test]
+fn several_transactions_wait_for_a_row() {
+    everywhere(
+        "a: begin => BEGIN
+         a: update t set v = 0 where id = 1 => UPDATE 1
+         b: begin => BEGIN
+         b: update t set v = v + 1 where id = 1 => ...
+         c: begin => BEGIN
+         c: update t set v = v + 2 where id = 1 => ...
+         a: rollback => ROLLBACK
+         b => UPDATE 1
+         b: commit => COMMIT
+         c => UPDATE 1
+         c: commit => COMMIT
+         a: select v from t where id = 1 => 13",
+    );
+}
+
+/// Rows that were locked behind a savepoint are free after going back to it.
+#[test]
+fn a_savepoint_gives_rows_up() {
+    everywhere(
+        "a: begin => BEGIN
+         a: savepoint s => SAVEPOINT
+         a: update t set v = 0 where id = 1 => UPDATE 1
+         b: begin => BEGIN
+         b: update t set v = 0 where id = 2 => UPDATE 1
+         b: update t set v = 1 where id = 1 => ...
+         a: update t set v = 0 where id = 2 => 40P01
+         a: rollback to s => ROLLBACK
+         a: update t set v = 0 where id = 2 => ...
+         b => UPDATE 1
+         b: commit => COMMIT
+         a => 40001
+         a: rollback => ROLLBACK",
+    );
+}
+
+/// The versions that it might read would fill the memory.
+#[test]
+fn one_that_is_left_far_behind_is_given_up() {
+    let (mut world, at) = clients(false);
+    play(
+        &mut world,
+        at,
+        "a: begin => BEGIN
+         a: select count(*) from t => 3
+         b: insert into t select n, n from generate_series(10, 10100) as g (n) => INSERT",
+    );
+    let me = world.nodes[at[0]].instance.as_ref().unwrap().state.clone();
+    let superseded = || me.borrow().shard.as_ref().unwrap().store.superseded();
+    play(&mut world, at, "a: select count(*) from t where id < 10 => 3");
+    assert!(superseded() > 10_000, "there is memory enough");
+    let bytes = me.borrow().shard.as_ref().unwrap().store.bytes();
+    me.borrow_mut().config.limits.memory = bytes * 10 / 8;
+    world.run(Duration::from_secs(1));
+    assert_eq!(superseded(), 0);
+    play(&mut world, at, "a: select 1 from t => 40001\n a: rollback => ROLLBACK");
+}
+
+/// As many rows as a statement alone may write.
+#[test]
+fn a_transaction_writes_many_rows() {
+    everywhere(
+        "a: begin => BEGIN
+         a: insert into t select n, n from generate_series(10, 100009) as g (n) => INSERT 0 100000
+         a: select count(*) from t => 100003
+         a: commit => COMMIT
+         b: select count(*) from t => 100003",
+    );
+}
+
+#[test]
+fn a_circle_of_waits_is_broken() {
+    everywhere(
+        "a: begin => BEGIN
+         b: begin => BEGIN
+         a: update t set v = 1 where id = 1 => UPDATE 1
+         b: update t set v = 2 where id = 2 => UPDATE 1
+         a: update t set v = 1 where id = 2 => ...
+         b: update t set v = 2 where id = 1 => 40P01
+         a => UPDATE 1
+         b: commit => ROLLBACK
+         a: commit => COMMIT
+         c: select sum(v) from t => 32",
+    );
+}
+
+/// Rows can be locked before they are changed, and nobody else is in the way: nothing fails then.
+#[test]
+fn rows_are_locked_for_update() {
+    everywhere(
+        "a: begin => BEGIN
+         a: select v from t where id = 1 for update => 10
+         b: begin => BEGIN
+         b: select v from t where id = 1 for update => ...
+         c: update t set v = 0 where id = 2 => UPDATE 1
+         a: update t set v = 11 where id = 1 => UPDATE 1
+         a: commit => COMMIT
+         b => 11
+         b: update t set v = 12 where id = 1 => UPDATE 1
+         b: commit => COMMIT
+         a: begin => BEGIN
+         a: select id from t where v > 20 for update => 3
+         b: update t set v = 1 where id = 3 => ...
+         c: update t set v = 1 where id = 2 => UPDATE 1
+         a: rollback => ROLLBACK
+         b => UPDATE 1",
+    );
+}
+
+/// It has counted on nobody else having them.
+#[test]
+fn who_has_lost_the_rows_it_has_locked_is_told() {
+    for far in [false, true] {
+        for lock in ["where id = 1 for update", "where v < 15 for update skip locked"] {
+            let (mut world, at) = clients(far);
+            let begin = format!("a: begin => BEGIN\n a: select v from t {lock} => 10");
+            play(&mut world, at, &format!("{begin}\n a: commit => COMMIT\n {begin}"));
+            world.transfer(GroupId(1), (at[2] + 1) % 3);
+            play(&mut world, at, "c: update t set v = 11 where id = 1 => UPDATE 1");
+            play(&mut world, at, "a: commit => 40001\n a: begin => BEGIN\n a: commit => COMMIT");
+        }
+    }
+}
+
+/// Whoever leads the rows keeps it waiting, and has done nothing yet.
+#[test]
+fn a_commit_that_waits_can_be_cancelled() {
+    let (mut world, at) = clients(true);
+    play(
+        &mut world,
+        at,
+        "a: set statement_timeout = '400ms' => SET
+         a: begin => BEGIN
+         a: update t set v = 0 where id = 1 => UPDATE 1",
+    );
+    let leader = world.nodes[at[2]].instance.as_ref().unwrap().state.clone();
+    let tables = world.state(at[2], |s| {
+        let tables = s.shard.as_ref().unwrap().store.tables();
+        Rc::new(tables.map(|table| table.id).collect::<BTreeSet<_>>())
+    });
+    leader.borrow_mut().large = LockedTables(Rc::downgrade(&tables));
+    play(&mut world, at, "a: commit => ...\n a => statement timeout");
+    drop(tables);
+    assert_eq!(world.kept(at[2]).locked_rows, 0);
+    play(&mut world, at, "b: select v from t where id = 1 => 10");
+}
+
+#[test]
+fn each_transaction_has_a_number_of_its_own() {
+    let (mut world, at) = clients(false);
+    let mut numbers = BTreeSet::new();
+    for _ in 0..4 {
+        play(&mut world, at, "a: begin => BEGIN\n a: select 'x', txid_current() => SELECT 1");
+        let (first, _) = world.answer(at[0], ConnId(1)).unwrap();
+        play(&mut world, at, "a: select 'x', txid_current() => SELECT 1");
+        assert_eq!(world.answer(at[0], ConnId(1)).unwrap().0, first);
+        play(&mut world, at, "a: commit => COMMIT");
+        assert!(numbers.insert(first), "{numbers:?}");
+    }
+}
+
+/// Workers take jobs from a table: none waits for another, and none has to begin again.
+#[test]
+fn locked_rows_are_skipped() {
+    everywhere(
+        "a: insert into t values (4, 40), (5, 50) => INSERT 0 2
+         a: begin => BEGIN
+         a: select id from t where v < 60 order by v desc limit 1 for update skip locked => 5
+         b: begin => BEGIN
+         b: select id from t where v < 60 order by v desc limit 1 for update skip locked => 4
+         c: update t set v = 0 where id = (select id from t where v > 0 order by v desc limit 1 \
+             for update skip locked) returning id => 3
+         c: select count(*) from t x where v > 0 for update of x skip locked => not allowed
+         c: begin => BEGIN
+         c: select id from t where id = 5 for update nowait => could not obtain lock on row in relation \"t\"
+         c: rollback => ROLLBACK
+         c: select id from t where id = 5 for update nowait => could not obtain lock
+         c: begin => BEGIN
+         c: select id from t where id = 5 for update skip locked => SELECT 0
+         a: delete from t where id = 5 => DELETE 1
+         b: update t set v = 0 where id = 4 => UPDATE 1
+         b: commit => COMMIT
+         a: commit => COMMIT
+         c: insert into t select id + 10, 0 from t where v > 0 order by id limit 1 for update skip locked returning id => 11
+         b: begin => BEGIN
+         b: select id from t where v > 0 order by id limit 1 for update skip locked => 2
+         b: commit => COMMIT
+         c: rollback => ROLLBACK
+         a: select sum(id), sum(v) from t => 10
+         a: select v from t where v = 0 for update skip locked => SELECT 2",
+    );
+}
+
+#[test]
+fn locked_rows_are_shared() {
+    everywhere(
+        "a: begin => BEGIN
+         a: select v from t where id = 1 for share => 10
+         b: begin => BEGIN
+         b: select v from t where id = 1 for key share => 10
+         c: update t set v = 11 where id = 1 => ...
+         b: commit => COMMIT
+         a: update t set v = v + 2 where id = 1 => UPDATE 1
+         a: commit => COMMIT
+         c => UPDATE 1
+         a: begin => BEGIN
+         a: select v from t where id = 2 for share => 20
+         b: begin => BEGIN
+         b: select v from t where id = 2 for share nowait => 20
+         b: select v from t where id = 2 for update nowait => 55P03
+         b: rollback => ROLLBACK
+         b: begin => BEGIN
+         b: select v from t where id = 2 for share => 20
+         a: update t set v = 21 where id = 2 => ...
+         b: update t set v = 22 where id = 2 => 40P01
+         a => UPDATE 1
+         b: rollback => ROLLBACK
+         a: commit => COMMIT
+         a: select v from t order by id => D11D21D30",
+    );
+}
+
+/// The rows were locked by statements that no longer count, also by one that waited for the row and failed.
+#[test]
+fn rolling_back_to_a_savepoint_releases_rows() {
+    everywhere(
+        "a: begin => BEGIN
+         a: select v from t where id = 3 => 30
+         a: savepoint s => SAVEPOINT
+         a: update t set v = 1 where id = 1 => UPDATE 1
+         b: update t set v = v + 10 where id = 1 => ...
+         a: rollback to s => ROLLBACK
+         b => UPDATE 1
+         a: commit => COMMIT
+         a: begin => BEGIN
+         a: update t set v = 5 where id = 2 => UPDATE 1
+         b: begin => BEGIN
+         b: update t set v = 31 where id = 3 => UPDATE 1
+         b: savepoint s => SAVEPOINT
+         b: update t set v = 1 / (v - 5) where id = 2 => ...
+         a: commit => COMMIT
+         b => 22012
+         b: rollback to s => ROLLBACK
+         c: select v from t where id = 2 for update nowait => 5
+         b: commit => COMMIT
+         c: select v from t order by id => D20D5D31",
+    );
+}
+
+/// Whoever has locked the row that is in the way may take it away, or not.
+#[test]
+fn a_new_row_waits_for_the_end_of_the_one_in_its_way() {
+    everywhere(
+        "a: create unique index on t (v) => CREATE INDEX
+         a: begin => BEGIN
+         a: delete from t where id = 1 => DELETE 1
+         b: insert into t values (1, 11) => ...
+         a: commit => COMMIT
+         b => INSERT 0 1
+         a: begin => BEGIN
+         a: update t set v = 21 where id = 2 => UPDATE 1
+         b: insert into t values (4, 20) => ...
+         a: rollback => ROLLBACK
+         b => 23505
+         c: begin => BEGIN
+         c: delete from t where v = 30 => DELETE 1
+         b: update t set v = 30 where id = 2 => ...
+         c: commit => COMMIT
+         b => UPDATE 1
+         a: select id, v from t order by id => D111D230",
+    );
+}
+
+/// Whoever wants a unique value waits for the one who was first.
+#[test]
+fn unique_values_belong_to_who_takes_them_first() {
+    everywhere(
+        "a: create unique index on t (v) => CREATE INDEX
+         a: begin => BEGIN
+         a: insert into t values (4, 40) => INSERT 0 1
+         b: insert into t values (5, 40) on conflict (v) do nothing => ...
+         a: commit => COMMIT
+         b => INSERT 0 0
+         a: begin => BEGIN
+         a: update t set v = 50 where id = 4 => UPDATE 1
+         b: insert into t values (5, 50) => ...
+         a: rollback => ROLLBACK
+         b => INSERT 0 1
+         a: begin => BEGIN
+         a: update t set v = v where id = 5 => UPDATE 1
+         a: insert into t values (6, 60) => INSERT 0 1
+         b: update t set v = 60 where id = 4 => ...
+         a: commit => COMMIT
+         b => 23505
+         a: select count(*), sum(v) from t => D6210
+         a: create table flag (id int primary key, f bool) => CREATE TABLE
+         a: create unique index on flag (f) where id > 0 => CREATE INDEX
+         a: begin => BEGIN
+         a: insert into flag values (1, false) => INSERT 0 1
+         b: insert into flag values (2, false) => ...
+         a: commit => COMMIT
+         b => 23505",
+    );
+}
+
+/// A parent may change while children come to it, as long as it is there.
+#[test]
+fn children_do_not_mind_changes_of_their_parent() {
+    everywhere(
+        "a: create table child (id int primary key, t int references t) => CREATE TABLE
+         a: begin => BEGIN
+         a: insert into child values (1, 1) => INSERT 0 1
+         b: update t set v = v + 1 where id = 1 => UPDATE 1
+         a: commit => COMMIT
+         a: begin => BEGIN
+         a: insert into child values (2, 2) => INSERT 0 1
+         b: delete from t where id = 2 => DELETE 1
+         a: commit => 40001
+         a: begin => BEGIN
+         a: insert into child values (3, 3) => INSERT 0 1
+         b: begin => BEGIN
+         b: update t set v = 0 where id = 3 => UPDATE 1
+         a: commit => COMMIT
+         b: delete from t where id = 3 => 23503
+         b: rollback => ROLLBACK
+         a: select count(*) from child => 2",
+    );
+}
+
+/// A reader stays with what it saw first where it has to, and never fails.
+#[test]
+fn who_only_reads_never_fails() {
+    everywhere(
+        "a: begin => BEGIN
+         a: select v from t where id = 1 => 10
+         b: update t set v = 21 where id = 2 => UPDATE 1
+         a: select v from t where id = 2 => 21
+         b: update t set v = v + 5 => UPDATE 3
+         a: select sum(v) from t => 61
+         a: commit => COMMIT",
+    );
+}
+
+#[test]
+fn the_statements_of_one_query_are_one_transaction() {
+    everywhere(
+        "a: update t set v = 0; insert into t values (1, 1) => 23505
+         a: select sum(v) from t => 60
+         a: update t set v = 0 where id = 1; begin; update t set v = 0 where id = 2 => UPDATE 1
+         b: select sum(v) from t => 60
+         a: commit => COMMIT
+         b: select sum(v) from t => 30
+         a: delete from t; create table u (id int primary key); insert into u values (1), (1) => 23505
+         a: select count(*) from t => 0
+         a: select count(*) from u => 0",
+    );
+}
+
+/// Its leader is gone, and with it what it had written.
+#[test]
+fn a_transaction_ends_with_its_leader() {
+    let (mut world, at) = clients(true);
+    play(
+        &mut world,
+        at,
+        "a: begin => BEGIN
+         a: update t set v = 0 => UPDATE 3",
+    );
+    world.kill(at[2]);
+    world.run(Duration::from_secs(2));
+    play(
+        &mut world,
+        at,
+        "a: update t set v = 1 => 40001
+         a: commit => ROLLBACK
+         b: select sum(v) from t => 60
+         a: update t set v = 1 => UPDATE 3",
+    );
+}
+
+/// The first statement was slow on its way to `a`'s first leader, and arrives when that one leads again: it has a part
+/// of the transaction then, which must not be committed.
+#[test]
+fn a_late_statement_does_not_begin_half_a_transaction() {
+    for (more, answer) in [("update t set v = 2 where id = 2", "UPDATE 1"), ("select 1", "1")] {
+        let (mut world, at) = clients(true);
+        let [client, other, leader] = at;
+        world.nodes[client].slow_to = Some(leader);
+        play(
+            &mut world,
+            at,
+            "a: begin => BEGIN
+             a: update t set v = 1 where id = 1 => ...",
+        );
+        world.transfer(GroupId(1), other);
+        world.run(Duration::from_secs(1));
+        play(&mut world, at, &format!("a => UPDATE 1\n a: {more} => {answer}"));
+        world.transfer(GroupId(1), leader);
+        assert_eq!(world.late.len(), 1, "only the first statement is late");
+        world.deliver_late();
+        play(&mut world, at, "a: commit => 40001\n b: select sum(v) from t => 60");
+    }
+}
+
+/// Nobody ends what the clients of an instance began that is gone.
+#[test]
+fn a_transaction_ends_with_its_instance() {
+    let (mut world, at) = clients(true);
+    play(
+        &mut world,
+        at,
+        "a: begin => BEGIN
+         a: update t set v = 0 where id = 1 => UPDATE 1
+         c: update t set v = 5 where id = 1 => ...",
+    );
+    world.kill(at[0]);
+    world.run(Duration::from_secs(10));
+    play(&mut world, at, "c => UPDATE 1");
+}
+
+/// Two of them wait for one row; the second is not waited out after the first.
+#[test]
+fn all_transactions_of_an_instance_end_with_it_at_once() {
+    let (mut world, mut at) = clients(true);
+    at[1] = at[0];
+    world.connect(at[1], ConnId(2));
+    play(
+        &mut world,
+        at,
+        "a: begin => BEGIN
+         a: update t set v = 0 where id = 1 => UPDATE 1
+         b: begin => BEGIN
+         b: update t set v = 1 where id = 1 => ...
+         c: update t set v = 5 where id = 1 => ...",
+    );
+    world.kill(at[0]);
+    world.run(Duration::from_secs(2));
+    play(&mut world, at, "c => UPDATE 1");
+}
+
+/// What it has written is in an index that was made later, and has the columns that were added.
+#[test]
+fn a_transaction_goes_on_while_its_tables_get_indexes_and_columns() {
+    everywhere(
+        "a: create table w (id int primary key, n int, m int) => CREATE TABLE
+         a: insert into w select g, g, g from generate_series(1, 50) g => INSERT 0 50
+         a: begin => BEGIN
+         a: insert into w values (100, 7, 7) => INSERT 0 1
+         a: update w set n = 7 where id = 1 => UPDATE 1
+         a: delete from w where id = 7 => DELETE 1
+         b: create index on w (n) => CREATE INDEX
+         b: alter table w add column late int default 5 => ALTER TABLE
+         b: alter table w rename column m to o => ALTER TABLE
+         b: alter table w alter column o set default 9 => ALTER TABLE
+         a: select string_agg(id || '-' || late, ' ' order by id) from w where n = 7 => 1-5 100-5
+         a: insert into w (id, n) values (101, 7) => INSERT 0 1
+         b: create index on w (o, n) => CREATE INDEX
+         a: commit => COMMIT
+         b: select string_agg(id || '-' || o, ' ' order by id) from w where n = 7 => 1-1 100-7 101-9
+         b: select count(*) from w where o = 9 and n = 9 => 1
+         a: begin => BEGIN
+         a: update w set n = 8 where id = 1 => UPDATE 1
+         b: create index on w (late) => CREATE INDEX
+         a: rollback => ROLLBACK
+         b: select sum(id) from w where late = 5 => 1469",
+    );
+}
+
+/// What is to hold from now on was not looked at when the transaction wrote: the change waits for its end, and others wait
+/// behind the change. But not for ever.
+#[test]
+fn a_change_of_a_table_waits_for_its_writers() {
+    everywhere(
+        "a: begin => BEGIN
+         a: update t set v = 11 where id = 1 => UPDATE 1
+         b: alter table t add check (v > 0) => ...
+         c: update t set v = 21 where id = 2 => ...
+         a: update t set v = 31 where id = 3 => UPDATE 1
+         a: commit => COMMIT
+         b => ALTER TABLE
+         c => UPDATE 1
+         a: select sum(v) from t => 63
+         a: begin => BEGIN
+         a: update t set v = -1 where id = 1 => 23514
+         a: rollback => ROLLBACK
+         a: begin => BEGIN
+         a: update t set v = 12 where id = 1 => UPDATE 1
+         b: alter table t add check (v < 100) => ...
+         c: select 1 => 1
+         c: select 1 => 1
+         c: select 1 => 1
+         c: select 1 => 1
+         b => ALTER TABLE
+         a: commit => 40001
+         a: select sum(v) from t => 63",
+    );
+}
+
+/// As migrations do, and while others write to the table that is referred to.
+#[test]
+fn who_adds_rows_goes_on_when_others_may_refer_to_them() {
+    everywhere(
+        "a: begin => BEGIN
+         a: insert into t values (4, 40) => INSERT 0 1
+         a: update t set v = 12 where id = 1 => UPDATE 1
+         a: create table child (id int primary key, t int references t) => CREATE TABLE
+         a: insert into child values (1, 4) => INSERT 0 1
+         a: commit => COMMIT
+         a: begin => BEGIN
+         a: delete from t where id = 2 => DELETE 1
+         b: create table other (id int primary key, t int references t) => CREATE TABLE
+         b: insert into other values (1, 2) => INSERT 0 1
+         a: commit => 40001
+         b: select count(*) from other o join t on t.id = o.t => 1",
+    );
+}
+
+#[test]
+fn a_table_is_emptied_and_altered_as_part_of_a_transaction() {
+    everywhere(
+        "a: begin => BEGIN
+         a: truncate t => TRUNCATE
+         a: select count(*) from t => 0
+         b: select count(*) from t => 3
+         a: alter table t add column w int => ALTER
+         a: rollback => ROLLBACK
+         a: begin => BEGIN
+         a: select count(*) from t => 3
+         b: truncate t => TRUNCATE
+         a: insert into t values (1, 1) => 40001
+         a: rollback => ROLLBACK",
+    );
+}

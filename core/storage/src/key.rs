@@ -1,0 +1,187 @@
+//! A key as trees hold it: short ones inline, so that a comparison stays in the node.
+
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+
+use basalt_runtime::memory::allocation_bytes;
+
+/// Longest key that needs no allocation.
+const INLINE_BYTES: usize = 22;
+
+/// Bytes compared as bytes; 24 bytes in size.
+#[derive(Clone)]
+pub struct Key(Repr);
+
+#[derive(Clone)]
+enum Repr {
+    Inline { len: u8, bytes: [u8; INLINE_BYTES] },
+    Heap(Box<[u8]>),
+}
+
+const _: () = assert!(size_of::<Key>() == 24);
+
+impl Key {
+    pub fn new(key: &[u8]) -> Key {
+        if key.len() > INLINE_BYTES {
+            return Key(Repr::Heap(key.into()));
+        }
+        let mut bytes = [0; INLINE_BYTES];
+        bytes[..key.len()].copy_from_slice(key);
+        Key(Repr::Inline { len: key.len() as u8, bytes })
+    }
+
+    /// A key of two parts.
+    fn join(first: &[u8], second: &[u8]) -> Key {
+        let (middle, len) = (first.len(), first.len() + second.len());
+        if len > INLINE_BYTES {
+            return Key(Repr::Heap([first, second].concat().into()));
+        }
+        let mut bytes = [0; INLINE_BYTES];
+        bytes[..middle].copy_from_slice(first);
+        bytes[middle..len].copy_from_slice(second);
+        Key(Repr::Inline { len: len as u8, bytes })
+    }
+
+    pub fn as_slice(&self) -> &[u8] {
+        match &self.0 {
+            Repr::Inline { len, bytes } => &bytes[..usize::from(*len)],
+            Repr::Heap(bytes) => bytes,
+        }
+    }
+
+    /// Bytes allocated besides the key itself.
+    pub fn heap_bytes(&self) -> u64 {
+        match &self.0 {
+            Repr::Inline { .. } => 0,
+            Repr::Heap(bytes) => allocation_bytes(bytes.len()),
+        }
+    }
+}
+
+impl Borrow<[u8]> for Key {
+    fn borrow(&self) -> &[u8] {
+        self.as_slice()
+    }
+}
+
+impl PartialEq for Key {
+    fn eq(&self, other: &Key) -> bool {
+        self.as_slice() == other.as_slice()
+    }
+}
+
+impl Eq for Key {}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Key) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Key {
+    fn cmp(&self, other: &Key) -> Ordering {
+        self.as_slice().cmp(other.as_slice())
+    }
+}
+
+impl std::fmt::Debug for Key {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.as_slice().iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+/// A key where it is stored: first what it shares with its neighbours, then the rest.
+#[derive(Clone, Copy)]
+pub struct KeyRef<'a> {
+    shared: &'a [u8],
+    rest: &'a [u8],
+}
+
+impl<'a> KeyRef<'a> {
+    pub fn new(shared: &'a [u8], rest: &'a [u8]) -> KeyRef<'a> {
+        KeyRef { shared, rest }
+    }
+
+    #[expect(clippy::len_without_is_empty, reason = "nobody asks")]
+    pub fn len(self) -> usize {
+        self.shared.len() + self.rest.len()
+    }
+
+    pub fn to_key(self) -> Key {
+        Key::join(self.shared, self.rest)
+    }
+
+    pub fn to_vec(self) -> Vec<u8> {
+        [self.shared, self.rest].concat()
+    }
+
+    pub fn append_to(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self.shared);
+        out.extend_from_slice(self.rest);
+    }
+
+    /// Without the first bytes.
+    pub fn skip(self, bytes: usize) -> KeyRef<'a> {
+        let (shared, rest) = (self.shared, self.rest);
+        let in_rest = bytes.saturating_sub(shared.len());
+        KeyRef {
+            shared: &shared[bytes.min(shared.len())..],
+            rest: &rest[in_rest.min(rest.len())..],
+        }
+    }
+
+    /// The first bytes only.
+    pub fn truncated(self, bytes: usize) -> KeyRef<'a> {
+        let (shared, rest) = (self.shared, self.rest);
+        let in_rest = bytes.saturating_sub(shared.len());
+        KeyRef {
+            shared: &shared[..bytes.min(shared.len())],
+            rest: &rest[..in_rest.min(rest.len())],
+        }
+    }
+
+    /// How many bytes both begin with.
+    pub fn common_bytes(self, other: KeyRef<'_>) -> usize {
+        self.bytes().zip(other.bytes()).take_while(|(a, b)| a == b).count()
+    }
+
+    pub fn bytes(self) -> impl Iterator<Item = u8> + use<'a> {
+        self.shared.iter().chain(self.rest).copied()
+    }
+}
+
+impl<'a> From<&'a [u8]> for KeyRef<'a> {
+    fn from(key: &'a [u8]) -> KeyRef<'a> {
+        KeyRef { shared: &[], rest: key }
+    }
+}
+
+impl Ord for KeyRef<'_> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        // Neighbours share the same bytes.
+        if self.shared.len() == other.shared.len() {
+            return (self.shared, self.rest).cmp(&(other.shared, other.rest));
+        }
+        self.bytes().cmp(other.bytes())
+    }
+}
+
+impl PartialOrd for KeyRef<'_> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for KeyRef<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for KeyRef<'_> {}
+
+impl std::fmt::Debug for KeyRef<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?}", self.to_key())
+    }
+}

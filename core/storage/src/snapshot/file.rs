@@ -1,0 +1,328 @@
+//! A snapshot as a file: `snap/<group>/<index>`, both as 16 hexadecimal digits.
+//!
+//! | part   | bytes | content                                                         |
+//! |--------|-------|-----------------------------------------------------------------|
+//! | chunks |       | meta chunk, then chunks of rows, one after the other            |
+//! | footer | 4     | magic `BSFT`                                                    |
+//! |        | 4     | version, 1                                                      |
+//! |        | 8     | number of chunks                                                |
+//! |        | 8     | bytes of all chunks                                             |
+//! |        | 4     | CRC-32 (IEEE) of all chunks                                     |
+//! |        | 4     | CRC-32 (IEEE) of the footer before this field                   |
+//!
+//! It is written under the name `<index>.part`, synced, renamed, and the directory synced. A crash
+//! before the rename is durable leaves a `.part` file that [`clean`] removes, or nothing.
+
+use basalt_base::codec::{CodecError, Reader, Writer};
+use basalt_base::{GroupId, LogIndex};
+use basalt_runtime::{DiskOp, FileId, OpenMode, Sync};
+use bytes::Bytes;
+
+use super::chunk::{self, HEADER};
+use super::{SnapshotDamage, SnapshotMeta};
+use crate::DiskHandle;
+use crate::disk::ROOT_DIR;
+use crate::read_ahead::ReadAhead;
+
+/// The directory of all groups' snapshots.
+pub const SNAPSHOT_DIR: &str = "snap";
+const MAGIC: [u8; 4] = *b"BSFT";
+const FILE_VERSION: u32 = 1;
+const FOOTER: usize = 32;
+/// The log's writes wait while a file is synced: of a snapshot there are never more bytes to sync than these.
+const SYNCED_EVERY: u64 = 8 << 20;
+
+fn group_dir(group: GroupId) -> String {
+    format!("{SNAPSHOT_DIR}/{:016x}", group.0)
+}
+
+fn file_path(group: GroupId, index: LogIndex) -> String {
+    format!("{}/{:016x}", group_dir(group), index.0)
+}
+
+/// Writes one snapshot.
+#[derive(Debug)]
+pub struct SnapshotWriter {
+    disk: DiskHandle,
+    file: FileId,
+    group: GroupId,
+    index: LogIndex,
+    chunks: u64,
+    bytes: u64,
+    synced: u64,
+    crc: crc32fast::Hasher,
+}
+
+impl SnapshotWriter {
+    /// Begins the file; the meta chunk is its first.
+    pub async fn create(
+        disk: DiskHandle,
+        meta: &SnapshotMeta,
+    ) -> Result<SnapshotWriter, SnapshotDamage> {
+        let (group, index) = (meta.group, meta.index);
+        disk.run(DiskOp::MakeDir { dir: SNAPSHOT_DIR.into() }).await?;
+        disk.sync_dir(ROOT_DIR).await?;
+        disk.run(DiskOp::MakeDir { dir: group_dir(group).into() }).await?;
+        disk.sync_dir(SNAPSHOT_DIR).await?;
+        let part = format!("{}.part", file_path(group, index));
+        let (file, _) = disk.open(&part, OpenMode::Truncate).await?;
+        let crc = crc32fast::Hasher::new();
+        let (chunks, bytes, synced) = (0, 0, 0);
+        let mut writer = SnapshotWriter { disk, file, group, index, chunks, bytes, synced, crc };
+        match writer.append(meta.to_chunk()).await {
+            Ok(()) => Ok(writer),
+            Err(damage) => writer.abandon().await.and(Err(damage)),
+        }
+    }
+
+    /// Adds a chunk, which is checked first: it may come from a peer.
+    pub async fn append(&mut self, chunk: Bytes) -> Result<(), SnapshotDamage> {
+        let (header, _) = chunk::open(&chunk)?;
+        if header.number != self.chunks {
+            return Err(SnapshotDamage::Corrupt(format!(
+                "chunk {} where {} should be",
+                header.number, self.chunks
+            )));
+        }
+        self.crc.update(&chunk);
+        self.chunks += 1;
+        let offset = self.bytes;
+        self.bytes += chunk.len() as u64;
+        let is_due = self.bytes - self.synced >= SYNCED_EVERY;
+        if is_due {
+            self.synced = self.bytes;
+        }
+        self.write(offset, chunk, if is_due { Sync::Data } else { Sync::No }).await
+    }
+
+    /// Bytes written so far.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Makes the snapshot durable under its name, or gives it up.
+    pub async fn finish(self) -> Result<(), SnapshotDamage> {
+        if let Err(damage) = self.write_footer().await {
+            return self.abandon().await.and(Err(damage));
+        }
+        self.disk.close(self.file).await?;
+        let path = file_path(self.group, self.index);
+        let from = format!("{path}.part").into();
+        self.disk.run(DiskOp::Rename { from, to: path.into() }).await?;
+        self.disk.sync_dir(&group_dir(self.group)).await?;
+        Ok(())
+    }
+
+    async fn write_footer(&self) -> Result<(), SnapshotDamage> {
+        let mut w = Writer::new();
+        w.raw(&MAGIC);
+        w.u32(FILE_VERSION);
+        w.u64(self.chunks);
+        w.u64(self.bytes);
+        w.u32(self.crc.clone().finalize());
+        let own = crc32fast::hash(w.as_slice());
+        w.u32(own);
+        self.write(self.bytes, w.into_bytes(), Sync::No).await?;
+        // The file grew, so its length must reach the disk too.
+        self.disk.run(DiskOp::Sync { file: self.file }).await?;
+        Ok(())
+    }
+
+    /// Gives the snapshot up and removes what was written.
+    pub async fn abandon(self) -> Result<(), SnapshotDamage> {
+        self.disk.close(self.file).await?;
+        let path = format!("{}.part", file_path(self.group, self.index)).into();
+        self.disk.run(DiskOp::Remove { path }).await?;
+        Ok(())
+    }
+
+    async fn write(&self, offset: u64, data: Bytes, then: Sync) -> Result<(), SnapshotDamage> {
+        let file = self.file;
+        self.disk.run(DiskOp::WriteAt { file, offset, data, then }).await?;
+        Ok(())
+    }
+}
+
+/// Reads one snapshot, chunk by chunk.
+#[derive(Debug)]
+pub struct SnapshotReader {
+    disk: DiskHandle,
+    file: FileId,
+    content: ReadAhead,
+    /// Of the next chunk.
+    place: ChunkPosition,
+    chunks: Chunks,
+}
+
+/// Where a chunk of a snapshot begins.
+#[derive(Clone, Debug, Default)]
+pub struct ChunkPosition {
+    /// Its number.
+    pub chunk: u64,
+    offset: u64,
+    /// Of all chunks before it.
+    crc: crc32fast::Hasher,
+    of: Chunks,
+}
+
+/// What a footer says of all chunks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Chunks {
+    count: u64,
+    bytes: u64,
+    crc: u32,
+}
+
+impl SnapshotReader {
+    /// Opens a finished snapshot, to be read in pieces of so many bytes; its footer is checked.
+    pub async fn open(
+        disk: DiskHandle,
+        snapshot: (GroupId, LogIndex),
+        piece_bytes: usize,
+    ) -> Result<SnapshotReader, SnapshotDamage> {
+        SnapshotReader::open_at(disk, snapshot, piece_bytes, ChunkPosition::default()).await
+    }
+
+    /// As [`SnapshotReader::open`], to go on where another reader was; from the beginning if that read another file.
+    pub async fn open_at(
+        disk: DiskHandle,
+        (group, index): (GroupId, LogIndex),
+        piece_bytes: usize,
+        place: ChunkPosition,
+    ) -> Result<SnapshotReader, SnapshotDamage> {
+        let (file, len) = disk.open(&file_path(group, index), OpenMode::Existing).await?;
+        let Some(end) = len.checked_sub(FOOTER as u64) else {
+            disk.close(file).await?;
+            return corrupt("the file is shorter than its footer");
+        };
+        let footer = disk.read_at(file, end, FOOTER as u32).await.map_err(SnapshotDamage::from);
+        match footer.and_then(|footer| read_footer(footer, end)) {
+            Ok(chunks) => {
+                let start = ChunkPosition { of: chunks, ..ChunkPosition::default() };
+                let place = if place.of == chunks { place } else { start };
+                let content = ReadAhead::of_part(&disk, file, place.offset..end, piece_bytes);
+                Ok(SnapshotReader { disk, file, content, place, chunks })
+            }
+            Err(damage) => {
+                disk.close(file).await?;
+                Err(damage)
+            }
+        }
+    }
+
+    /// How many chunks there are.
+    pub fn chunks(&self) -> u64 {
+        self.chunks.count
+    }
+
+    /// Where the next chunk begins.
+    pub fn place(&self) -> &ChunkPosition {
+        &self.place
+    }
+
+    /// The next chunk, checked; `None` after the last. The first is the meta chunk.
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, SnapshotDamage> {
+        let (place, all) = (&mut self.place, self.chunks);
+        if place.chunk == all.count {
+            let crc = place.crc.clone().finalize();
+            if (place.offset, crc) != (all.bytes, all.crc) {
+                return corrupt("the chunks are not those the footer tells of");
+            }
+            return Ok(None);
+        }
+        let header = self.content.peek(HEADER).await?;
+        let len = chunk::payload_bytes(&header)? + HEADER;
+        if place.offset + len as u64 > all.bytes {
+            return corrupt("a chunk reaches past the end");
+        }
+        let mut bytes = self.content.peek(len).await?;
+        bytes.truncate(len);
+        chunk::open(&bytes)?;
+        place.crc.update(&bytes);
+        self.content.skip(len);
+        place.offset += len as u64;
+        place.chunk += 1;
+        Ok(Some(bytes))
+    }
+
+    pub async fn close(self) -> Result<(), SnapshotDamage> {
+        Ok(self.disk.close(self.file).await?)
+    }
+}
+
+fn read_footer(footer: Bytes, chunk_bytes: u64) -> Result<Chunks, SnapshotDamage> {
+    if footer.len() != FOOTER || footer[0..4] != MAGIC {
+        return corrupt("there is no footer");
+    }
+    let own = crc32fast::hash(&footer[..FOOTER - 4]);
+    let mut r = Reader::new(footer.slice(4..), "snapshot footer");
+    let (version, count, bytes) = (r.u32()?, r.u64()?, r.u64()?);
+    let (crc, expected) = (r.u32()?, r.u32()?);
+    if own != expected || bytes != chunk_bytes {
+        return corrupt("the footer is damaged");
+    }
+    if version > FILE_VERSION {
+        let error = CodecError::NewerVersion { what: "snapshot", version: version.into() };
+        return Err(error.into());
+    }
+    Ok(Chunks { count, bytes, crc })
+}
+
+fn corrupt<T>(why: &str) -> Result<T, SnapshotDamage> {
+    Err(SnapshotDamage::Corrupt(why.into()))
+}
+
+/// The indexes of a group's finished snapshots, oldest first.
+pub async fn list(disk: &DiskHandle, group: GroupId) -> Result<Vec<LogIndex>, SnapshotDamage> {
+    let names = disk.list(&group_dir(group)).await?;
+    Ok(names.iter().filter_map(|name| finished_index(name)).collect())
+}
+
+/// Removes a group's unfinished snapshots and all finished ones that are not at a position in `needed`:
+/// older ones, damaged ones, and newer ones that were fetched in vain. Must not run while one is being
+/// written.
+pub async fn clean(
+    disk: &DiskHandle,
+    group: GroupId,
+    needed: &[LogIndex],
+) -> Result<(), SnapshotDamage> {
+    let needless = |name: &str| match finished_index(name) {
+        Some(index) => !needed.contains(&index),
+        None => is_unfinished(name),
+    };
+    remove(disk, group, needless).await
+}
+
+/// Removes what a crash has left of a group's unfinished snapshots: they may fill the disk.
+pub async fn remove_unfinished(disk: &DiskHandle, group: GroupId) -> Result<(), SnapshotDamage> {
+    remove(disk, group, is_unfinished).await
+}
+
+fn is_unfinished(name: &str) -> bool {
+    name.ends_with(".part")
+}
+
+async fn remove(
+    disk: &DiskHandle,
+    group: GroupId,
+    is_needless: impl Fn(&str) -> bool,
+) -> Result<(), SnapshotDamage> {
+    let dir = group_dir(group);
+    let names = disk.list(&dir).await?;
+    let needless = |name: &&String| is_needless(name);
+    let mut gone = names.iter().filter(needless).peekable();
+    if gone.peek().is_none() {
+        return Ok(());
+    }
+    for name in gone {
+        disk.run(DiskOp::Remove { path: format!("{dir}/{name}").into() }).await?;
+    }
+    disk.sync_dir(&dir).await?;
+    Ok(())
+}
+
+/// The index in the name of a finished snapshot.
+fn finished_index(name: &str) -> Option<LogIndex> {
+    let index = u64::from_str_radix(name, 16).ok()?;
+    (format!("{index:016x}") == name).then_some(LogIndex(index))
+}

@@ -1,0 +1,368 @@
+//! Snapshots taken while writes go on, through a file on a disk that crashes, against the state they
+//! are a snapshot of.
+
+use basalt_base::{BucketId, GroupId, LogIndex, TableId, Term, Timestamp};
+use basalt_runtime::{Executor, Rng};
+use basalt_types::RowWrite;
+use bytes::Bytes;
+use proptest::prelude::*;
+
+use super::file::{clean, list};
+use super::*;
+use crate::model_disk::ModelDisk;
+use crate::store_tests::{put, table, write};
+use crate::{DiskHandle, Store};
+
+fn meta(index: u64, ts: u64) -> SnapshotMeta {
+    SnapshotMeta {
+        group: GroupId(3),
+        index: LogIndex(index),
+        term: Term(2),
+        ts: Timestamp(ts),
+        state: Bytes::from_static(b"prepared and decided"),
+    }
+}
+
+fn empty_store() -> Store {
+    let mut store = Store::new();
+    store.create_table(table(1, true));
+    store.create_table(table(2, false));
+    store
+}
+
+/// A store that takes random writes, one entry a call.
+struct Writes {
+    rng: Rng,
+    store: Store,
+    index: u64,
+}
+
+impl Writes {
+    fn one(&mut self) {
+        self.index += 1;
+        let (table, id) = (self.rng.range(1, 2) as u32, self.rng.below(40) as i64);
+        let bucket = (id % 5) as u16;
+        let write = match self.rng.below(4) {
+            0 => write(table, bucket, id, None),
+            value => put(table, bucket, id, value as i32),
+        };
+        let index = LogIndex(self.index);
+        self.store.apply(index, Timestamp(self.index * 10), &[write]);
+    }
+
+    fn commit(&mut self) {
+        self.store.committed(LogIndex(self.index));
+    }
+}
+
+/// Scans in slices of random size, with writes, commits and garbage collection in between.
+fn scan_under_load(writes: &mut Writes, meta: &SnapshotMeta) -> Vec<Bytes> {
+    let mut scan = SnapshotScan::start(&mut writes.store, meta);
+    let mut chunks = vec![meta.to_chunk()];
+    loop {
+        let limits = SliceLimits {
+            bytes: writes.rng.range(1, 200) as usize,
+            keys: writes.rng.range(1, 10) as usize,
+        };
+        match scan.next_chunk(&writes.store, limits) {
+            ScanStep::Chunk(chunk) => chunks.push(chunk),
+            ScanStep::Nothing => {}
+            ScanStep::Done => break,
+            ScanStep::Outdated => panic!("nothing was prepared"),
+        }
+        for _ in 0..writes.rng.below(6) {
+            writes.one();
+        }
+        if writes.rng.chance(500_000) {
+            writes.commit();
+            writes.store.gc(Timestamp::MAX, 100);
+        }
+    }
+    drop(scan);
+    chunks
+}
+
+fn load(chunks: &[Bytes]) -> Result<Store, SnapshotDamage> {
+    let mut store = empty_store();
+    let mut load = SnapshotLoad::start(&chunks[0])?;
+    for chunk in &chunks[1..] {
+        load.chunk(&mut store, chunk)?;
+    }
+    load.finish(&mut store);
+    Ok(store)
+}
+
+fn written(seed: u64, entries: u64) -> Writes {
+    let mut writes = Writes { rng: Rng::from_u64(seed), store: empty_store(), index: 0 };
+    (0..entries).for_each(|_| writes.one());
+    writes.commit();
+    writes
+}
+
+async fn write_file(disk: DiskHandle, chunks: Vec<Bytes>) -> Result<(), SnapshotDamage> {
+    let mut writer = SnapshotWriter::create(disk, &SnapshotMeta::from_chunk(&chunks[0])?).await?;
+    for chunk in &chunks[1..] {
+        writer.append(chunk.clone()).await?;
+    }
+    writer.finish().await
+}
+
+async fn read_file(disk: DiskHandle, index: LogIndex) -> Result<Vec<Bytes>, SnapshotDamage> {
+    let mut reader = SnapshotReader::open(disk, (GroupId(3), index), 700).await?;
+    let mut chunks = Vec::new();
+    while let Some(chunk) = reader.next_chunk().await? {
+        chunks.push(chunk);
+    }
+    reader.close().await?;
+    Ok(chunks)
+}
+
+/// Runs `task` as one process: `None` if the disk's crash point ended it.
+fn process<T: 'static, F: Future<Output = T> + 'static>(
+    disk: &mut ModelDisk,
+    task: impl FnOnce(DiskHandle) -> F,
+) -> Option<T> {
+    disk.close_all();
+    let mut executor = Executor::new();
+    let handle = DiskHandle::new(executor.spawner());
+    let task = task(handle.clone());
+    disk.block_on(&mut executor, &handle, task)
+}
+
+fn sample_chunks() -> Vec<Bytes> {
+    let mut writes = written(1, 100);
+    scan_under_load(&mut writes, &meta(100, 1000))
+}
+
+/// What happens to a table between two slices.
+#[derive(Clone, Copy, Debug)]
+enum Change {
+    Drop(u32),
+    Truncate(u32),
+    /// The first one gets the rows of the other, which is gone then.
+    Replace(u32, u32),
+    /// A bucket leaves, in all tables. Later writes to it are as if it had come back.
+    DropBucket(u16),
+}
+
+/// Whatever is dropped, truncated or replaced between two slices, and whatever comes behind it.
+#[test]
+fn a_table_changed_during_the_scan_is_in_the_snapshot_as_it_was() {
+    let one = SliceLimits { bytes: 1, keys: 1 };
+    let changes = [1, 2, 3].into_iter().flat_map(|id| [Change::Drop(id), Change::Truncate(id)]);
+    let changes = changes.chain([Change::Replace(1, 2), Change::Replace(2, 1)]);
+    let changes: Vec<Change> = changes.chain([0, 3].map(Change::DropBucket)).collect();
+    for (change, before) in (0..70u64).flat_map(|before| changes.iter().map(move |c| (*c, before)))
+    {
+        let mut writes = written(before, 60);
+        let expected = writes.store.state_hash();
+        let meta = meta(60, 600);
+        let mut scan = SnapshotScan::start(&mut writes.store, &meta);
+        let mut chunks = vec![meta.to_chunk()];
+        for slice in 0u64.. {
+            match change {
+                Change::DropBucket(bucket) if slice == before + 9 => {
+                    writes.store.drop_bucket(BucketId(bucket));
+                }
+                _ if slice != before => {}
+                Change::Drop(id) => writes.store.drop_table(TableId(id)),
+                Change::Truncate(id) => writes.store.truncate_table(TableId(id)),
+                Change::DropBucket(bucket) => writes.store.drop_bucket(BucketId(bucket)),
+                Change::Replace(id, rows) => {
+                    writes.store.replace_table(table(id, id == 1), TableId(rows));
+                    // What has taken them over may go as well.
+                    if before % 2 == 0 {
+                        writes.store.drop_table(TableId(id));
+                    }
+                }
+            }
+            writes.one();
+            writes.commit();
+            writes.store.gc(Timestamp::MAX, 1_000);
+            match scan.next_chunk(&writes.store, one) {
+                ScanStep::Chunk(chunk) => chunks.push(chunk),
+                ScanStep::Nothing => {}
+                ScanStep::Done => break,
+                ScanStep::Outdated => panic!("nothing was prepared"),
+            }
+        }
+        assert_eq!(load(&chunks).unwrap().state_hash(), expected, "{change:?} before {before}");
+        drop(scan);
+        while writes.store.gc(Timestamp::MAX, 10) {}
+        assert_eq!(writes.store.doomed(), 0);
+    }
+}
+
+#[test]
+fn what_is_prepared_is_in_a_snapshot_unless_it_ends_meanwhile() {
+    let mut store = written(7, 60).store;
+    let before = store.state_hash();
+    // New rows, changed ones and deleted ones.
+    let rows = |ids: std::ops::Range<i64>| -> Vec<RowWrite> {
+        ids.map(|id| match id % 3 {
+            0 => write(1, (id % 5) as u16, id, None),
+            _ => put(1, (id % 5) as u16, id, 77),
+        })
+        .collect()
+    };
+    store.put_intents(LogIndex(61), &rows(0..30));
+    store.put_intents(LogIndex(62), &rows(30..60));
+    store.committed(LogIndex(62));
+    let meta = meta(62, 640);
+    let limits = SliceLimits { bytes: 100, keys: 7 };
+    let mut chunks = vec![meta.to_chunk()];
+    let mut scan = SnapshotScan::start(&mut store, &meta);
+    loop {
+        match scan.next_chunk(&store, limits) {
+            ScanStep::Chunk(chunk) => chunks.push(chunk),
+            ScanStep::Nothing => {}
+            ScanStep::Done => break,
+            ScanStep::Outdated => panic!("it has not ended"),
+        }
+    }
+    let end = |store: &mut Store, commit: Option<u64>| {
+        store.decide_intents(LogIndex(63), commit.map(Timestamp));
+        store.committed(LogIndex(63));
+        while store.resolve_intents(10) > 0 {}
+        assert_eq!(store.check(), Ok(()));
+        store.state_hash()
+    };
+    let loaded = || {
+        let loaded = load(&chunks).unwrap();
+        assert_eq!(loaded.check(), Ok(()));
+        loaded
+    };
+    assert_eq!(loaded().state_hash(), store.state_hash());
+    assert_eq!(end(&mut loaded(), None), before);
+    let mut scan = SnapshotScan::start(&mut store, &meta);
+    assert!(matches!(scan.next_chunk(&store, limits), ScanStep::Chunk(_)));
+    let committed = end(&mut store, Some(700));
+    assert_eq!(scan.next_chunk(&store, limits), ScanStep::Outdated);
+    assert!(committed != before && end(&mut loaded(), Some(700)) == committed);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(200))]
+
+    #[test]
+    fn a_scan_under_load_gives_the_state_it_began_with(seed in any::<u64>()) {
+        let mut writes = written(seed, 60);
+        let expected = writes.store.state_hash();
+        // What is not committed is not in it, even if its timestamp is below.
+        for _ in 0..5 {
+            writes.one();
+        }
+        let chunks = scan_under_load(&mut writes, &meta(60, 640));
+        let mut loaded = load(&chunks).unwrap();
+        prop_assert_eq!(loaded.state_hash(), expected);
+        prop_assert_eq!(loaded.applied(), LogIndex(60));
+        loaded.gc(Timestamp(0), usize::MAX);
+        prop_assert_eq!(loaded.bytes(), loaded.recount_bytes());
+    }
+
+    #[test]
+    fn a_crash_leaves_a_whole_snapshot_or_none(seed in any::<u64>()) {
+        let mut rng = Rng::from_u64(seed);
+        let chunks = sample_chunks();
+        let mut disk = ModelDisk::default();
+        disk.ops_left = Some(rng.below(60));
+        let input = chunks.clone();
+        let done = process(&mut disk, |disk| write_file(disk, input)).is_some();
+        disk.crash(&mut rng);
+        let list = |disk: &mut ModelDisk| {
+            process(disk, |disk| async move { list(&disk, GroupId(3)).await.unwrap() }).unwrap()
+        };
+        let found = list(&mut disk);
+        prop_assert!(!done || found == [LogIndex(100)]);
+        for index in found {
+            prop_assert_eq!(process(&mut disk, |disk| read_file(disk, index)).unwrap(), Ok(chunks.clone()));
+        }
+        process(&mut disk, |disk| async move { clean(&disk, GroupId(3), &[]).await }).unwrap().unwrap();
+        prop_assert_eq!(list(&mut disk), []);
+        prop_assert!(disk.paths().is_empty());
+    }
+
+    #[test]
+    fn a_flipped_bit_is_found(at in any::<prop::sample::Index>(), bit in 0..8) {
+        let chunks = sample_chunks();
+        let mut disk = ModelDisk::default();
+        process(&mut disk, |disk| write_file(disk, chunks)).unwrap().unwrap();
+        let path = disk.paths().remove(0);
+        let content = disk.file(&path);
+        let at = at.index(content.len());
+        content[at] ^= 1u8 << bit;
+        let outcome = process(&mut disk, |disk| read_file(disk, LogIndex(100))).unwrap();
+        prop_assert!(matches!(outcome, Err(SnapshotDamage::Corrupt(_))), "{:?}", outcome);
+    }
+
+    #[test]
+    fn no_bytes_make_loading_panic(noise in prop::collection::vec(any::<u8>(), 0..300)) {
+        let mut chunk = chunk::begin();
+        chunk.raw(&noise);
+        let chunk = chunk::seal(chunk, chunk::Kind::Rows, 1);
+        let _ = load(&[meta(1, 1).to_chunk(), chunk]);
+        prop_assert!(SnapshotLoad::start(&Bytes::from(noise)).is_err());
+    }
+}
+
+#[test]
+fn chunks_are_taken_in_order_and_once() {
+    let chunks = sample_chunks();
+    for order in [vec![0, 2, 1], vec![0, 1, 1], vec![1], vec![0, 0]] {
+        let chosen: Vec<Bytes> = order.iter().map(|at| chunks[*at].clone()).collect();
+        assert!(matches!(load(&chosen), Err(SnapshotDamage::Corrupt(_))), "{order:?}");
+    }
+}
+
+#[test]
+fn a_missing_or_short_file_is_told_apart() {
+    let mut disk = ModelDisk::default();
+    let outcome = process(&mut disk, |disk| read_file(disk, LogIndex(100))).unwrap();
+    assert!(matches!(outcome, Err(SnapshotDamage::Disk(_))), "{outcome:?}");
+    process(&mut disk, |disk| write_file(disk, sample_chunks())).unwrap().unwrap();
+    let path = disk.paths().remove(0);
+    for len in [0, 10, 500] {
+        disk.file(&path).truncate(len);
+        let outcome = process(&mut disk, |disk| read_file(disk, LogIndex(100))).unwrap();
+        assert!(matches!(outcome, Err(SnapshotDamage::Corrupt(_))), "{len}: {outcome:?}");
+    }
+}
+
+#[test]
+fn the_snapshots_that_are_needed_are_kept() {
+    let mut disk = ModelDisk::default();
+    for index in [5, 70, 300] {
+        process(&mut disk, |disk| write_file(disk, vec![meta(index, 1).to_chunk()]))
+            .unwrap()
+            .unwrap();
+    }
+    let left_by = |disk: &mut ModelDisk, needed: &[u64]| {
+        let needed: Vec<LogIndex> = needed.iter().map(|index| LogIndex(*index)).collect();
+        let clean = |disk| async move { clean(&disk, GroupId(3), &needed).await };
+        process(disk, clean).unwrap().unwrap();
+        process(disk, |disk| async move { list(&disk, GroupId(3)).await }).unwrap().unwrap()
+    };
+    assert_eq!(left_by(&mut disk, &[1, 5, 70, 300]), [5, 70, 300].map(LogIndex));
+    // The newest was fetched, and not taken over.
+    assert_eq!(left_by(&mut disk, &[5, 70]), [5, 70].map(LogIndex));
+    assert_eq!(left_by(&mut disk, &[70]), [70].map(LogIndex));
+}
+
+/// A later release must still read these.
+#[test]
+fn golden_bytes() {
+    let mut w = chunk::begin();
+    let as_of = crate::AsOf { ts: Timestamp(300), log_index: LogIndex(7) };
+    let (table, bucket) = (basalt_base::TableId(16_384), basalt_base::BucketId(9));
+    chunk::ChunkRow { table, bucket, key: b"key", as_of, row: b"row" }.write(&mut w);
+    let rows = chunk::seal(w, chunk::Kind::Rows, 1);
+    let hex = |bytes: &Bytes| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
+    let mut meta = meta(300, 5);
+    meta.state = Bytes::from_static(b"s");
+    assert_eq!([hex(&meta.to_chunk()), hex(&rows)], GOLDEN);
+}
+
+const GOLDEN: [&str; 2] = [
+    "42534e5001000100000000000000000007000000e100e52803ac0202050173",
+    "42534e500100020001000000000000000f000000a169e47f80800109036b6579ac020703726f77",
+];

@@ -1,0 +1,121 @@
+//! Entries that come in any order and leave in order, a few at a time.
+//!
+//! ```text
+//!   add ──> newest │ runs, each sorted when it is full ──> a heap of their first entries ──> pop
+//! ```
+//! A map takes many keys much sooner in order than in any other, and no step of this takes long.
+
+use std::cmp::Ordering;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+
+use super::key::Key;
+
+/// Entries of a run: about a millisecond to sort.
+const RUN_ENTRIES: usize = if cfg!(test) { 16 } else { 1 << 14 };
+
+/// A merge sort in runs, all of it in memory.
+#[derive(Debug)]
+pub struct SortedRuns<V> {
+    newest: Vec<(Key, V)>,
+    /// Each in descending order.
+    runs: Vec<Vec<(Key, V)>>,
+    /// The first entry of each run that has one, taken out of it, once something was popped.
+    firsts: BinaryHeap<First<V>>,
+}
+
+impl<V> Default for SortedRuns<V> {
+    fn default() -> SortedRuns<V> {
+        SortedRuns { newest: Vec::new(), runs: Vec::new(), firsts: BinaryHeap::new() }
+    }
+}
+
+#[derive(Debug)]
+struct First<V> {
+    key: Key,
+    value: V,
+    run: usize,
+}
+
+impl<V> Ord for First<V> {
+    /// The lowest key is the greatest, and comes first.
+    fn cmp(&self, other: &First<V>) -> Ordering {
+        other.key.cmp(&self.key)
+    }
+}
+
+impl<V> PartialOrd for First<V> {
+    fn partial_cmp(&self, other: &First<V>) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl<V> PartialEq for First<V> {
+    fn eq(&self, other: &First<V>) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl<V> Eq for First<V> {}
+
+impl<V> SortedRuns<V> {
+    /// Adds an entry. Only before the first [`SortedRuns::pop`], or after the last.
+    pub fn add(&mut self, key: Key, value: V) {
+        self.newest.push((key, value));
+        if self.newest.len() == RUN_ENTRIES {
+            self.end_run();
+        }
+    }
+
+    fn end_run(&mut self) {
+        let mut run = std::mem::take(&mut self.newest);
+        run.sort_unstable_by(|(a, _), (b, _)| b.cmp(a));
+        self.runs.push(run);
+    }
+
+    /// Takes the entry with the lowest key out.
+    pub fn pop(&mut self) -> Option<(Key, V)> {
+        if self.firsts.is_empty() {
+            self.begin();
+        }
+        let mut first = self.firsts.peek_mut()?;
+        let run = first.run;
+        if let Some((key, value)) = self.runs[run].pop() {
+            let First { key, value, .. } =
+                std::mem::replace(&mut *first, First { key, value, run });
+            return Some((key, value));
+        }
+        let First { key, value, .. } = PeekMut::pop(first);
+        self.runs[run] = Vec::new();
+        Some((key, value))
+    }
+
+    fn begin(&mut self) {
+        if !self.newest.is_empty() {
+            self.end_run();
+        }
+        self.runs.retain(|run| !run.is_empty());
+        for (run, entries) in self.runs.iter_mut().enumerate() {
+            self.firsts.extend(entries.pop().map(|(key, value)| First { key, value, run }));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use basalt_runtime::Rng;
+
+    #[test]
+    fn what_came_in_any_order_leaves_in_order() {
+        let mut rng = Rng::from_u64(5);
+        let mut runs = SortedRuns::default();
+        for count in [0, 1, RUN_ENTRIES - 1, RUN_ENTRIES, RUN_ENTRIES + 1, 10 * RUN_ENTRIES, 500] {
+            let mut expected: Vec<u64> = (0..count).map(|_| rng.below(1_000)).collect();
+            expected.iter().for_each(|key| runs.add(Key::new(&key.to_be_bytes()), *key));
+            expected.sort_unstable();
+            let found: Vec<u64> = std::iter::from_fn(|| runs.pop()).map(|(_, key)| key).collect();
+            assert_eq!(found, expected);
+        }
+    }
+}

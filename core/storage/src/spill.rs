@@ -1,0 +1,364 @@
+//! Temporary files: blocks that are written one behind the other, and then read in the same order.
+//!
+//! ```text
+//!   make the directory ─► open ─► remove the name ─► write blocks ─► read blocks ─► close
+//! ```
+//! Without a name a file is gone with whoever has it open, also where a process is killed. Nothing in it outlives
+//! anything, so nothing is synced; how long each block is and its checksum are kept in memory.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+
+use basalt_runtime::{
+    Completion, DiskError, DiskErrorKind, DiskOp, DiskResult, FileId, OpenMode, Sync,
+};
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::disk::{DiskHandle, bytes_read, ended};
+
+/// Where the files are while they have a name.
+pub const TEMPORARY_DIR: &str = "temporary";
+/// Blocks of a file that are on their way to the disk before whoever writes has to wait.
+const WRITES_MAX: usize = 2;
+
+/// What the temporary files of an instance take, and may take; cheap to clone.
+#[derive(Clone, Debug)]
+pub struct TemporarySpace {
+    shared: Rc<Usage>,
+}
+
+#[derive(Debug)]
+struct Usage {
+    disk: DiskHandle,
+    bytes: Cell<u64>,
+    bytes_max: u64,
+    /// Each file has a number as its name.
+    next_name: Cell<u64>,
+    has_dir: Cell<bool>,
+}
+
+impl TemporarySpace {
+    /// For files of so many bytes together.
+    pub fn new(disk: &DiskHandle, bytes_max: u64) -> TemporarySpace {
+        let (disk, bytes, has_dir) = (disk.clone(), Cell::new(0), Cell::new(false));
+        let next_name = Cell::new(1);
+        TemporarySpace { shared: Rc::new(Usage { disk, bytes, bytes_max, next_name, has_dir }) }
+    }
+
+    /// An empty file, which is opened when something is written to it.
+    pub fn file(&self) -> TemporaryFile {
+        TemporaryFile {
+            space: self.shared.clone(),
+            file: FileId(0),
+            path: "".into(),
+            stage: Stage::New,
+            blocks: Vec::new(),
+            bytes: 0,
+            writes: VecDeque::new(),
+            next: 0,
+            read: None,
+        }
+    }
+}
+
+/// Removes the names that an earlier life has left: it may have ended while a file was being opened.
+pub async fn sweep(disk: &DiskHandle) -> Result<(), DiskError> {
+    for name in disk.list(TEMPORARY_DIR).await? {
+        let path = format!("{TEMPORARY_DIR}/{name}").into();
+        disk.run(DiskOp::Remove { path }).await?;
+    }
+    Ok(())
+}
+
+/// See the module. Whoever polls is woken when there is more to do. Dropped, it leaves nothing on the disk.
+#[derive(Debug)]
+pub struct TemporaryFile {
+    space: Rc<Usage>,
+    file: FileId,
+    path: Arc<str>,
+    stage: Stage,
+    blocks: Vec<Block>,
+    /// Of all blocks.
+    bytes: u64,
+    /// Those on their way to the disk.
+    writes: VecDeque<Completion<DiskResult>>,
+    /// The block that is given next.
+    next: usize,
+    /// It is on its way from the disk.
+    read: Option<Completion<DiskResult>>,
+}
+
+/// How far the file is on its way to be written to.
+#[derive(Debug)]
+enum Stage {
+    New,
+    MakingDirectory(Completion<DiskResult>),
+    Opening(Completion<DiskResult>),
+    LosingName(Completion<DiskResult>),
+    Open,
+}
+
+#[derive(Debug)]
+struct Block {
+    offset: u64,
+    len: u32,
+    hash: u64,
+}
+
+impl TemporaryFile {
+    /// Bytes written to it.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Ready when another block may be written.
+    pub fn poll_room(&mut self) -> Poll<Result<(), DiskError>> {
+        ready!(self.poll_open())?;
+        self.poll_writes(WRITES_MAX - 1)
+    }
+
+    /// Writes a block for which there is [room](TemporaryFile::poll_room).
+    ///
+    /// # Errors
+    /// `NoSpace` where all files together would take too much.
+    pub fn write(&mut self, block: Bytes) -> Result<(), DiskError> {
+        assert!(matches!(self.stage, Stage::Open), "a block for a file that is {:?}", self.stage);
+        let space = &self.space;
+        let (Ok(len), all) = (u32::try_from(block.len()), space.bytes.get() + block.len() as u64)
+        else {
+            return Err(failed(DiskErrorKind::Io, "a block of 4 GiB".into()));
+        };
+        if all > space.bytes_max {
+            let message = format!("temporary files need more than {} bytes", space.bytes_max);
+            return Err(failed(DiskErrorKind::NoSpace, message));
+        }
+        space.bytes.set(all);
+        let (file, offset) = (self.file, self.bytes);
+        self.blocks.push(Block { offset, len, hash: xxh3_64(&block) });
+        self.bytes += u64::from(len);
+        let write = DiskOp::WriteAt { file, offset, data: block, then: Sync::No };
+        self.writes.push_back(space.disk.start(write));
+        Ok(())
+    }
+
+    /// Ready when all blocks are written.
+    pub fn poll_written(&mut self) -> Poll<Result<(), DiskError>> {
+        self.poll_writes(0)
+    }
+
+    /// The next block, from the first one on; `None` behind the last.
+    ///
+    /// # Errors
+    /// Also where it is not as it was written.
+    pub fn poll_next(&mut self) -> Poll<Result<Option<Bytes>, DiskError>> {
+        ready!(self.poll_written())?;
+        let Some(block) = self.blocks.get(self.next) else { return Poll::Ready(Ok(None)) };
+        let read = match &mut self.read {
+            Some(read) => read,
+            read => read.insert(self.space.disk.start(read_of(self.file, block))),
+        };
+        let bytes = bytes_read(ready!(poll_done(read)))?;
+        if xxh3_64(&bytes) != block.hash {
+            let message = "a temporary file is not as it was written".into();
+            return Poll::Ready(Err(failed(DiskErrorKind::Io, message)));
+        }
+        self.next += 1;
+        let ahead = self.blocks.get(self.next);
+        self.read = ahead.map(|block| self.space.disk.start(read_of(self.file, block)));
+        Poll::Ready(Ok(Some(bytes)))
+    }
+
+    /// Waits until no more than so many blocks are on their way.
+    fn poll_writes(&mut self, most: usize) -> Poll<Result<(), DiskError>> {
+        while self.writes.len() > most {
+            ready!(poll_done(&mut self.writes[0]))?;
+            self.writes.pop_front();
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_open(&mut self) -> Poll<Result<(), DiskError>> {
+        let space = self.space.clone();
+        loop {
+            self.stage = match &mut self.stage {
+                Stage::New if !space.has_dir.get() => {
+                    let dir = TEMPORARY_DIR.into();
+                    Stage::MakingDirectory(space.disk.start(DiskOp::MakeDir { dir }))
+                }
+                Stage::New => self.open(),
+                Stage::MakingDirectory(done) => {
+                    ready!(poll_done(done))?;
+                    space.has_dir.set(true);
+                    self.open()
+                }
+                Stage::Opening(done) => {
+                    if let Err(error) = ready!(poll_done(done)) {
+                        self.stage = Stage::New;
+                        // Somebody may have removed it.
+                        space.has_dir.set(false);
+                        return Poll::Ready(Err(error));
+                    }
+                    let path = self.path.clone();
+                    Stage::LosingName(space.disk.start(DiskOp::Remove { path }))
+                }
+                Stage::LosingName(done) => {
+                    ready!(poll_done(done))?;
+                    Stage::Open
+                }
+                Stage::Open => return Poll::Ready(Ok(())),
+            }
+        }
+    }
+
+    fn open(&mut self) -> Stage {
+        let space = &self.space;
+        let name = space.next_name.get();
+        space.next_name.set(name + 1);
+        self.path = format!("{TEMPORARY_DIR}/{name}").into();
+        self.file = space.disk.new_file();
+        let (file, path, mode) = (self.file, self.path.clone(), OpenMode::Truncate);
+        Stage::Opening(space.disk.start(DiskOp::Open { file, path, mode }))
+    }
+}
+
+impl Drop for TemporaryFile {
+    fn drop(&mut self) {
+        let Usage { disk, bytes, .. } = &*self.space;
+        bytes.set(bytes.get() - self.bytes);
+        // Nobody waits for what becomes of these.
+        if !matches!(self.stage, Stage::New | Stage::MakingDirectory(_)) {
+            disk.submit(DiskOp::Close { file: self.file });
+        }
+        if matches!(self.stage, Stage::Opening(_)) {
+            disk.submit(DiskOp::Remove { path: self.path.clone() });
+        }
+    }
+}
+
+fn read_of(file: FileId, block: &Block) -> DiskOp {
+    DiskOp::ReadAt { file, offset: block.offset, len: block.len }
+}
+
+/// What came of an operation. A completion knows the task that polls it, and needs no waker.
+fn poll_done(operation: &mut Completion<DiskResult>) -> Poll<DiskResult> {
+    let mut context = Context::from_waker(Waker::noop());
+    Pin::new(operation).poll(&mut context).map(ended)
+}
+
+fn failed(kind: DiskErrorKind, message: String) -> DiskError {
+    DiskError { kind, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use super::*;
+    use crate::model_disk::ModelDisk;
+    use basalt_runtime::Executor;
+
+    const SPACE: u64 = 10_000;
+
+    /// Runs a task with files on a disk, and carries out what it leaves to be done.
+    fn on<F: Future<Output = ()> + 'static>(
+        disk: &mut ModelDisk,
+        task: impl FnOnce(TemporarySpace) -> F,
+    ) {
+        let mut executor = Executor::new();
+        let handle = DiskHandle::new(executor.spawner());
+        let task = task(TemporarySpace::new(&handle, SPACE));
+        disk.block_on(&mut executor, &handle, task).expect("no crash point is set");
+        for (_, op) in handle.take_ops() {
+            disk.run(op).unwrap().unwrap();
+        }
+    }
+
+    async fn write(file: &mut TemporaryFile, block: Vec<u8>) -> Result<(), DiskError> {
+        poll_fn(|_| file.poll_room()).await?;
+        file.write(block.into())
+    }
+
+    async fn read(file: &mut TemporaryFile) -> Result<Option<Bytes>, DiskError> {
+        poll_fn(|_| file.poll_next()).await
+    }
+
+    #[test]
+    fn blocks_come_back_in_order_and_leave_nothing() {
+        let mut disk = ModelDisk::default();
+        on(&mut disk, |space| async move {
+            let mut files = [space.file(), space.file()];
+            for at in 0..40_u8 {
+                write(&mut files[usize::from(at % 2)], vec![at; 1 + usize::from(at)])
+                    .await
+                    .unwrap();
+            }
+            for at in 0..40_u8 {
+                let block = read(&mut files[usize::from(at % 2)]).await.unwrap().unwrap();
+                assert_eq!(block, vec![at; 1 + usize::from(at)]);
+            }
+            for file in &mut files {
+                assert_eq!(read(file).await, Ok(None));
+            }
+            assert_eq!(read(&mut space.file()).await, Ok(None), "nothing was written");
+            assert_eq!(space.shared.bytes.get(), files[0].bytes() + files[1].bytes());
+        });
+        assert_eq!((disk.paths(), disk.open_files()), (Vec::new(), 0));
+    }
+
+    #[test]
+    fn they_have_a_limit_together_and_give_back_what_they_took() {
+        on(&mut ModelDisk::default(), |space| async move {
+            let (mut one, mut other) = (space.file(), space.file());
+            write(&mut one, vec![1; 9_000]).await.unwrap();
+            let refused = write(&mut other, vec![2; 2_000]).await.unwrap_err();
+            assert_eq!(refused.kind, DiskErrorKind::NoSpace);
+            drop(one);
+            write(&mut other, vec![2; 2_000]).await.unwrap();
+        });
+    }
+
+    #[test]
+    fn a_file_that_is_given_up_leaves_nothing_however_far_it_is() {
+        for polls in 0..8 {
+            let mut disk = ModelDisk::default();
+            on(&mut disk, |space| async move {
+                let mut file = space.file();
+                let mut left = polls;
+                poll_fn(|_| {
+                    left -= 1;
+                    if left < 0 { Poll::Ready(()) } else { file.poll_room().map(drop) }
+                })
+                .await;
+            });
+            assert_eq!((disk.paths(), disk.open_files()), (Vec::new(), 0), "after {polls} polls");
+        }
+    }
+
+    #[test]
+    fn what_was_not_written_so_is_not_given() {
+        let mut disk = ModelDisk::default();
+        on(&mut disk, |space| async move {
+            let mut file = space.file();
+            write(&mut file, vec![1; 100]).await.unwrap();
+            poll_fn(|_| file.poll_written()).await.unwrap();
+            let (disk, id) = (space.shared.disk.clone(), file.file);
+            let data = Bytes::from_static(&[7]);
+            disk.run(DiskOp::WriteAt { file: id, offset: 5, data, then: Sync::No }).await.unwrap();
+            assert_eq!(read(&mut file).await.unwrap_err().kind, DiskErrorKind::Io);
+        });
+    }
+
+    #[test]
+    fn names_of_an_earlier_life_are_removed() {
+        let mut disk = ModelDisk::default();
+        disk.put("temporary/1", Vec::new());
+        disk.put("identity", Vec::new());
+        on(&mut disk, |space| async move { sweep(&space.shared.disk).await.unwrap() });
+        assert_eq!(disk.paths(), ["identity"]);
+    }
+}

@@ -1,0 +1,149 @@
+//! `relacl`: who may do what with a table, as PostgreSQL writes it.
+//!
+//! ```text
+//!   {owner=arwdDxt/owner,alice=r/owner,=r/owner}     grantee = rights / grantor; nobody is everybody
+//! ```
+//!
+//! The right to read is `r`; the right to write is `a`, `w`, `d` and `D`: insert, update, delete and truncate. Sequences and
+//! schemas have letters of their own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use basalt_base::{NamespaceId, UserId};
+use basalt_catalog::roles::{DefaultAcl, Object, PUBLIC, Privilege, Users};
+use basalt_types::Datum;
+use basalt_types::object_kind::DefaultAclKind;
+use basalt_types::schema::TableDef;
+
+use super::{DATABASE_OWNER, DATABASE_OWNER_NAME, ShownSchema};
+use crate::virtual_table::{array, text};
+
+/// Who was given rights on a table by whom, and whether these are to read and to write.
+pub(super) fn given_on(
+    users: &Users,
+    table: &TableDef,
+) -> BTreeMap<(UserId, UserId), (bool, bool)> {
+    let mut given: BTreeMap<(UserId, UserId), (bool, bool)> = BTreeMap::new();
+    for (grant, by) in users.grants().filter(|(g, _)| g.object == Object::Table(Some(table.id))) {
+        let rights = given.entry((grant.grantee, by.grantor)).or_default();
+        match grant.privilege {
+            Privilege::Read => rights.0 = true,
+            Privilege::Write => rights.1 = true,
+            _ => {}
+        }
+    }
+    given.retain(|_, (reads, writes)| *reads || *writes);
+    given
+}
+
+/// What rights are about, by which their letters differ.
+#[derive(Clone, Copy)]
+enum Kind {
+    Table,
+    Sequence,
+    Schema,
+}
+
+impl Kind {
+    fn of_owner(self) -> &'static str {
+        match self {
+            Kind::Table => "arwdDxt",
+            Kind::Sequence => "rwU",
+            Kind::Schema => "UC",
+        }
+    }
+
+    fn letters(self, rights: &BTreeSet<Privilege>) -> String {
+        use Privilege::{Create, Read, Usage, Write};
+        let letters: &[(char, Privilege)] = match self {
+            Kind::Table => &[('a', Write), ('r', Read), ('w', Write), ('d', Write), ('D', Write)],
+            Kind::Sequence => &[('r', Read), ('w', Write), ('U', Usage)],
+            Kind::Schema => &[('U', Usage), ('C', Create)],
+        };
+        letters
+            .iter()
+            .filter(|(_, right)| rights.contains(right))
+            .map(|(letter, _)| letter)
+            .collect()
+    }
+}
+
+/// The rights that were given on an object, as `grantee=letters/grantor`.
+fn given(users: &Users, object: Object, kind: Kind) -> Vec<Datum> {
+    let mut given: BTreeMap<(UserId, UserId), BTreeSet<Privilege>> = BTreeMap::new();
+    for (grant, by) in users.grants().filter(|(grant, _)| grant.object == object) {
+        given.entry((grant.grantee, by.grantor)).or_default().insert(grant.privilege);
+    }
+    let shown = given.into_iter().map(|((to, by), rights)| (to, by, kind.letters(&rights)));
+    let shown = shown.filter(|(_, _, letters)| !letters.is_empty());
+    shown
+        .map(|(to, by, letters)| text(format!("{}={letters}/{}", role(users, to), role(users, by))))
+        .collect()
+}
+
+/// The owner's rights and those given to others; NULL if nobody was given one.
+fn acl(users: &Users, owner: UserId, object: Object, kind: Kind) -> Datum {
+    let others = given(users, object, kind);
+    if others.is_empty() {
+        return Datum::Null;
+    }
+    array(std::iter::once(of_owner(users, owner, kind)).chain(others))
+}
+
+fn of_owner(users: &Users, owner: UserId, kind: Kind) -> Datum {
+    let owner = role(users, owner);
+    text(format!("{owner}={}/{owner}", kind.of_owner()))
+}
+
+/// NULL for a table on which nobody was given a right.
+pub(super) fn table_acl(users: &Users, table: &TableDef) -> Datum {
+    let kind = if table.sequence().is_some() { Kind::Sequence } else { Kind::Table };
+    acl(users, table.owner, Object::Table(Some(table.id)), kind)
+}
+
+/// NULL for a schema on which nobody was given a right.
+pub(super) fn schema_acl(users: &Users, schema: &ShownSchema<'_>) -> Datum {
+    acl(users, schema.owner, Object::Schema(Some(NamespaceId(schema.oid))), Kind::Schema)
+}
+
+/// The rights that things get when they are made; those for all schemas begin with the owner's.
+pub(super) fn shown_default_acl(users: &Users, default_acl: DefaultAcl) -> Datum {
+    let kind = match default_acl.kind {
+        DefaultAclKind::Tables => Kind::Table,
+        DefaultAclKind::Sequences => Kind::Sequence,
+        DefaultAclKind::Schemas => Kind::Schema,
+    };
+    let own = default_acl.schema.is_none().then(|| of_owner(users, default_acl.maker, kind));
+    array(own.into_iter().chain(given(users, Object::DefaultAcl(default_acl), kind)))
+}
+
+/// The rights on an object that nobody was given any on, by the kind of the object as `acldefault` takes it.
+pub(super) fn default_acl(users: &Users, kind: &str, owner: UserId) -> Datum {
+    let (others, own) = match kind {
+        "r" => ("", "arwdDxt"),
+        "s" => ("", "rwU"),
+        "d" => ("Tc", "CTc"),
+        "f" => ("X", "X"),
+        "l" | "T" => ("U", "U"),
+        "L" => ("", "rw"),
+        "n" => ("", "UC"),
+        "t" => ("", "C"),
+        "F" | "S" => ("", "U"),
+        _ => return array(std::iter::empty()),
+    };
+    let owner = role(users, owner);
+    let others = (!others.is_empty()).then(|| text(format!("={others}/{owner}")));
+    array(others.into_iter().chain([text(format!("{owner}={own}/{owner}"))]))
+}
+
+fn role(users: &Users, id: UserId) -> String {
+    if id == PUBLIC {
+        return String::new();
+    }
+    if id == DATABASE_OWNER {
+        return DATABASE_OWNER_NAME.to_owned();
+    }
+    let name = users.get(id).map_or_else(|| id.0.to_string(), |user| user.name.clone());
+    let is_plain = name.chars().all(|c| c.is_alphanumeric() || c == '_');
+    if is_plain { name } else { format!("\"{}\"", name.replace('"', "\"\"")) }
+}

@@ -1,0 +1,176 @@
+//! `pg_constraint`: keys, conditions and foreign keys. Those with an index share its oid.
+
+use basalt_expr::Expr;
+use basalt_expr::deparse::Style;
+use basalt_types::Datum;
+use basalt_types::schema::{
+    CheckDef, ColumnIndex, Deferral, ForeignKeyDef, ReferentialAction, TableDef,
+};
+use basalt_types::user_type::TypeDef;
+
+use super::deparse::{condition, domain_condition};
+use super::relations::{each_index, numbers};
+use super::{ShownIndex, schema_oid};
+use crate::virtual_table::{View, array, letter, small, text, user_tables};
+
+/// A row, as far as constraints differ.
+struct Constraint<'a> {
+    oid: u32,
+    name: &'a str,
+    kind: char,
+    is_validated: bool,
+    deferral: Deferral,
+    schema: &'a str,
+    /// The oid of its table; 0 for that of a domain.
+    table: u32,
+    domain: u32,
+    /// The index behind it; for a foreign key, that of the referenced table.
+    index: u32,
+    columns: Datum,
+    foreign_key: Option<&'a ForeignKeyDef>,
+    /// The condition of a `CHECK`, as `pg_get_expr` shows it.
+    condition: Datum,
+}
+
+pub(super) fn rows(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let keys = each_index(view).filter(|(_, index)| index.is_constraint);
+    let mut rows: Vec<Vec<Datum>> =
+        keys.map(|(table, index)| row(view, &of_index(table, &index))).collect();
+    for table in user_tables(view) {
+        let checks = table.constraints.checks.iter().map(|check| of_check(table, check));
+        rows.extend(checks.map(|check| row(view, &check)));
+        let keys = table.constraints.foreign_keys.iter().map(|key| of_foreign_key(table, key));
+        rows.extend(keys.map(|key| row(view, &key)));
+    }
+    for def in view.ring.catalog.types.iter() {
+        let Some(domain) = def.domain() else { continue };
+        rows.extend(domain.checks.iter().map(|check| row(view, &of_domain(def, check))));
+    }
+    rows
+}
+
+fn of_domain<'a>(def: &'a TypeDef, check: &'a CheckDef) -> Constraint<'a> {
+    Constraint {
+        oid: check.id.0,
+        name: &check.name,
+        kind: 'c',
+        is_validated: true,
+        deferral: Deferral::NotDeferrable,
+        schema: &def.schema,
+        table: 0,
+        domain: def.oid(),
+        index: 0,
+        columns: Datum::Null,
+        foreign_key: None,
+        condition: text(domain_condition(check, Style::Definition)),
+    }
+}
+
+fn of_index<'a>(table: &'a TableDef, index: &ShownIndex<'a>) -> Constraint<'a> {
+    Constraint {
+        oid: index.oid,
+        name: index.name,
+        kind: if index.primary { 'p' } else { 'u' },
+        is_validated: true,
+        deferral: match index.is_deferrable {
+            true => Deferral::InitiallyImmediate,
+            false => Deferral::NotDeferrable,
+        },
+        schema: &table.schema,
+        table: table.id.0,
+        domain: 0,
+        index: index.oid,
+        columns: numbers(index),
+        foreign_key: None,
+        condition: Datum::Null,
+    }
+}
+
+fn of_check<'a>(table: &'a TableDef, check: &'a CheckDef) -> Constraint<'a> {
+    Constraint {
+        oid: check.id.0,
+        name: &check.name,
+        kind: 'c',
+        is_validated: check.is_validated,
+        deferral: Deferral::NotDeferrable,
+        schema: &table.schema,
+        table: table.id.0,
+        domain: 0,
+        index: 0,
+        columns: array(check_columns(check).into_iter().map(|at| small(at + 1))),
+        foreign_key: None,
+        condition: text(condition(table, check, Style::Definition)),
+    }
+}
+
+fn of_foreign_key<'a>(table: &'a TableDef, key: &'a ForeignKeyDef) -> Constraint<'a> {
+    Constraint {
+        oid: key.id.0,
+        name: &key.name,
+        kind: 'f',
+        is_validated: key.is_validated,
+        deferral: key.deferral,
+        schema: &table.schema,
+        table: table.id.0,
+        domain: 0,
+        index: key.index.0,
+        columns: positions(&key.columns),
+        foreign_key: Some(key),
+        condition: Datum::Null,
+    }
+}
+
+fn positions(columns: &[ColumnIndex]) -> Datum {
+    array(columns.iter().map(|column| small(usize::from(*column) + 1)))
+}
+
+/// The columns that the condition of a `CHECK` reads, in the order in which it names them.
+pub(super) fn check_columns(check: &CheckDef) -> Vec<usize> {
+    let mut columns = Vec::new();
+    if let Ok(condition) = Expr::from_bytes(check.condition.clone()) {
+        condition.walk(&mut |part| match part {
+            Expr::Column { index, .. } if !columns.contains(index) => columns.push(*index),
+            _ => {}
+        });
+    }
+    columns
+}
+
+fn row(view: &View<'_>, c: &Constraint<'_>) -> Vec<Datum> {
+    let key = c.foreign_key;
+    let action = |action: Option<ReferentialAction>| {
+        letter(match action {
+            None => ' ',
+            Some(ReferentialAction::NoAction) => 'a',
+            Some(ReferentialAction::Restrict) => 'r',
+            Some(ReferentialAction::Cascade) => 'c',
+            Some(ReferentialAction::SetNull) => 'n',
+            Some(ReferentialAction::SetDefault) => 'd',
+        })
+    };
+    let mut row = vec![
+        Datum::Oid(c.oid),
+        text(c.name),
+        Datum::Oid(schema_oid(&view.ring.catalog, c.schema)),
+        letter(c.kind),
+        Datum::Bool(c.deferral != Deferral::NotDeferrable),
+        Datum::Bool(c.deferral == Deferral::InitiallyDeferred),
+        Datum::Bool(c.is_validated),
+        Datum::Oid(c.table),
+        Datum::Oid(c.domain),
+        Datum::Oid(c.index),
+        Datum::Oid(0),
+        Datum::Oid(key.map_or(0, |key| key.references.0)),
+        action(key.map(|key| key.on_update)),
+        action(key.map(|key| key.on_delete)),
+        letter(key.map_or(' ', |key| if key.match_full { 'f' } else { 's' })),
+        Datum::Bool(true),
+        Datum::Int4(0),
+        Datum::Bool(c.kind != 'c'),
+        c.columns.clone(),
+        key.map_or(Datum::Null, |key| positions(&key.referenced)),
+    ];
+    row.resize(25, Datum::Null);
+    row.push(c.condition.clone());
+    row
+}

@@ -1,0 +1,172 @@
+//! The texts of `pg_get_indexdef` and `pg_get_constraintdef`, letter by letter PostgreSQL's: tools
+//! parse them.
+
+use basalt_catalog::index_deparse;
+use basalt_cluster::ring::RingState;
+use basalt_expr::Expr;
+use basalt_expr::deparse::{Deparser, Style};
+use basalt_types::schema::{
+    CheckDef, ColumnIndex, Deferral, ForeignKeyDef, IndexColumn, IndexMethod, ReferentialAction,
+    TableDef, ViewDef,
+};
+use basalt_types::{SqlType, quote_identifier};
+
+use super::{ShownIndex, shown_indexes};
+
+/// `pg_get_indexdef(oid, column, pretty)`: the whole command for column 0, else what that column is.
+/// `None` if there is no such index or column.
+pub fn index_definition(ring: &RingState, oid: u32, column: u16, pretty: bool) -> Option<String> {
+    let (table, index) = find_index(ring, oid)?;
+    let style = if pretty { Style::Pretty } else { Style::Definition };
+    match column.checked_sub(1) {
+        None => Some(create_index(table, &index, style)),
+        Some(at) => {
+            let keys = index.columns.iter().map(|key| key.column);
+            let column = keys.chain(index.include.iter().copied()).nth(usize::from(at))?;
+            Some(index_deparse::key(table, column, style))
+        }
+    }
+}
+
+/// `pg_get_constraintdef(oid, pretty)`: `None` if there is no such constraint. `name` is how a table is referred to.
+pub fn constraint_definition(
+    ring: &RingState,
+    oid: u32,
+    pretty: bool,
+    name: impl Fn(&TableDef) -> String,
+) -> Option<String> {
+    if let Some((table, index)) = find_index(ring, oid) {
+        return index.is_constraint.then(|| key_constraint(table, &index));
+    }
+    let domains = ring.catalog.types.iter().filter_map(|def| def.domain());
+    if let Some(check) = domains.flat_map(|def| &def.checks).find(|check| check.id.0 == oid) {
+        let style = if pretty { Style::Pretty } else { Style::Definition };
+        return Some(format!("CHECK ({})", domain_condition(check, style)));
+    }
+    ring.catalog.tables.iter().filter(|t| t.operable).find_map(|table| {
+        let constraints = &table.constraints;
+        if let Some(key) = constraints.foreign_keys.iter().find(|key| key.id.0 == oid) {
+            let parent = ring.catalog.tables.get(key.references)?;
+            return Some(foreign_key(table, key, parent, &name(parent)));
+        }
+        let check = constraints.checks.iter().find(|check| check.id.0 == oid)?;
+        Some(check_constraint(table, check, pretty))
+    })
+}
+
+/// `pg_get_viewdef(oid)`: the query as it is kept, with PostgreSQL's blank before and semicolon behind it.
+pub(super) fn view_definition(view: &ViewDef) -> String {
+    format!(" {};", view.query)
+}
+
+fn find_index(ring: &RingState, oid: u32) -> Option<(&TableDef, ShownIndex<'_>)> {
+    ring.catalog.tables.iter().filter(|t| t.operable).find_map(|table| {
+        let index = shown_indexes(table).into_iter().find(|i| i.oid == oid)?;
+        Some((&**table, index))
+    })
+}
+
+/// `CREATE UNIQUE INDEX t_pkey ON public.t USING btree (a, b DESC) INCLUDE (c) WHERE (d > 0)`.
+pub(super) fn create_index(table: &TableDef, index: &ShownIndex<'_>, style: Style) -> String {
+    let unique = if index.unique { "UNIQUE " } else { "" };
+    let class = |key: &IndexColumn| match table.columns[usize::from(key.column)].ty {
+        SqlType::Jsonb if index.method == IndexMethod::GinPaths => " jsonb_path_ops",
+        _ => "",
+    };
+    let keys = index.columns.iter().map(|key| index_key(table, key, style) + class(key));
+    let keys: Vec<String> = keys.collect();
+    let method = if index.method == IndexMethod::Tree { "btree" } else { "gin" };
+    let mut text = format!(
+        "CREATE {unique}INDEX {} ON {}.{} USING {method} ({})",
+        quote_identifier(index.name),
+        quote_identifier(&table.schema),
+        quote_identifier(&table.name),
+        keys.join(", ")
+    );
+    if !index.include.is_empty() {
+        let columns = index.include.iter().map(|column| index_deparse::key(table, *column, style));
+        text += &format!(" INCLUDE ({})", columns.collect::<Vec<_>>().join(", "));
+    }
+    if let Some(predicate) = index.predicate {
+        let predicate = index_deparse::generation(table, predicate, style).unwrap_or_default();
+        text += &format!(" WHERE {predicate}");
+    }
+    text
+}
+
+fn index_key(table: &TableDef, key: &IndexColumn, style: Style) -> String {
+    let order = match (key.descending, key.nulls_first) {
+        (false, false) => "",
+        (false, true) => " NULLS FIRST",
+        (true, true) => " DESC",
+        (true, false) => " DESC NULLS LAST",
+    };
+    index_deparse::key(table, key.column, style) + order
+}
+
+/// `FOREIGN KEY (a) REFERENCES p(id) ON DELETE CASCADE`.
+fn foreign_key(table: &TableDef, key: &ForeignKeyDef, parent: &TableDef, name: &str) -> String {
+    let names = |table: &TableDef, columns: &[ColumnIndex]| {
+        let name = |at: &ColumnIndex| quote_identifier(&table.columns[usize::from(*at)].name);
+        columns.iter().map(name).collect::<Vec<String>>().join(", ")
+    };
+    let mut text = format!(
+        "FOREIGN KEY ({}) REFERENCES {}({})",
+        names(table, &key.columns),
+        name,
+        names(parent, &key.referenced)
+    );
+    if key.match_full {
+        text += " MATCH FULL";
+    }
+    for (event, action) in [("UPDATE", key.on_update), ("DELETE", key.on_delete)] {
+        if action != ReferentialAction::NoAction {
+            text += &format!(" ON {event} {}", action.words());
+        }
+    }
+    text += match key.deferral {
+        Deferral::NotDeferrable => "",
+        Deferral::InitiallyImmediate => " DEFERRABLE",
+        Deferral::InitiallyDeferred => " DEFERRABLE INITIALLY DEFERRED",
+    };
+    if !key.is_validated {
+        text += " NOT VALID";
+    }
+    text
+}
+
+/// `CHECK ((a > 0))`.
+fn check_constraint(table: &TableDef, check: &CheckDef, pretty: bool) -> String {
+    let style = if pretty { Style::Pretty } else { Style::Definition };
+    let condition = condition(table, check, style);
+    let not_valid = if check.is_validated { "" } else { " NOT VALID" };
+    format!("CHECK ({condition}){not_valid}")
+}
+
+/// The condition of a domain's `CHECK`.
+pub(super) fn domain_condition(check: &CheckDef, style: Style) -> String {
+    match Expr::from_bytes(check.condition.clone()) {
+        Ok(condition) => Deparser { column: &|_| "VALUE".to_owned(), style }.text(&condition),
+        Err(error) => format!("({error})"),
+    }
+}
+
+/// The condition of a `CHECK` with the names that the columns have now.
+pub(super) fn condition(table: &TableDef, check: &CheckDef, style: Style) -> String {
+    match Expr::from_bytes(check.condition.clone()) {
+        Ok(condition) => index_deparse::over_columns(table, &condition, style),
+        Err(error) => format!("({error})"),
+    }
+}
+
+/// `PRIMARY KEY (a, b)` or `UNIQUE (a)`.
+fn key_constraint(table: &TableDef, index: &ShownIndex<'_>) -> String {
+    let kind = if index.primary { "PRIMARY KEY" } else { "UNIQUE" };
+    let columns: Vec<String> = index
+        .columns
+        .iter()
+        .map(|key| quote_identifier(&table.columns[usize::from(key.column)].name))
+        .collect();
+    let deferrable = if index.is_deferrable { " DEFERRABLE" } else { "" };
+    format!("{kind} ({}){deferrable}", columns.join(", "))
+}

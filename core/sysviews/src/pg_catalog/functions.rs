@@ -1,0 +1,356 @@
+//! SQL functions that look at the catalog: what is visible, how things are called and defined, who
+//! may do what, and how large tables are here.
+//!
+//! [`RingFunctions`] answers the rows of `expr/functions/catalog.rs` that are not about the session.
+//! What Basalt does not have (partitions, triggers) is NULL, as in PostgreSQL for an object without one. The names `regclass` and its
+//! relatives stand for are in [`names`], descriptions of functions in [`procedures`], rights in [`rights`].
+
+mod names;
+mod privileges;
+mod procedures;
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_catalog::catalog::Access;
+use basalt_catalog::ddl::namespaces;
+use basalt_cluster::ring::RingState;
+use basalt_expr::CatalogFunctions;
+use basalt_expr::function::Function;
+use basalt_types::schema::TableDef;
+use basalt_types::sequence::SequenceDef;
+use basalt_types::{Datum, quote_identifier};
+
+use super::acl::default_acl;
+use super::deparse::{constraint_definition, index_definition, view_definition};
+use super::{DATABASE_OWNER, DATABASE_OWNER_NAME, schema_oid, with_names};
+use crate::system_tables::bucket_ranges;
+use crate::virtual_table;
+
+/// The catalog as one session's functions see it.
+#[derive(Clone, Copy)]
+pub struct RingFunctions<'a> {
+    pub ring: &'a RingState,
+    pub user: UserId,
+    /// Schemas of the session, `pg_catalog` before them unless it is named.
+    pub search_path: &'a [String],
+    /// When this instance was started, in microseconds since 2000-01-01 UTC.
+    pub started: i64,
+    /// Bytes the rows and indexes of a table take on this instance.
+    pub table_bytes: &'a dyn Fn(TableId) -> u64,
+}
+
+impl CatalogFunctions for RingFunctions<'_> {
+    fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+        // What an object is called does not matter here.
+        let oid = |arg: &Datum| match arg {
+            Datum::Object { oid, .. } => Datum::Oid(*oid),
+            other => other.clone(),
+        };
+        let args: Vec<Datum> = args.iter().map(oid).collect();
+        match self.answer(function.name, &args) {
+            Some(answer) => answer,
+            None => Err(SqlError::unsupported(format_args!("{}()", function.name))),
+        }
+    }
+}
+
+impl RingFunctions<'_> {
+    /// `None` for a function that is not about the catalog.
+    fn answer(&self, name: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
+        Some(match (name, args) {
+            ("current_schema", []) => {
+                let first = self.schemas_of_path().find(|name| !is_temporary(name));
+                Ok(first.map_or(Datum::Null, Datum::text))
+            }
+            ("pg_my_temp_schema", []) => Ok(Datum::Oid(self.own_temporary_schema())),
+            ("pg_is_other_temp_schema", [Datum::Oid(oid)]) => {
+                let schemas = &self.ring.catalog.namespaces;
+                let is_it = schemas.iter().any(|of| of.id.0 == *oid && is_temporary(&of.name));
+                Ok(Datum::Bool(is_it && *oid != self.own_temporary_schema()))
+            }
+            ("current_schemas", [Datum::Bool(implicit)]) => {
+                let implicit_too = *implicit;
+                let implicit = implicit.then(|| self.implicit_schema()).flatten();
+                let is_shown = |name: &&str| implicit_too || !is_temporary(name);
+                let all = implicit.into_iter().chain(self.schemas_of_path().filter(is_shown));
+                Ok(Datum::Array(all.map(Datum::text).collect()))
+            }
+            ("pg_table_is_visible", [Datum::Oid(oid)]) => Ok(self.relation_is_visible(*oid)),
+            ("pg_type_is_visible", [Datum::Oid(oid)]) => Ok(self.type_is_visible(*oid)),
+            ("pg_function_is_visible", [Datum::Oid(oid)]) => {
+                let def = self.ring.catalog.functions.by_oid(*oid);
+                Ok(Datum::Bool(def.is_none_or(|def| self.function_is_visible(def))))
+            }
+            // The objects of these kinds that there are all live in pg_catalog.
+            (
+                "pg_collation_is_visible"
+                | "pg_conversion_is_visible"
+                | "pg_opclass_is_visible"
+                | "pg_operator_is_visible"
+                | "pg_opfamily_is_visible"
+                | "pg_statistics_obj_is_visible"
+                | "pg_ts_config_is_visible"
+                | "pg_ts_dict_is_visible"
+                | "pg_ts_parser_is_visible"
+                | "pg_ts_template_is_visible",
+                [_],
+            ) => Ok(Datum::Bool(true)),
+            ("pg_get_userbyid", [Datum::Oid(oid)]) => Ok(self.user_name(*oid)),
+            ("pg_get_indexdef", [Datum::Oid(oid)]) => Ok(self.index_definition(*oid, 0, false)),
+            ("pg_get_indexdef", [Datum::Oid(oid), Datum::Int4(column), pretty]) => {
+                Ok(self.index_definition(*oid, *column, *pretty == Datum::Bool(true)))
+            }
+            ("pg_get_constraintdef", [Datum::Oid(oid), pretty @ ..]) => {
+                let pretty = pretty == [Datum::Bool(true)];
+                let name = |table: &TableDef| self.shown_relation(table.id.0).unwrap_or_default();
+                let text = constraint_definition(self.ring, *oid, pretty, name);
+                Ok(text_or_null(text.map(|text| self.with_visible_types(text))))
+            }
+            // Expressions are kept as SQL text already, with oids for names.
+            ("pg_get_expr", [Datum::Text(expr), _, ..]) => {
+                let named = with_names(expr, |oid| self.shown_relation(oid));
+                Ok(Datum::text(self.with_visible_types(named)))
+            }
+            ("pg_get_serial_sequence", [Datum::Text(table), Datum::Text(column)]) => {
+                self.serial_sequence(table, column)
+            }
+            ("pg_get_viewdef", [Datum::Oid(oid), ..]) => {
+                let relation = self.ring.catalog.by_id(TableId(*oid));
+                Ok(text_or_null(relation.and_then(|r| r.query()).map(view_definition)))
+            }
+            ("pg_get_viewdef", [Datum::Text(name), ..]) => self.find_relation(name).map(|oid| {
+                let relation = self.ring.catalog.by_id(TableId(oid));
+                text_or_null(relation.and_then(|r| r.query()).map(view_definition))
+            }),
+            ("pg_get_partkeydef" | "pg_get_triggerdef" | "pg_get_statisticsobjdef_columns", _) => {
+                Ok(Datum::Null)
+            }
+            ("obj_description" | "shobj_description", [Datum::Oid(oid), class @ ..]) => {
+                Ok(self.comment(*oid, class.first()))
+            }
+            ("col_description", [Datum::Oid(table), Datum::Int4(number)]) => {
+                let table = self.ring.catalog.by_id(TableId(*table));
+                let at = usize::try_from(*number).ok().and_then(|number| number.checked_sub(1));
+                let column = table.zip(at).and_then(|(table, at)| table.columns.get(at));
+                Ok(text_or_null(column.and_then(|column| column.comment.clone())))
+            }
+            ("_pico_bucket", [Datum::Text(tier)]) => {
+                bucket_ranges(self.ring, tier).map(Datum::text).ok_or_else(|| {
+                    let message = format!("tier \"{tier}\" does not exist");
+                    SqlError::new(SqlState::UndefinedObject, message)
+                })
+            }
+            ("acldefault", [Datum::Text(kind), Datum::Oid(owner)]) => {
+                Ok(default_acl(&self.ring.catalog.users, kind, UserId(*owner)))
+            }
+            ("pg_relation_is_publishable", [_]) => Ok(Datum::Bool(false)),
+            // A bit for each event: INSERT, UPDATE and DELETE.
+            ("pg_relation_is_updatable", [Datum::Oid(oid), _]) => {
+                Ok(Datum::Int4(if self.has_changeable_rows(*oid) { 8 | 4 | 16 } else { 0 }))
+            }
+            ("pg_column_is_updatable", [Datum::Oid(oid), Datum::Int2(column), _]) => {
+                Ok(Datum::Bool(*column > 0 && self.has_changeable_rows(*oid)))
+            }
+            ("pg_relation_filenode", [Datum::Oid(oid)]) => {
+                let has_rows = self.ring.catalog.by_id(TableId(*oid)).is_some_and(|t| t.has_rows());
+                Ok(if has_rows { Datum::Oid(*oid) } else { Datum::Null })
+            }
+            ("pg_last_xact_replay_timestamp", []) => Ok(Datum::Null),
+            ("pg_conf_load_time", []) => Ok(Datum::Timestamp(self.started)),
+            ("pg_is_in_recovery", []) => Ok(Datum::Bool(false)),
+            ("pg_postmaster_start_time", []) => Ok(Datum::Timestamp(self.started)),
+            ("pg_is_wal_replay_paused", []) => {
+                let state = SqlState::ObjectNotInPrerequisiteState;
+                let hint = "Recovery control functions can only be executed during recovery.";
+                Err(SqlError::new(state, "recovery is not in progress").with_hint(hint))
+            }
+            ("pg_relation_size" | "pg_table_size" | "pg_total_relation_size", [oid]) => {
+                Ok(self.size(oid))
+            }
+            ("pg_indexes_size", [oid]) => Ok(self.size_of_indexes(oid)),
+            // There is one database, in one tablespace.
+            ("pg_database_size" | "pg_tablespace_size", [_]) => Ok(self.size_of_all()),
+            ("pg_tablespace_location", [_]) => Ok(Datum::text("")),
+            _ => {
+                let named = self.named(name, args).or_else(|| self.right(name, args));
+                let functions = &self.ring.catalog.functions;
+                let described =
+                    || procedures::describe(functions, name, args).map(text_or_null).map(Ok);
+                return named.or_else(described);
+            }
+        })
+    }
+
+    /// An expression in which the types that users made have their schemas where their names alone would not find them.
+    fn with_visible_types(&self, mut expr: String) -> String {
+        for def in self.ring.catalog.types.iter() {
+            if !expr.contains("::") {
+                break;
+            }
+            let name = quote_identifier(def.name());
+            let full = format!("::{}.{name}", quote_identifier(&def.schema));
+            let short = format!("::{name}");
+            if self.type_is_visible(def.oid()) == Datum::Bool(true) {
+                expr = expr.replace(&full, &short);
+                continue;
+            }
+            let is_longer =
+                |rest: &str| rest.starts_with(|c: char| c.is_alphanumeric() || c == '_');
+            let mut parts = expr.split(&short).peekable();
+            let mut qualified = parts.next().unwrap_or_default().to_owned();
+            for part in parts {
+                qualified += if is_longer(part) { &short } else { &full };
+                qualified += part;
+            }
+            expr = qualified;
+        }
+        expr
+    }
+
+    /// Whether rows can be changed by its name. Not yet told of views.
+    fn has_changeable_rows(&self, oid: u32) -> bool {
+        let relation = self.ring.catalog.by_id(TableId(oid));
+        relation.is_some_and(|relation| self.ring.catalog.tables.is_updatable(relation))
+    }
+
+    /// What `COMMENT ON` said of an object, of the catalog with this name if there is one.
+    fn comment(&self, oid: u32, class: Option<&Datum>) -> Datum {
+        let class = class.map(|name| match name {
+            Datum::Text(name) => virtual_table::find(None, name).map_or(0, |catalog| catalog.oid),
+            _ => 0,
+        });
+        let is_it = |found: &(u32, u32, &str)| found.1 == oid && class.is_none_or(|c| c == found.0);
+        let found = self.ring.catalog.comments.iter().find(is_it);
+        found.map_or(Datum::Null, |(_, _, text)| Datum::text(text))
+    }
+
+    /// The sequence that belongs to a column, with its schema; NULL if there is none.
+    fn serial_sequence(&self, table: &str, column: &str) -> SqlResult<Datum> {
+        let oid = self.find_relation(table)?;
+        let catalog = &self.ring.catalog;
+        let found = catalog.by_id(TableId(oid)).and_then(|t| Some((t.id, t.column(column)?)));
+        let Some(owner) = found else {
+            let message = format!("column \"{column}\" of relation \"{table}\" does not exist");
+            return Err(SqlError::new(SqlState::UndefinedColumn, message));
+        };
+        let belongs = |s: &SequenceDef| s.owner.is_some_and(|o| (o.table, o.column) == owner);
+        let sequence = catalog.tables.iter().find(|t| t.sequence().is_some_and(belongs));
+        Ok(text_or_null(
+            sequence
+                .map(|s| format!("{}.{}", quote_identifier(&s.schema), quote_identifier(&s.name))),
+        ))
+    }
+
+    fn user_name(&self, oid: u32) -> Datum {
+        if oid == DATABASE_OWNER.0 {
+            return Datum::text(DATABASE_OWNER_NAME);
+        }
+        match self.ring.catalog.users.get(UserId(oid)) {
+            Some(user) => Datum::text(user.name.as_str()),
+            None => Datum::text(format!("unknown (OID={oid})")),
+        }
+    }
+
+    fn index_definition(&self, oid: u32, column: i32, pretty: bool) -> Datum {
+        let Ok(column) = u16::try_from(column) else { return Datum::Null };
+        let text = index_definition(self.ring, oid, column, pretty);
+        text_or_null(text.map(|text| self.with_visible_types(text)))
+    }
+
+    /// The size of a table with its indexes: they are kept together and counted together, so an
+    /// index has no size of its own. NULL if there is no such relation.
+    fn size(&self, oid: &Datum) -> Datum {
+        let Datum::Oid(oid) = *oid else { return Datum::Null };
+        if self.ring.catalog.by_id(TableId(oid)).is_some() {
+            let bytes = (self.table_bytes)(TableId(oid));
+            return Datum::Int8(i64::try_from(bytes).unwrap_or(i64::MAX));
+        }
+        if self.relation_name(oid).is_some() { Datum::Int8(0) } else { Datum::Null }
+    }
+
+    fn size_of_all(&self) -> Datum {
+        let bytes = self.ring.catalog.tables.iter().map(|table| (self.table_bytes)(table.id));
+        Datum::Int8(i64::try_from(bytes.sum::<u64>()).unwrap_or(i64::MAX))
+    }
+
+    fn size_of_indexes(&self, oid: &Datum) -> Datum {
+        match *oid {
+            Datum::Oid(oid) if self.relation_name(oid).is_some() => Datum::Int8(0),
+            _ => Datum::Null,
+        }
+    }
+
+    /// Schema and name of a table, an index or a system table.
+    fn relation_name(&self, oid: u32) -> Option<(&str, &str)> {
+        let tables = &self.ring.catalog.tables;
+        if let Some(table) = tables.get(TableId(oid)).filter(|table| table.operable) {
+            return Some((&table.schema, &table.name));
+        }
+        for table in tables.iter().filter(|t| t.operable) {
+            if table.primary_key_id.0 == oid {
+                return Some((&table.schema, &table.primary_key_name));
+            }
+            if let Some(index) = table.indexes.iter().find(|i| i.id.0 == oid) {
+                return Some((&table.schema, &index.name));
+            }
+        }
+        let composite = self.ring.catalog.types.iter().find(|def| def.relation_oid() == Some(oid));
+        if let Some(def) = composite {
+            return Some((&def.schema, def.name()));
+        }
+        virtual_table::by_oid(oid).map(|t| (t.schema, t.name))
+    }
+
+    /// Whether the name alone finds the relation; NULL if there is no such relation.
+    fn relation_is_visible(&self, oid: u32) -> Datum {
+        let Some((_, name)) = self.relation_name(oid) else { return Datum::Null };
+        Datum::Bool(self.unqualified(name) == Some(oid))
+    }
+
+    /// `pg_catalog`, unless the search path names it.
+    fn own_temporary_schema(&self) -> u32 {
+        let own = self.search_path.iter().find(|name| is_temporary(name));
+        own.map_or(0, |name| schema_oid(&self.ring.catalog, name))
+    }
+
+    fn implicit_schema(&self) -> Option<&str> {
+        let is_named =
+            self.search_path.iter().any(|s| s == basalt_catalog::ddl::namespaces::PG_CATALOG);
+        (!is_named).then_some(basalt_catalog::ddl::namespaces::PG_CATALOG)
+    }
+
+    /// The schemas of the search path that exist and that the user may use.
+    fn schemas_of_path(&self) -> impl Iterator<Item = &str> {
+        let catalog = &self.ring.catalog;
+        let path = self.search_path.iter().map(String::as_str);
+        path.filter(move |name| match catalog.namespaces.get(name) {
+            Some(namespace) => catalog.check(self.user, Access::Use(namespace)).is_ok(),
+            None => namespaces::is_built_in(name),
+        })
+    }
+
+    /// The relation that a name without a schema means.
+    fn unqualified(&self, name: &str) -> Option<u32> {
+        let mut path = self.implicit_schema().into_iter().chain(self.schemas_of_path());
+        path.find_map(|schema| self.in_schema(schema, name))
+    }
+
+    fn in_schema(&self, schema: &str, name: &str) -> Option<u32> {
+        let catalog = &self.ring.catalog;
+        if let Some(table) = catalog.lookup(Some(schema), name) {
+            return Some(table.id.0);
+        }
+        if let Some((_, index)) = catalog.index(Some(schema), name) {
+            return Some(index.0);
+        }
+        let composite = catalog.types.get(schema, name).and_then(|def| def.relation_oid());
+        composite.or_else(|| virtual_table::find(Some(schema), name).map(|t| t.oid))
+    }
+}
+
+fn is_temporary(schema: &str) -> bool {
+    schema.starts_with(namespaces::TEMPORARY_PREFIX)
+}
+
+fn text_or_null(text: Option<String>) -> Datum {
+    text.map_or(Datum::Null, Datum::text)
+}

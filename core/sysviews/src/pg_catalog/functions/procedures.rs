@@ -1,0 +1,92 @@
+//! How functions are described: `pg_get_functiondef` and its relatives. NULL for an oid of no function.
+
+use basalt_catalog::ddl::Functions;
+use basalt_expr::function::{self, ANY, ANY_ARRAY, Function, SAME_ARRAY, Volatility};
+use basalt_types::{Datum, SqlType, quote_identifier};
+
+use crate::pg_catalog::types;
+
+/// `None` for a function that does not describe one, and in it for an oid of none.
+pub(super) fn describe(own: &Functions, name: &str, args: &[Datum]) -> Option<Option<String>> {
+    let [Datum::Oid(oid)] = args else { return None };
+    if let Some(def) = own.by_oid(*oid) {
+        return Some(match name {
+            "pg_get_function_arguments" => Some(def.arguments(true, true)),
+            "pg_get_function_identity_arguments" => Some(def.arguments(true, false)),
+            "pg_get_function_result" => Some(def.result()),
+            "pg_get_functiondef" => Some(def.definition()),
+            "pg_get_function_sqlbody" => def.sql_body(),
+            _ => return None,
+        });
+    }
+    Some(match name {
+        "pg_get_function_arguments" | "pg_get_function_identity_arguments" => arguments(*oid),
+        "pg_get_function_result" => result(*oid),
+        "pg_get_functiondef" => definition(*oid),
+        // Only functions that were written in SQL have one.
+        "pg_get_function_sqlbody" => None,
+        _ => return None,
+    })
+}
+
+/// `text, VARIADIC "any"`.
+fn arguments(oid: u32) -> Option<String> {
+    let Some(function) = function::by_oid(oid) else {
+        let io = types::io_functions_of_types().find(|f| f.oid == oid)?;
+        return Some(io.arguments.replace(',', ", "));
+    };
+    let last = function.args.len().saturating_sub(1);
+    let shown = function.args.iter().enumerate().map(|(at, ty)| {
+        let is_variadic = function.variadic && at == last;
+        format!("{}{}", if is_variadic { "VARIADIC " } else { "" }, argument_name(*ty))
+    });
+    Some(shown.collect::<Vec<_>>().join(", "))
+}
+
+fn result(oid: u32) -> Option<String> {
+    let name = match function::by_oid(oid) {
+        Some(function) if function.result == SAME_ARRAY => argument_name(ANY_ARRAY),
+        Some(function) => function.result.info().sql_name,
+        None => {
+            let returns = types::io_functions_of_types().find(|f| f.oid == oid)?.returns;
+            SqlType::from_oid(returns).map_or("cstring", |ty| ty.info().sql_name)
+        }
+    };
+    Some(name.to_owned())
+}
+
+/// The statement that would make the function, as PostgreSQL shows its own.
+fn definition(oid: u32) -> Option<String> {
+    let (name, arguments, result) = (function_name(oid)?, arguments(oid)?, result(oid)?);
+    let properties = function::by_oid(oid).map_or(" IMMUTABLE STRICT", properties);
+    let quoted = quote_identifier(&name);
+    Some(format!(
+        "CREATE OR REPLACE FUNCTION pg_catalog.{quoted}({arguments})\n RETURNS {result}\n LANGUAGE internal\n\
+         {properties}\nAS $function${name}$function$\n"
+    ))
+}
+
+fn properties(function: &Function) -> &'static str {
+    match (function.volatility, function.strict) {
+        (Volatility::Immutable, true) => " IMMUTABLE STRICT",
+        (Volatility::Immutable, false) => " IMMUTABLE",
+        (Volatility::Stable, true) => " STABLE STRICT",
+        (Volatility::Stable, false) => " STABLE",
+        (Volatility::Volatile, true) => " STRICT",
+        (Volatility::Volatile, false) => "",
+    }
+}
+
+/// The name of a function: of one that expressions call, or of one that reads or writes a type.
+pub(super) fn function_name(oid: u32) -> Option<String> {
+    let called = function::by_oid(oid).map(|f| f.name.to_owned());
+    called.or_else(|| types::io_functions_of_types().find(|f| f.oid == oid).map(|f| f.name))
+}
+
+pub(super) fn argument_name(ty: SqlType) -> &'static str {
+    match ty {
+        ANY => "\"any\"",
+        ANY_ARRAY => "anyarray",
+        ty => ty.info().sql_name,
+    }
+}

@@ -1,0 +1,687 @@
+//! The SQL standard's view of the same catalog, as PostgreSQL 15 has it.
+
+use basalt_base::{TableId, UserId};
+use basalt_catalog::ddl::namespaces::{DATABASE, INFORMATION_SCHEMA};
+use basalt_catalog::index_deparse;
+use basalt_catalog::roles::PUBLIC;
+use basalt_expr::deparse::Style;
+use basalt_types::SqlType::{Int4, Name, Text, TimestampTz};
+use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, ForeignKeyDef, Identity, TableDef};
+use basalt_types::sequence::SequenceDef;
+use basalt_types::{Datum, SqlType};
+
+use super::acl::given_on;
+use super::constraints::check_columns;
+use super::deparse::{condition, view_definition};
+use super::relations::is_view;
+use super::{ShownIndex, ShownSchema, schemas, shown_indexes, with_names};
+use crate::virtual_table::{
+    View, VirtualColumn, VirtualTable, all, int, no_rows, text, text_or_null, user_relations,
+    user_sequences, user_tables, user_views,
+};
+
+const fn table(
+    offset: u32,
+    name: &'static str,
+    columns: &'static [VirtualColumn],
+    rows: fn(&View<'_>) -> Vec<Vec<Datum>>,
+) -> VirtualTable {
+    let oid = super::INFORMATION_SCHEMA_OID + offset;
+    VirtualTable { schema: INFORMATION_SCHEMA, name, oid, columns, rows }
+}
+
+pub(super) static TABLES: [VirtualTable; 13] = [
+    table(
+        1,
+        "schemata",
+        &[
+            ("catalog_name", Name),
+            ("schema_name", Name),
+            ("schema_owner", Name),
+            ("default_character_set_catalog", Name),
+            ("default_character_set_schema", Name),
+            ("default_character_set_name", Name),
+            ("sql_path", Text),
+        ],
+        schemata,
+    ),
+    table(
+        2,
+        "tables",
+        &[
+            ("table_catalog", Name),
+            ("table_schema", Name),
+            ("table_name", Name),
+            ("table_type", Text),
+            ("self_referencing_column_name", Name),
+            ("reference_generation", Text),
+            ("user_defined_type_catalog", Name),
+            ("user_defined_type_schema", Name),
+            ("user_defined_type_name", Name),
+            ("is_insertable_into", Text),
+            ("is_typed", Text),
+            ("commit_action", Text),
+        ],
+        tables,
+    ),
+    table(
+        3,
+        "columns",
+        &[
+            ("table_catalog", Name),
+            ("table_schema", Name),
+            ("table_name", Name),
+            ("column_name", Name),
+            ("ordinal_position", Int4),
+            ("column_default", Text),
+            ("is_nullable", Text),
+            ("data_type", Text),
+            ("character_maximum_length", Int4),
+            ("character_octet_length", Int4),
+            ("numeric_precision", Int4),
+            ("numeric_precision_radix", Int4),
+            ("numeric_scale", Int4),
+            ("datetime_precision", Int4),
+            ("interval_type", Text),
+            ("interval_precision", Int4),
+            ("character_set_catalog", Name),
+            ("character_set_schema", Name),
+            ("character_set_name", Name),
+            ("collation_catalog", Name),
+            ("collation_schema", Name),
+            ("collation_name", Name),
+            ("domain_catalog", Name),
+            ("domain_schema", Name),
+            ("domain_name", Name),
+            ("udt_catalog", Name),
+            ("udt_schema", Name),
+            ("udt_name", Name),
+            ("scope_catalog", Name),
+            ("scope_schema", Name),
+            ("scope_name", Name),
+            ("maximum_cardinality", Int4),
+            ("dtd_identifier", Name),
+            ("is_self_referencing", Text),
+            ("is_identity", Text),
+            ("identity_generation", Text),
+            ("identity_start", Text),
+            ("identity_increment", Text),
+            ("identity_maximum", Text),
+            ("identity_minimum", Text),
+            ("identity_cycle", Text),
+            ("is_generated", Text),
+            ("generation_expression", Text),
+            ("is_updatable", Text),
+        ],
+        columns,
+    ),
+    table(
+        4,
+        "table_constraints",
+        &[
+            ("constraint_catalog", Name),
+            ("constraint_schema", Name),
+            ("constraint_name", Name),
+            ("table_catalog", Name),
+            ("table_schema", Name),
+            ("table_name", Name),
+            ("constraint_type", Text),
+            ("is_deferrable", Text),
+            ("initially_deferred", Text),
+            ("enforced", Text),
+            ("nulls_distinct", Text),
+        ],
+        table_constraints,
+    ),
+    table(
+        5,
+        "key_column_usage",
+        &[
+            ("constraint_catalog", Name),
+            ("constraint_schema", Name),
+            ("constraint_name", Name),
+            ("table_catalog", Name),
+            ("table_schema", Name),
+            ("table_name", Name),
+            ("column_name", Name),
+            ("ordinal_position", Int4),
+            ("position_in_unique_constraint", Int4),
+        ],
+        key_column_usage,
+    ),
+    table(
+        6,
+        "constraint_column_usage",
+        &[
+            ("table_catalog", Name),
+            ("table_schema", Name),
+            ("table_name", Name),
+            ("column_name", Name),
+            ("constraint_catalog", Name),
+            ("constraint_schema", Name),
+            ("constraint_name", Name),
+        ],
+        constraint_column_usage,
+    ),
+    table(
+        7,
+        "referential_constraints",
+        &[
+            ("constraint_catalog", Name),
+            ("constraint_schema", Name),
+            ("constraint_name", Name),
+            ("unique_constraint_catalog", Name),
+            ("unique_constraint_schema", Name),
+            ("unique_constraint_name", Name),
+            ("match_option", Text),
+            ("update_rule", Text),
+            ("delete_rule", Text),
+        ],
+        referential_constraints,
+    ),
+    table(
+        8,
+        "check_constraints",
+        &[
+            ("constraint_catalog", Name),
+            ("constraint_schema", Name),
+            ("constraint_name", Name),
+            ("check_clause", Text),
+        ],
+        check_constraints,
+    ),
+    table(
+        9,
+        "views",
+        &[
+            ("table_catalog", Name),
+            ("table_schema", Name),
+            ("table_name", Name),
+            ("view_definition", Text),
+            ("check_option", Text),
+            ("is_updatable", Text),
+            ("is_insertable_into", Text),
+            ("is_trigger_updatable", Text),
+            ("is_trigger_deletable", Text),
+            ("is_trigger_insertable_into", Text),
+        ],
+        views,
+    ),
+    table(
+        10,
+        "sequences",
+        &[
+            ("sequence_catalog", Name),
+            ("sequence_schema", Name),
+            ("sequence_name", Name),
+            ("data_type", Text),
+            ("numeric_precision", Int4),
+            ("numeric_precision_radix", Int4),
+            ("numeric_scale", Int4),
+            ("start_value", Text),
+            ("minimum_value", Text),
+            ("maximum_value", Text),
+            ("increment", Text),
+            ("cycle_option", Text),
+        ],
+        sequences,
+    ),
+    table(
+        13,
+        "triggers",
+        &[
+            ("trigger_catalog", Name),
+            ("trigger_schema", Name),
+            ("trigger_name", Name),
+            ("event_manipulation", Text),
+            ("event_object_catalog", Name),
+            ("event_object_schema", Name),
+            ("event_object_table", Name),
+            ("action_order", Int4),
+            ("action_condition", Text),
+            ("action_statement", Text),
+            ("action_orientation", Text),
+            ("action_timing", Text),
+            ("action_reference_old_table", Name),
+            ("action_reference_new_table", Name),
+            ("action_reference_old_row", Name),
+            ("action_reference_new_row", Name),
+            ("created", TimestampTz),
+        ],
+        no_rows,
+    ),
+    table(14, "table_privileges", OF_PRIVILEGES, |view| privileges(view, true)),
+    table(15, "role_table_grants", OF_PRIVILEGES, |view| privileges(view, false)),
+];
+
+const OF_PRIVILEGES: &[VirtualColumn] = &[
+    ("grantor", Name),
+    ("grantee", Name),
+    ("table_catalog", Name),
+    ("table_schema", Name),
+    ("table_name", Name),
+    ("privilege_type", Text),
+    ("is_grantable", Text),
+    ("with_hierarchy", Text),
+];
+
+/// The rights on tables and views that the user has, or has given.
+pub(super) fn privileges(view: &View<'_>, shows_public: bool) -> Vec<Vec<Datum>> {
+    const OWN: &[&str] =
+        &["INSERT", "SELECT", "UPDATE", "DELETE", "TRUNCATE", "REFERENCES", "TRIGGER"];
+    const WRITES: &[&str] = &["INSERT", "UPDATE", "DELETE", "TRUNCATE"];
+    let catalog = &view.ring.catalog;
+    let is_own = |role| catalog.is_superuser(view.user) || catalog.users.is_member(view.user, role);
+    let name = |role| match catalog.users.get(role) {
+        _ if role == PUBLIC => text("PUBLIC"),
+        user => text(user.map_or("", |user| user.name.as_str())),
+    };
+    let mut rows = Vec::new();
+    let mut add = |table: &TableDef, (grantee, grantor): (UserId, UserId), rights: &[&str]| {
+        let is_shown = is_own(grantor) || grantee == PUBLIC || is_own(grantee);
+        if !is_shown || grantee == PUBLIC && !shows_public {
+            return;
+        }
+        for right in rights {
+            let mut row = vec![name(grantor), name(grantee)];
+            row.extend(full_name(table, &table.name));
+            let is_owner = yes_or_no(grantee == table.owner);
+            row.extend([text(*right), is_owner, yes_or_no(*right == "SELECT")]);
+            rows.push(row);
+        }
+    };
+    for table in user_relations(view).filter(|table| table.sequence().is_none()) {
+        add(table, (table.owner, table.owner), OWN);
+        for (by, (reads, writes)) in given_on(&catalog.users, table) {
+            add(table, by, if reads { &["SELECT"] } else { &[] });
+            add(table, by, if writes { WRITES } else { &[] });
+        }
+    }
+    rows
+}
+
+/// All sequences but those of identity columns, which are a part of their columns.
+fn sequences(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let own = user_sequences(view).filter(|(_, s)| s.owner.is_none_or(|owner| !owner.identity));
+    own.map(|(relation, s)| {
+        let [precision, radix, scale] = numeric_sizes(s.ty, -1);
+        let mut row = full_name(relation, &relation.name).to_vec();
+        row.extend([text(s.ty.info().sql_name), precision, radix, scale]);
+        row.extend([s.start, s.min, s.max, s.increment].map(|n| text(n.to_string())));
+        row.push(yes_or_no(s.cycle));
+        row
+    })
+    .collect()
+}
+
+fn yes_or_no(yes: bool) -> Datum {
+    text(if yes { "YES" } else { "NO" })
+}
+
+fn schemata(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let catalog = &view.ring.catalog;
+    let row = |schema: ShownSchema<'_>| {
+        let owner = catalog.users.get(schema.owner).map_or("", |u| u.name.as_str());
+        let mut row = vec![text(DATABASE), text(schema.name), text(owner)];
+        row.resize(7, Datum::Null);
+        row
+    };
+    schemas(catalog).map(row).collect()
+}
+
+fn tables(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |schema: &str, name: &str, is_view: bool, writable: bool| {
+        let mut row = vec![
+            text(DATABASE),
+            text(schema),
+            text(name),
+            text(if is_view { "VIEW" } else { "BASE TABLE" }),
+        ];
+        row.resize(9, Datum::Null);
+        row.extend([yes_or_no(writable), text("NO"), Datum::Null]);
+        row
+    };
+    let own = user_tables(view).map(|t| row(&t.schema, &t.name, false, true));
+    let tables = &view.ring.catalog.tables;
+    let views =
+        user_views(view).map(|(t, _)| row(&t.schema, &t.name, true, tables.is_updatable(t)));
+    own.chain(views).chain(all().map(|t| row(t.schema, t.name, is_view(t), false))).collect()
+}
+
+fn columns(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let mut rows = Vec::new();
+    let views = user_views(view).map(|(relation, _)| relation);
+    for table in user_tables(view).chain(views) {
+        let shown = table.columns.iter().enumerate().filter(|(_, c)| !c.hidden);
+        rows.extend(shown.map(|(k, c)| {
+            column(&Column {
+                schema: &table.schema,
+                table: &table.name,
+                name: &c.name,
+                number: k + 1,
+                ty: c.ty,
+                type_schema: type_schema(view, c.ty),
+                typmod: c.typmod,
+                nullable: c.nullable,
+                default: shown_default(view, c),
+                identity: identity(view, table, k).map(|sequence| (c.identity, sequence)),
+                generation: index_deparse::generation(table, k as ColumnIndex, Style::Definition),
+                updatable: view.ring.catalog.tables.is_updatable(table),
+            })
+        }));
+    }
+    for table in all() {
+        rows.extend(table.columns.iter().enumerate().map(|(k, (name, ty))| {
+            column(&Column {
+                schema: table.schema,
+                table: table.name,
+                name,
+                number: k + 1,
+                ty: *ty,
+                type_schema: None,
+                typmod: -1,
+                nullable: true,
+                default: None,
+                identity: None,
+                generation: None,
+                updatable: false,
+            })
+        }));
+    }
+    rows
+}
+
+struct Column<'a> {
+    schema: &'a str,
+    table: &'a str,
+    name: &'a str,
+    number: usize,
+    ty: SqlType,
+    /// The schema of a user's type.
+    type_schema: Option<&'a str>,
+    typmod: i32,
+    nullable: bool,
+    default: Option<String>,
+    /// The sequence of an identity column.
+    identity: Option<(Option<Identity>, &'a SequenceDef)>,
+    /// What generates it.
+    generation: Option<String>,
+    updatable: bool,
+}
+
+/// The schema of a type that a user made.
+pub(super) fn type_schema<'a>(view: &View<'a>, ty: SqlType) -> Option<&'a str> {
+    view.ring.catalog.types.by_oid(ty.info().oid).map(|def| def.schema.as_str())
+}
+
+/// The default of a column, with the names of sequences; none for an identity column.
+fn shown_default(view: &View<'_>, column: &ColumnDef) -> Option<String> {
+    let default = column.default.as_ref().filter(|_| column.identity.is_none())?;
+    Some(with_names(default, |oid| {
+        let relation = view.ring.catalog.by_id(TableId(oid))?;
+        Some(super::name_in_public(relation))
+    }))
+}
+
+/// The sequence of an identity column.
+fn identity<'a>(view: &View<'a>, table: &TableDef, column: usize) -> Option<&'a SequenceDef> {
+    table.columns[column].identity?;
+    let owns = |s: &SequenceDef| {
+        s.owner.is_some_and(|o| o.table == table.id && usize::from(o.column) == column)
+    };
+    user_sequences(view).map(|(_, s)| s).find(|s| owns(s))
+}
+
+fn column(c: &Column<'_>) -> Vec<Datum> {
+    let info = c.ty.info();
+    let (length, octets) = character_lengths(c.ty, c.typmod);
+    let [precision, radix, scale] = numeric_sizes(c.ty, c.typmod);
+    let mut row = vec![
+        text(DATABASE),
+        text(c.schema),
+        text(c.table),
+        text(c.name),
+        int(c.number),
+        text_or_null(c.default.as_deref()),
+        yes_or_no(c.nullable),
+        text(match info.category {
+            'A' => "ARRAY",
+            'C' | 'E' => "USER-DEFINED",
+            _ => info.sql_name,
+        }),
+        length,
+        octets,
+        precision,
+        radix,
+        scale,
+        datetime_precision(c.ty),
+    ];
+    row.resize(25, Datum::Null);
+    let type_schema = c.type_schema.unwrap_or(basalt_catalog::ddl::namespaces::PG_CATALOG);
+    row.extend([text(DATABASE), text(type_schema), text(info.name)]);
+    row.resize(32, Datum::Null);
+    row.extend([text(c.number.to_string()), text("NO"), yes_or_no(c.identity.is_some())]);
+    if let Some((identity, s)) = &c.identity {
+        let generation = if *identity == Some(Identity::Always) { "ALWAYS" } else { "BY DEFAULT" };
+        row.push(text(generation));
+        row.extend([s.start, s.increment, s.max, s.min].map(|n| text(n.to_string())));
+    }
+    row.resize(40, Datum::Null);
+    let cycles = c.identity.as_ref().is_some_and(|(_, s)| s.cycle);
+    let generated = text(if c.generation.is_some() { "ALWAYS" } else { "NEVER" });
+    let generation = text_or_null(c.generation.clone());
+    row.extend([yes_or_no(cycles), generated, generation, yes_or_no(c.updatable)]);
+    row
+}
+
+/// Characters and bytes a value may have; NULL where the type sets no bound.
+pub(super) fn character_lengths(ty: SqlType, typmod: i32) -> (Datum, Datum) {
+    /// Bytes of the longest UTF-8 character.
+    const CHARACTER_BYTES_MAX: i32 = 4;
+    match ty {
+        SqlType::Varchar | SqlType::Bpchar if typmod >= 4 => {
+            let characters = typmod - 4;
+            (Datum::Int4(characters), Datum::Int4(characters.saturating_mul(CHARACTER_BYTES_MAX)))
+        }
+        SqlType::Varchar | SqlType::Text => (Datum::Null, Datum::Int4(1 << 30)),
+        _ => (Datum::Null, Datum::Null),
+    }
+}
+
+/// Precision, its radix, and scale.
+pub(super) fn numeric_sizes(ty: SqlType, typmod: i32) -> [Datum; 3] {
+    let binary = |bits, scale: Option<i32>| {
+        [Datum::Int4(bits), Datum::Int4(2), scale.map_or(Datum::Null, Datum::Int4)]
+    };
+    match ty {
+        SqlType::Int2 => binary(16, Some(0)),
+        SqlType::Int4 => binary(32, Some(0)),
+        SqlType::Int8 => binary(64, Some(0)),
+        SqlType::Float4 => binary(24, None),
+        SqlType::Float8 => binary(53, None),
+        SqlType::Numeric if typmod >= 4 => {
+            let packed = typmod - 4;
+            [Datum::Int4(packed >> 16 & 0xffff), Datum::Int4(10), Datum::Int4(packed & 0xffff)]
+        }
+        SqlType::Numeric => [Datum::Null, Datum::Int4(10), Datum::Null],
+        _ => [Datum::Null, Datum::Null, Datum::Null],
+    }
+}
+
+pub(super) fn datetime_precision(ty: SqlType) -> Datum {
+    match ty {
+        SqlType::Date => Datum::Int4(0),
+        SqlType::Timestamp
+        | SqlType::TimestampTz
+        | SqlType::Time
+        | SqlType::TimeTz
+        | SqlType::Interval => Datum::Int4(6),
+        _ => Datum::Null,
+    }
+}
+
+/// Each primary or unique key of each table.
+pub(super) fn each_key<'a>(view: &View<'a>) -> Vec<(&'a TableDef, ShownIndex<'a>)> {
+    user_tables(view)
+        .flat_map(|t| shown_indexes(t).into_iter().filter(|i| i.is_constraint).map(move |i| (t, i)))
+        .collect()
+}
+
+/// Catalog, schema and name of something in the table's schema.
+fn full_name(table: &TableDef, name: &str) -> [Datum; 3] {
+    [text(DATABASE), text(table.schema.as_str()), text(name)]
+}
+
+fn table_constraints(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |table: &TableDef, name: &str, kind: &str, nulls_distinct: Datum| {
+        let mut row = full_name(table, name).to_vec();
+        row.extend(full_name(table, &table.name));
+        row.extend([text(kind), text("NO"), text("NO"), text("YES"), nulls_distinct]);
+        row
+    };
+    let keys = each_key(view).into_iter().map(|(table, index)| {
+        let mut row = match index.primary {
+            true => row(table, index.name, "PRIMARY KEY", Datum::Null),
+            false => row(table, index.name, "UNIQUE", text("YES")),
+        };
+        row[7] = yes_or_no(index.is_deferrable);
+        row
+    });
+    let conditions = each_condition(view);
+    let conditions = conditions.iter().map(|c| row(c.table, &c.name, "CHECK", Datum::Null));
+    let foreign = each_foreign_key(view).into_iter();
+    let foreign = foreign.map(|(table, key)| {
+        let mut row = row(table, &key.name, "FOREIGN KEY", Datum::Null);
+        row[7] = yes_or_no(key.deferral != Deferral::NotDeferrable);
+        row[8] = yes_or_no(key.deferral == Deferral::InitiallyDeferred);
+        row
+    });
+    keys.chain(conditions).chain(foreign).collect()
+}
+
+/// Each foreign key with the table that has it.
+pub(super) fn each_foreign_key<'a>(view: &View<'a>) -> Vec<(&'a TableDef, &'a ForeignKeyDef)> {
+    let of = |table: &'a TableDef| table.constraints.foreign_keys.iter().map(move |k| (table, k));
+    user_tables(view).flat_map(of).collect()
+}
+
+/// The referenced table of a foreign key, and its unique index.
+fn referenced<'a>(view: &View<'a>, key: &ForeignKeyDef) -> Option<(&'a TableDef, ShownIndex<'a>)> {
+    let table = view.ring.catalog.by_id(key.references)?;
+    let index = shown_indexes(table).into_iter().find(|index| index.oid == key.index.0)?;
+    Some((table, index))
+}
+
+fn referential_constraints(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |(table, key): (&TableDef, &ForeignKeyDef)| {
+        let (parent, index) = referenced(view, key)?;
+        let mut row = full_name(table, &key.name).to_vec();
+        row.extend(full_name(parent, index.name));
+        let matching = if key.match_full { "FULL" } else { "NONE" };
+        row.extend([text(matching), text(key.on_update.words()), text(key.on_delete.words())]);
+        Some(row)
+    };
+    each_foreign_key(view).into_iter().filter_map(row).collect()
+}
+
+/// A `CHECK` constraint, or a column that must not be NULL: the standard knows them as one.
+struct Condition<'a> {
+    table: &'a TableDef,
+    name: String,
+    clause: String,
+    columns: Vec<usize>,
+}
+
+fn each_condition<'a>(view: &View<'a>) -> Vec<Condition<'a>> {
+    let mut all = Vec::new();
+    for table in user_tables(view) {
+        let schema = super::schema_oid(&view.ring.catalog, &table.schema);
+        all.extend(table.constraints.checks.iter().map(|check| Condition {
+            table,
+            name: check.name.clone(),
+            clause: format!("({})", condition(table, check, Style::Definition)),
+            columns: check_columns(check),
+        }));
+        let shown = table.columns.iter().enumerate().filter(|(_, c)| !c.hidden && !c.nullable);
+        all.extend(shown.map(|(at, column)| Condition {
+            table,
+            name: format!("{schema}_{}_{}_not_null", table.id, at + 1),
+            clause: format!("{} IS NOT NULL", column.name),
+            columns: Vec::new(),
+        }));
+    }
+    all
+}
+
+fn check_constraints(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |c: &Condition<'_>| {
+        let mut row = full_name(c.table, &c.name).to_vec();
+        row.push(text(c.clause.as_str()));
+        row
+    };
+    each_condition(view).iter().map(row).collect()
+}
+
+fn key_column_usage(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let mut rows = Vec::new();
+    for (table, index) in each_key(view) {
+        for (k, key) in index.columns.iter().enumerate() {
+            let mut row = full_name(table, index.name).to_vec();
+            row.extend(full_name(table, &table.name));
+            let column = &table.columns[usize::from(key.column)];
+            row.extend([text(column.name.as_str()), int(k + 1), Datum::Null]);
+            rows.push(row);
+        }
+    }
+    for (table, key) in each_foreign_key(view) {
+        let index = referenced(view, key).map(|(_, index)| index.columns).unwrap_or_default();
+        for (k, (column, parent)) in key.columns.iter().zip(&key.referenced).enumerate() {
+            let mut row = full_name(table, &key.name).to_vec();
+            row.extend(full_name(table, &table.name));
+            let column = &table.columns[usize::from(*column)];
+            let position = index.iter().position(|indexed| indexed.column == *parent);
+            let position = position.map_or(Datum::Null, |at| int(at + 1));
+            row.extend([text(column.name.as_str()), int(k + 1), position]);
+            rows.push(row);
+        }
+    }
+    rows
+}
+
+fn constraint_column_usage(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |table: &TableDef, column: usize, name: &str| {
+        let mut row = full_name(table, &table.name).to_vec();
+        row.push(text(table.columns[column].name.as_str()));
+        row.extend(full_name(table, name));
+        row
+    };
+    let mut rows = Vec::new();
+    for (table, index) in each_key(view) {
+        let columns = index.columns.iter().map(|key| usize::from(key.column));
+        rows.extend(columns.map(|column| row(table, column, index.name)));
+    }
+    for c in each_condition(view) {
+        rows.extend(c.columns.iter().map(|column| row(c.table, *column, &c.name)));
+    }
+    for (_, key) in each_foreign_key(view) {
+        let Some((parent, _)) = referenced(view, key) else { continue };
+        let columns = key.referenced.iter().map(|column| usize::from(*column));
+        rows.extend(columns.map(|column| row(parent, column, &key.name)));
+    }
+    rows
+}
+
+fn views(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |schema: &str, name: &str, definition: Datum, is_updatable: bool| {
+        let mut row = vec![text(DATABASE), text(schema), text(name), definition, text("NONE")];
+        row.resize(7, yes_or_no(is_updatable));
+        row.resize(10, yes_or_no(false));
+        row
+    };
+    let own = user_views(view).map(|(t, v)| {
+        let is_updatable = view.ring.catalog.tables.is_updatable(t);
+        row(&t.schema, &t.name, text(view_definition(v)), is_updatable)
+    });
+    own.chain(all().filter(|t| is_view(t)).map(|t| row(t.schema, t.name, Datum::Null, false)))
+        .collect()
+}

@@ -1,0 +1,736 @@
+//! Tables, columns, indexes and constraints.
+
+use basalt_base::TableId;
+use basalt_catalog::ddl::namespaces::{PG_CATALOG, PUBLIC_NAMESPACE, TEMPORARY_PREFIX};
+use basalt_catalog::ddl::{PG_AUTHID, PG_CLASS, PG_DATABASE, PG_NAMESPACE};
+use basalt_catalog::index_deparse;
+use basalt_catalog::roles::ADMIN;
+use basalt_expr::deparse::Style;
+use basalt_types::SqlType::{
+    Bool, Char, Float4, Int2, Int2Array, Int2Vector, Int4, Name, Oid, OidArray, OidVector, Text,
+    TextArray,
+};
+use basalt_types::composite::CompositeDef;
+use basalt_types::schema::{ColumnIndex, Identity, RelationKind, TableDef};
+use basalt_types::user_type::{TypeDef, TypeKind};
+use basalt_types::{Datum, SqlType, quote_identifier};
+
+use super::acl::table_acl;
+use super::deparse::{create_index, view_definition};
+use super::operator_classes::operator_class;
+use super::{
+    HEAP, ShownIndex, access_method, alignment, collation, constraints, is_by_value, schema_oid,
+    shown_indexes, storage, table,
+};
+use crate::virtual_table::{
+    View, VirtualTable, all, array, int, letter, small, text, text_or_null, user_relations,
+    user_tables, user_views,
+};
+
+pub(super) static TABLES: [VirtualTable; 10] = [
+    table(
+        1259,
+        "pg_class",
+        &[
+            ("oid", Oid),
+            ("relname", Name),
+            ("relnamespace", Oid),
+            ("reltype", Oid),
+            ("reloftype", Oid),
+            ("relowner", Oid),
+            ("relam", Oid),
+            ("relfilenode", Oid),
+            ("reltablespace", Oid),
+            ("relpages", Int4),
+            ("reltuples", Float4),
+            ("relallvisible", Int4),
+            ("reltoastrelid", Oid),
+            ("relhasindex", Bool),
+            ("relisshared", Bool),
+            ("relpersistence", Char),
+            ("relkind", Char),
+            ("relnatts", Int2),
+            ("relchecks", Int2),
+            ("relhasrules", Bool),
+            ("relhastriggers", Bool),
+            ("relhassubclass", Bool),
+            ("relrowsecurity", Bool),
+            ("relforcerowsecurity", Bool),
+            ("relispopulated", Bool),
+            ("relreplident", Char),
+            ("relispartition", Bool),
+            ("relrewrite", Oid),
+            ("relfrozenxid", Int4),
+            ("relminmxid", Int4),
+            ("relacl", TextArray),
+            ("reloptions", TextArray),
+            ("relpartbound", Text),
+        ],
+        classes,
+    ),
+    table(
+        1249,
+        "pg_attribute",
+        &[
+            ("attrelid", Oid),
+            ("attname", Name),
+            ("atttypid", Oid),
+            ("attstattarget", Int4),
+            ("attlen", Int2),
+            ("attnum", Int2),
+            ("attndims", Int4),
+            ("attcacheoff", Int4),
+            ("atttypmod", Int4),
+            ("attbyval", Bool),
+            ("attalign", Char),
+            ("attstorage", Char),
+            ("attcompression", Char),
+            ("attnotnull", Bool),
+            ("atthasdef", Bool),
+            ("atthasmissing", Bool),
+            ("attidentity", Char),
+            ("attgenerated", Char),
+            ("attisdropped", Bool),
+            ("attislocal", Bool),
+            ("attinhcount", Int4),
+            ("attcollation", Oid),
+            ("attacl", TextArray),
+            ("attoptions", TextArray),
+            ("attfdwoptions", TextArray),
+            ("attmissingval", TextArray),
+        ],
+        attributes,
+    ),
+    table(
+        2604,
+        "pg_attrdef",
+        &[("oid", Oid), ("adrelid", Oid), ("adnum", Int2), ("adbin", Text)],
+        defaults,
+    ),
+    table(
+        2610,
+        "pg_index",
+        &[
+            ("indexrelid", Oid),
+            ("indrelid", Oid),
+            ("indnatts", Int2),
+            ("indnkeyatts", Int2),
+            ("indisunique", Bool),
+            ("indnullsnotdistinct", Bool),
+            ("indisprimary", Bool),
+            ("indisexclusion", Bool),
+            ("indimmediate", Bool),
+            ("indisclustered", Bool),
+            ("indisvalid", Bool),
+            ("indcheckxmin", Bool),
+            ("indisready", Bool),
+            ("indislive", Bool),
+            ("indisreplident", Bool),
+            ("indkey", Int2Vector),
+            ("indcollation", OidVector),
+            ("indclass", OidVector),
+            ("indoption", Int2Vector),
+            ("indexprs", Text),
+            ("indpred", Text),
+        ],
+        indexes,
+    ),
+    table(
+        2606,
+        "pg_constraint",
+        &[
+            ("oid", Oid),
+            ("conname", Name),
+            ("connamespace", Oid),
+            ("contype", Char),
+            ("condeferrable", Bool),
+            ("condeferred", Bool),
+            ("convalidated", Bool),
+            ("conrelid", Oid),
+            ("contypid", Oid),
+            ("conindid", Oid),
+            ("conparentid", Oid),
+            ("confrelid", Oid),
+            ("confupdtype", Char),
+            ("confdeltype", Char),
+            ("confmatchtype", Char),
+            ("conislocal", Bool),
+            ("coninhcount", Int4),
+            ("connoinherit", Bool),
+            ("conkey", Int2Array),
+            ("confkey", Int2Array),
+            ("conpfeqop", OidArray),
+            ("conppeqop", OidArray),
+            ("conffeqop", OidArray),
+            ("confdelsetcols", Int2Array),
+            ("conexclop", OidArray),
+            ("conbin", Text),
+        ],
+        constraints::rows,
+    ),
+    table(
+        12_010,
+        "pg_tables",
+        &[
+            ("schemaname", Name),
+            ("tablename", Name),
+            ("tableowner", Name),
+            ("tablespace", Name),
+            ("hasindexes", Bool),
+            ("hasrules", Bool),
+            ("hastriggers", Bool),
+            ("rowsecurity", Bool),
+        ],
+        pg_tables,
+    ),
+    table(
+        12_011,
+        "pg_indexes",
+        &[
+            ("schemaname", Name),
+            ("tablename", Name),
+            ("indexname", Name),
+            ("tablespace", Name),
+            ("indexdef", Text),
+        ],
+        pg_indexes,
+    ),
+    table(
+        12_012,
+        "pg_views",
+        &[("schemaname", Name), ("viewname", Name), ("viewowner", Name), ("definition", Text)],
+        pg_views,
+    ),
+    table(
+        12_031,
+        "pg_matviews",
+        &[
+            ("schemaname", Name),
+            ("matviewname", Name),
+            ("matviewowner", Name),
+            ("tablespace", Name),
+            ("hasindexes", Bool),
+            ("ispopulated", Bool),
+            ("definition", Text),
+        ],
+        pg_matviews,
+    ),
+    table(
+        2609,
+        "pg_description",
+        &[("objoid", Oid), ("classoid", Oid), ("objsubid", Int4), ("description", Text)],
+        descriptions,
+    ),
+];
+
+/// What `pg_class` says about a relation, as far as it differs between relations.
+struct Class<'a> {
+    oid: u32,
+    name: &'a str,
+    schema: u32,
+    owner: u32,
+    access_method: u32,
+    kind: char,
+    columns: usize,
+    checks: usize,
+    /// PostgreSQL observes foreign keys by triggers on both tables, and psql looks for the keys where there are some.
+    has_foreign_keys: bool,
+    has_index: bool,
+    is_populated: bool,
+    persistence: char,
+    acl: Datum,
+}
+
+fn classes(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let mut rows = Vec::new();
+    for table in user_relations(view) {
+        let indexes = shown_indexes(table);
+        let schema = schema_oid(&view.ring.catalog, &table.schema);
+        let owner = table.owner.0;
+        let persistence = match table.schema.starts_with(TEMPORARY_PREFIX) {
+            true => 't',
+            false if table.unlogged => 'u',
+            false => 'p',
+        };
+        rows.push(class(&Class {
+            oid: table.id.0,
+            name: &table.name,
+            schema,
+            owner,
+            access_method: if table.has_rows() { HEAP } else { 0 },
+            kind: match table.kind {
+                RelationKind::Table => 'r',
+                RelationKind::Sequence(_) => 'S',
+                RelationKind::View(_) => 'v',
+                RelationKind::MaterializedView { .. } => 'm',
+            },
+            columns: attribute_count(table),
+            checks: table.constraints.checks.len(),
+            has_foreign_keys: !table.constraints.foreign_keys.is_empty()
+                || !table.constraints.referenced_by.is_empty(),
+            has_index: !indexes.is_empty(),
+            is_populated: table.is_populated(),
+            persistence,
+            acl: table_acl(&view.ring.catalog.users, table),
+        }));
+        rows.extend(indexes.iter().map(|index| {
+            class(&Class {
+                oid: index.oid,
+                name: index.name,
+                schema,
+                owner,
+                access_method: access_method(index.method),
+                kind: 'i',
+                columns: index.columns.len() + index.include.len(),
+                checks: 0,
+                has_foreign_keys: false,
+                has_index: false,
+                is_populated: true,
+                persistence,
+                acl: Datum::Null,
+            })
+        }));
+    }
+    rows.extend(composites(view).map(|(def, owned)| {
+        class(&Class {
+            oid: def.relation_oid,
+            name: &def.name,
+            schema: schema_oid(&view.ring.catalog, &owned.schema),
+            owner: owned.owner.0,
+            access_method: 0,
+            kind: 'c',
+            columns: def.fields.len(),
+            checks: 0,
+            has_foreign_keys: false,
+            has_index: false,
+            is_populated: true,
+            persistence: 'p',
+            acl: Datum::Null,
+        })
+    }));
+    rows.extend(all().map(|t| {
+        class(&Class {
+            oid: t.oid,
+            name: t.name,
+            schema: schema_oid(&view.ring.catalog, t.schema),
+            owner: ADMIN.0,
+            access_method: if is_view(t) { 0 } else { HEAP },
+            kind: if is_view(t) { 'v' } else { 'r' },
+            columns: t.columns.len(),
+            checks: 0,
+            has_foreign_keys: false,
+            has_index: false,
+            is_populated: true,
+            persistence: 'p',
+            acl: Datum::Null,
+        })
+    }));
+    rows
+}
+
+/// The composite types of users.
+fn composites<'a>(
+    view: &View<'a>,
+) -> impl Iterator<Item = (&'a CompositeDef, &'a TypeDef)> + use<'a> {
+    view.ring.catalog.types.iter().filter_map(|owned| match &owned.kind {
+        TypeKind::Composite(def) => Some((def, &**owned)),
+        _ => None,
+    })
+}
+
+/// Computed tables that PostgreSQL has as tables are shown as such.
+pub(super) fn is_view(table: &VirtualTable) -> bool {
+    table.schema != PG_CATALOG || table.oid >= 12_000
+}
+
+fn class(c: &Class<'_>) -> Vec<Datum> {
+    let no = Datum::Bool(false);
+    vec![
+        Datum::Oid(c.oid),
+        text(c.name),
+        Datum::Oid(c.schema),
+        // Rows have a type: some tools take a relation without one for no table.
+        Datum::Oid(if matches!(c.kind, 'r' | 'v' | 'm' | 'c') { c.oid } else { 0 }),
+        Datum::Oid(0),
+        Datum::Oid(c.owner),
+        Datum::Oid(c.access_method),
+        Datum::Oid(c.oid),
+        Datum::Oid(0),
+        Datum::Int4(0),
+        Datum::Float4(-1.0),
+        Datum::Int4(0),
+        Datum::Oid(0),
+        Datum::Bool(c.has_index),
+        no.clone(),
+        letter(c.persistence),
+        letter(c.kind),
+        small(c.columns),
+        small(c.checks),
+        no.clone(),
+        Datum::Bool(c.has_foreign_keys),
+        no.clone(),
+        no.clone(),
+        no.clone(),
+        Datum::Bool(c.is_populated),
+        letter(if matches!(c.kind, 'r' | 'm') && c.oid >= TableId::FIRST_USER.0 {
+            'd'
+        } else {
+            'n'
+        }),
+        no,
+        Datum::Oid(0),
+        Datum::Int4(0),
+        Datum::Int4(0),
+        c.acl.clone(),
+        Datum::Null,
+        Datum::Null,
+    ]
+}
+
+/// What `pg_attribute` says about a column, as far as it differs between columns.
+struct Attribute<'a> {
+    relation: u32,
+    name: &'a str,
+    ty: SqlType,
+    /// Its oid, if the column is of a domain.
+    domain: Option<u32>,
+    typmod: i32,
+    /// From 1.
+    number: usize,
+    not_null: bool,
+    has_default: bool,
+    identity: Option<Identity>,
+    is_generated: bool,
+}
+
+fn attributes(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let mut rows = Vec::new();
+    for table in user_relations(view) {
+        let columns = table.columns.iter().take(attribute_count(table));
+        rows.extend(columns.enumerate().map(|(k, c)| {
+            if c.hidden {
+                return dropped_attribute(table.id.0, k + 1);
+            }
+            attribute(&Attribute {
+                relation: table.id.0,
+                name: &c.name,
+                ty: c.ty,
+                domain: c.domain.as_ref().map(|domain| domain.oid),
+                typmod: if c.domain.is_some() { -1 } else { c.typmod },
+                number: k + 1,
+                not_null: !c.nullable,
+                has_default: c.generated.is_some() || c.default.is_some() && c.identity.is_none(),
+                identity: c.identity,
+                is_generated: c.generated.is_some(),
+            })
+        }));
+        for index in shown_indexes(table) {
+            let keys = index.columns.iter().map(|key| key.column);
+            let columns: Vec<_> = keys.chain(index.include.iter().copied()).collect();
+            let names = index_deparse::names(table, columns.iter().copied());
+            rows.extend(columns.iter().zip(&names).enumerate().map(|(k, (column, name))| {
+                let c = &table.columns[usize::from(*column)];
+                attribute(&Attribute {
+                    relation: index.oid,
+                    name,
+                    ty: c.ty,
+                    domain: None,
+                    typmod: c.typmod,
+                    number: k + 1,
+                    not_null: false,
+                    has_default: false,
+                    identity: None,
+                    is_generated: false,
+                })
+            }));
+        }
+    }
+    for (def, _) in composites(view) {
+        rows.extend(def.fields.iter().enumerate().map(|(k, field)| {
+            attribute(&Attribute {
+                relation: def.relation_oid,
+                name: &field.name,
+                ty: field.ty,
+                domain: None,
+                typmod: field.typmod,
+                number: k + 1,
+                not_null: false,
+                has_default: false,
+                identity: None,
+                is_generated: false,
+            })
+        }));
+    }
+    for table in all() {
+        rows.extend(table.columns.iter().enumerate().map(|(k, (name, ty))| {
+            attribute(&Attribute {
+                relation: table.oid,
+                name,
+                ty: *ty,
+                domain: None,
+                typmod: -1,
+                number: k + 1,
+                not_null: false,
+                has_default: false,
+                identity: None,
+                is_generated: false,
+            })
+        }));
+    }
+    rows
+}
+
+fn attribute(a: &Attribute<'_>) -> Vec<Datum> {
+    let no = Datum::Bool(false);
+    let dimensions = i32::from(a.ty.info().category == 'A');
+    vec![
+        Datum::Oid(a.relation),
+        text(a.name),
+        Datum::Oid(a.domain.unwrap_or(a.ty.info().oid)),
+        Datum::Int4(-1),
+        Datum::Int2(a.ty.info().len),
+        small(a.number),
+        Datum::Int4(dimensions),
+        Datum::Int4(-1),
+        Datum::Int4(a.typmod),
+        Datum::Bool(is_by_value(a.ty)),
+        letter(alignment(a.ty)),
+        letter(storage(a.ty)),
+        text(""),
+        Datum::Bool(a.not_null),
+        Datum::Bool(a.has_default),
+        no.clone(),
+        text(match a.identity {
+            None => "",
+            Some(Identity::Always) => "a",
+            Some(Identity::ByDefault) => "d",
+        }),
+        text(if a.is_generated { "s" } else { "" }),
+        no,
+        Datum::Bool(true),
+        Datum::Int4(0),
+        Datum::Oid(collation(a.ty)),
+        Datum::Null,
+        Datum::Null,
+        Datum::Null,
+        Datum::Null,
+    ]
+}
+
+/// Hidden columns before others look like dropped ones: pg_dump wants numbers without a gap.
+fn attribute_count(table: &TableDef) -> usize {
+    table.columns.iter().rposition(|c| !c.hidden).map_or(0, |last| last + 1)
+}
+
+fn dropped_attribute(relation: u32, number: usize) -> Vec<Datum> {
+    let mut row = attribute(&Attribute {
+        relation,
+        name: &format!("........pg.dropped.{number}........"),
+        ty: SqlType::Int4,
+        domain: Some(0),
+        typmod: -1,
+        number,
+        not_null: false,
+        has_default: false,
+        identity: None,
+        is_generated: false,
+    });
+    row[DROPPED] = Datum::Bool(true);
+    row
+}
+
+/// The place of `attisdropped` in a row of `pg_attribute`.
+const DROPPED: usize = 18;
+
+/// The expression is SQL text already, so `pg_get_expr` has nothing to do. A default has no oid of
+/// its own: one is made from its table's and its column's number.
+fn defaults(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let mut rows = Vec::new();
+    for table in user_tables(view) {
+        for (k, column) in table.columns.iter().enumerate() {
+            let generated = index_deparse::generation(table, k as ColumnIndex, Style::Definition);
+            let default = column.default.as_ref().filter(|_| column.identity.is_none());
+            let default = default.map(|default| with_schema(view, column.ty, default));
+            let Some(value) = generated.or(default).filter(|_| !column.hidden) else { continue };
+            rows.push(vec![
+                Datum::Oid(default_oid(table, k)),
+                Datum::Oid(table.id.0),
+                small(k + 1),
+                text(value),
+            ]);
+        }
+    }
+    rows
+}
+
+/// The oid that the default of the column at `k` has, see [`defaults`].
+pub(super) fn default_oid(table: &TableDef, k: usize) -> u32 {
+    let number = u32::try_from(k + 1).unwrap_or(u32::MAX);
+    table.id.0.wrapping_add(number << 21)
+}
+
+/// A default with the schema of its type, if that is a user's: `'sad'::public.mood`.
+fn with_schema(view: &View<'_>, ty: SqlType, default: &str) -> String {
+    let name = ty.info().sql_name;
+    let def = view.ring.catalog.types.by_oid(ty.info().oid);
+    match (def, default.strip_suffix(name).filter(|rest| rest.ends_with("::"))) {
+        (Some(def), Some(rest)) => format!("{rest}{}.{name}", quote_identifier(&def.schema)),
+        _ => default.to_owned(),
+    }
+}
+
+/// Each shown index of each table.
+pub(super) fn each_index<'a>(
+    view: &View<'a>,
+) -> impl Iterator<Item = (&'a TableDef, ShownIndex<'a>)> + use<'a> {
+    let tables: Vec<&'a TableDef> = user_relations(view).filter(|t| t.has_rows()).collect();
+    tables.into_iter().flat_map(|t| shown_indexes(t).into_iter().map(move |i| (t, i)))
+}
+
+pub(super) fn numbers(index: &ShownIndex<'_>) -> Datum {
+    array(index.columns.iter().map(|key| small(usize::from(key.column) + 1)))
+}
+
+fn indexes(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let (yes, no) = (Datum::Bool(true), Datum::Bool(false));
+    each_index(view)
+        .map(|(table, index)| {
+            let key_type = |k: u16| table.columns[usize::from(k)].ty;
+            let collations =
+                index.columns.iter().map(|k| Datum::Oid(collation(key_type(k.column))));
+            let options = index
+                .columns
+                .iter()
+                .map(|k| Datum::Int2(i16::from(k.descending) | i16::from(k.nulls_first) << 1));
+            let expressions = index.columns.iter().filter(|k| table.is_expression(k.column));
+            let expressions = expressions
+                .filter_map(|k| index_deparse::generation(table, k.column, Style::Definition));
+            let expressions: Vec<String> = expressions.collect();
+            let expressions = (!expressions.is_empty()).then(|| expressions.join(", "));
+            let predicate = index
+                .predicate
+                .and_then(|at| index_deparse::generation(table, at, Style::Definition));
+            let number = |column: ColumnIndex| match table.is_expression(column) {
+                true => small(0),
+                false => small(usize::from(column) + 1),
+            };
+            let keys = index.columns.iter().map(|key| key.column);
+            let columns = keys.chain(index.include.iter().copied());
+            vec![
+                Datum::Oid(index.oid),
+                Datum::Oid(table.id.0),
+                small(index.columns.len() + index.include.len()),
+                small(index.columns.len()),
+                Datum::Bool(index.unique),
+                no.clone(),
+                Datum::Bool(index.primary),
+                no.clone(),
+                Datum::Bool(!index.is_deferrable),
+                no.clone(),
+                yes.clone(),
+                no.clone(),
+                yes.clone(),
+                yes.clone(),
+                no.clone(),
+                array(columns.map(number)),
+                array(collations),
+                array(
+                    index
+                        .columns
+                        .iter()
+                        .map(|key| Datum::Oid(operator_class(key_type(key.column), index.method))),
+                ),
+                array(options),
+                text_or_null(expressions),
+                text_or_null(predicate),
+            ]
+        })
+        .collect()
+}
+
+fn pg_tables(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let users = &view.ring.catalog.users;
+    let row = |schema: &str, name: &str, owner, has_index: bool| {
+        let owner = users.get(owner).map_or("", |u| u.name.as_str());
+        let no = Datum::Bool(false);
+        vec![
+            text(schema),
+            text(name),
+            text(owner),
+            Datum::Null,
+            Datum::Bool(has_index),
+            no.clone(),
+            no.clone(),
+            no,
+        ]
+    };
+    let own =
+        user_tables(view).map(|t| row(&t.schema, &t.name, t.owner, !shown_indexes(t).is_empty()));
+    let system = all().filter(|t| !is_view(t)).map(|t| row(t.schema, t.name, ADMIN, false));
+    own.chain(system).collect()
+}
+
+fn pg_indexes(view: &View<'_>) -> Vec<Vec<Datum>> {
+    each_index(view)
+        .map(|(table, index)| {
+            vec![
+                text(table.schema.as_str()),
+                text(table.name.as_str()),
+                text(index.name),
+                Datum::Null,
+                text(create_index(table, &index, Style::Definition)),
+            ]
+        })
+        .collect()
+}
+
+fn pg_matviews(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let users = &view.ring.catalog.users;
+    let is_materialized = |t: &&TableDef| matches!(t.kind, RelationKind::MaterializedView { .. });
+    let row = |table: &TableDef| {
+        vec![
+            text(table.schema.as_str()),
+            text(table.name.as_str()),
+            text(users.get(table.owner).map_or("", |u| u.name.as_str())),
+            Datum::Null,
+            Datum::Bool(!table.indexes.is_empty()),
+            Datum::Bool(table.is_populated()),
+            text_or_null(table.query().map(view_definition)),
+        ]
+    };
+    user_relations(view).filter(is_materialized).map(row).collect()
+}
+
+/// Whether a catalog is one of all databases.
+pub(super) fn is_shared(class: u32) -> bool {
+    matches!(class, PG_AUTHID | PG_DATABASE)
+}
+
+fn descriptions(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |class: u32, oid: u32, part: usize, comment: &str| {
+        vec![Datum::Oid(oid), Datum::Oid(class), int(part), text(comment)]
+    };
+    let objects = view.ring.catalog.comments.iter().filter(|(class, ..)| !is_shared(*class));
+    let mut rows: Vec<_> = objects.map(|(class, oid, text)| row(class, oid, 0, text)).collect();
+    if view.ring.catalog.comments.get(PG_NAMESPACE, PUBLIC_NAMESPACE.0).is_none() {
+        rows.push(row(PG_NAMESPACE, PUBLIC_NAMESPACE.0, 0, "standard public schema"));
+    }
+    for table in user_relations(view) {
+        let columns = table.columns.iter().enumerate();
+        let commented = columns.filter_map(|(at, c)| Some((at + 1, c.comment.as_ref()?)));
+        rows.extend(commented.map(|(number, text)| row(PG_CLASS, table.id.0, number, text)));
+    }
+    rows
+}
+
+fn pg_views(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let users = &view.ring.catalog.users;
+    let name = |owner| text(users.get(owner).map_or("", |u| u.name.as_str()));
+    let own = user_views(view).map(|(relation, v)| {
+        let (schema, owner) = (text(relation.schema.as_str()), name(relation.owner));
+        vec![schema, text(relation.name.as_str()), owner, text(view_definition(v))]
+    });
+    let system = all().filter(|t| is_view(t));
+    own.chain(system.map(|t| vec![text(t.schema), text(t.name), name(ADMIN), Datum::Null]))
+        .collect()
+}

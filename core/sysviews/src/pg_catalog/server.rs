@@ -1,0 +1,453 @@
+//! The server around the tables: databases, schemas, roles, settings, access methods.
+
+use std::collections::BTreeMap;
+
+use basalt_catalog::ddl::namespaces::DATABASE;
+use basalt_catalog::roles::{ADMIN, Object, Privilege, User, UserKind};
+use basalt_types::SqlType::{
+    Bool, Char, Int4, Int4Array, Interval, Name, Oid, Text, TextArray, TimestampTz,
+};
+use basalt_types::datetime::zone::{self, TimeZone};
+use basalt_types::{Datum, datetime};
+
+use super::acl::schema_acl;
+use super::{
+    BTREE, DATABASE_OID, DATABASE_OWNER, DATABASE_OWNER_NAME, GIN, HEAP, PG_CATALOG_OID,
+    ShownSchema, schemas, table,
+};
+use crate::virtual_table::{EXTENSIONS, View, VirtualTable, array, extension_oid, letter, text};
+
+/// UTF8 in PostgreSQL's numbering of encodings.
+const UTF8: i32 = 6;
+
+pub(super) static TABLES: [VirtualTable; 15] = [
+    table(
+        3079,
+        "pg_extension",
+        &[
+            ("oid", Oid),
+            ("extname", Name),
+            ("extowner", Oid),
+            ("extnamespace", Oid),
+            ("extrelocatable", Bool),
+            ("extversion", Text),
+            ("extconfig", Int4Array),
+            ("extcondition", TextArray),
+        ],
+        extensions,
+    ),
+    table(
+        2615,
+        "pg_namespace",
+        &[("oid", Oid), ("nspname", Name), ("nspowner", Oid), ("nspacl", TextArray)],
+        namespaces,
+    ),
+    table(
+        1262,
+        "pg_database",
+        &[
+            ("oid", Oid),
+            ("datname", Name),
+            ("datdba", Oid),
+            ("encoding", Int4),
+            ("datlocprovider", Char),
+            ("datistemplate", Bool),
+            ("datallowconn", Bool),
+            ("datconnlimit", Int4),
+            ("datfrozenxid", Int4),
+            ("datminmxid", Int4),
+            ("dattablespace", Oid),
+            ("datcollate", Text),
+            ("datctype", Text),
+            ("daticulocale", Text),
+            ("datcollversion", Text),
+            ("datacl", TextArray),
+        ],
+        databases,
+    ),
+    table(
+        1213,
+        "pg_tablespace",
+        &[
+            ("oid", Oid),
+            ("spcname", Name),
+            ("spcowner", Oid),
+            ("spcacl", TextArray),
+            ("spcoptions", TextArray),
+        ],
+        tablespaces,
+    ),
+    table(
+        2601,
+        "pg_am",
+        &[("oid", Oid), ("amname", Name), ("amhandler", Oid), ("amtype", Char)],
+        access_methods,
+    ),
+    table(
+        2612,
+        "pg_language",
+        &[
+            ("oid", Oid),
+            ("lanname", Name),
+            ("lanowner", Oid),
+            ("lanispl", Bool),
+            ("lanpltrusted", Bool),
+            ("lanplcallfoid", Oid),
+            ("laninline", Oid),
+            ("lanvalidator", Oid),
+            ("lanacl", TextArray),
+        ],
+        languages,
+    ),
+    table(
+        12_020,
+        "pg_roles",
+        &[
+            ("rolname", Name),
+            ("rolsuper", Bool),
+            ("rolinherit", Bool),
+            ("rolcreaterole", Bool),
+            ("rolcreatedb", Bool),
+            ("rolcanlogin", Bool),
+            ("rolreplication", Bool),
+            ("rolconnlimit", Int4),
+            ("rolpassword", Text),
+            ("rolvaliduntil", TimestampTz),
+            ("rolbypassrls", Bool),
+            ("rolconfig", TextArray),
+            ("oid", Oid),
+        ],
+        roles,
+    ),
+    table(
+        1260,
+        "pg_authid",
+        &[
+            ("oid", Oid),
+            ("rolname", Name),
+            ("rolsuper", Bool),
+            ("rolinherit", Bool),
+            ("rolcreaterole", Bool),
+            ("rolcreatedb", Bool),
+            ("rolcanlogin", Bool),
+            ("rolreplication", Bool),
+            ("rolbypassrls", Bool),
+            ("rolconnlimit", Int4),
+            ("rolpassword", Text),
+            ("rolvaliduntil", TimestampTz),
+        ],
+        authids,
+    ),
+    table(
+        12_021,
+        "pg_user",
+        &[
+            ("usename", Name),
+            ("usesysid", Oid),
+            ("usecreatedb", Bool),
+            ("usesuper", Bool),
+            ("userepl", Bool),
+            ("usebypassrls", Bool),
+            ("passwd", Text),
+            ("valuntil", TimestampTz),
+            ("useconfig", TextArray),
+        ],
+        users,
+    ),
+    table(
+        12_022,
+        "pg_group",
+        &[("groname", Name), ("grosysid", Oid), ("grolist", basalt_types::SqlType::Int4Array)],
+        groups,
+    ),
+    table(
+        1261,
+        "pg_auth_members",
+        &[("roleid", Oid), ("member", Oid), ("grantor", Oid), ("admin_option", Bool)],
+        memberships,
+    ),
+    table(
+        2964,
+        "pg_db_role_setting",
+        &[("setdatabase", Oid), ("setrole", Oid), ("setconfig", TextArray)],
+        role_settings,
+    ),
+    table(
+        crate::virtual_table::PG_SETTINGS,
+        "pg_settings",
+        &[
+            ("name", Text),
+            ("setting", Text),
+            ("unit", Text),
+            ("category", Text),
+            ("short_desc", Text),
+            ("extra_desc", Text),
+            ("context", Text),
+            ("vartype", Text),
+            ("source", Text),
+            ("min_val", Text),
+            ("max_val", Text),
+            ("enumvals", TextArray),
+            ("boot_val", Text),
+            ("reset_val", Text),
+            ("sourcefile", Text),
+            ("sourceline", Int4),
+            ("pending_restart", Bool),
+        ],
+        settings,
+    ),
+    table(
+        12_024,
+        "pg_timezone_names",
+        &[("name", Text), ("abbrev", Text), ("utc_offset", Interval), ("is_dst", Bool)],
+        time_zones,
+    ),
+    table(
+        12_025,
+        "pg_timezone_abbrevs",
+        &[("abbrev", Text), ("utc_offset", Interval), ("is_dst", Bool)],
+        time_zone_abbreviations,
+    ),
+];
+
+fn namespaces(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |schema: ShownSchema<'_>| {
+        let acl = schema_acl(&view.ring.catalog.users, &schema);
+        vec![Datum::Oid(schema.oid), text(schema.name), Datum::Oid(schema.owner.0), acl]
+    };
+    schemas(&view.ring.catalog).map(row).collect()
+}
+
+fn databases(_: &View<'_>) -> Vec<Vec<Datum>> {
+    vec![vec![
+        Datum::Oid(DATABASE_OID),
+        text(DATABASE),
+        Datum::Oid(ADMIN.0),
+        Datum::Int4(UTF8),
+        letter('c'),
+        Datum::Bool(false),
+        Datum::Bool(true),
+        Datum::Int4(-1),
+        Datum::Int4(0),
+        Datum::Int4(0),
+        Datum::Oid(1663),
+        text("C"),
+        text("C"),
+        Datum::Null,
+        Datum::Null,
+        Datum::Null,
+    ]]
+}
+
+fn tablespaces(_: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |oid, name: &str| {
+        vec![Datum::Oid(oid), text(name), Datum::Oid(ADMIN.0), Datum::Null, Datum::Null]
+    };
+    vec![row(1663, "pg_default"), row(1664, "pg_global")]
+}
+
+fn extensions(_: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |(name, version): &(&str, &str)| {
+        vec![
+            Datum::Oid(extension_oid(name).unwrap_or(0)),
+            text(*name),
+            Datum::Oid(ADMIN.0),
+            Datum::Oid(PG_CATALOG_OID),
+            Datum::Bool(false),
+            text(*version),
+            Datum::Null,
+            Datum::Null,
+        ]
+    };
+    EXTENSIONS.iter().map(row).collect()
+}
+
+fn access_methods(_: &View<'_>) -> Vec<Vec<Datum>> {
+    let row =
+        |oid, name: &str, kind| vec![Datum::Oid(oid), text(name), Datum::Oid(0), letter(kind)];
+    vec![row(HEAP, "heap", 't'), row(BTREE, "btree", 'i'), row(GIN, "gin", 'i')]
+}
+
+fn languages(_: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |oid, name: &str| {
+        vec![
+            Datum::Oid(oid),
+            text(name),
+            Datum::Oid(ADMIN.0),
+            Datum::Bool(false),
+            Datum::Bool(false),
+            Datum::Oid(0),
+            Datum::Oid(0),
+            Datum::Oid(0),
+            Datum::Null,
+        ]
+    };
+    vec![row(12, "internal"), row(14, "sql")]
+}
+
+/// The role that owns `public`: nobody has made it, and nobody can be it.
+fn database_owner() -> User {
+    User {
+        id: DATABASE_OWNER,
+        name: DATABASE_OWNER_NAME.to_owned(),
+        kind: UserKind::Role,
+        superuser: false,
+        login: false,
+        verifier: None,
+        owner: ADMIN,
+        settings: BTreeMap::new(),
+        schema_version: 0,
+    }
+}
+
+/// Whether a role may make others; superusers may.
+fn creates_roles(view: &View<'_>, user: &User) -> bool {
+    view.ring.catalog.users.holds(user.id, Privilege::Create, Object::User(None))
+}
+
+pub(super) fn can_login(user: &User) -> bool {
+    user.kind == UserKind::User && user.login
+}
+
+/// The settings of a role, as `search_path=app`; NULL for none.
+fn config(user: &User) -> Datum {
+    if user.settings.is_empty() {
+        return Datum::Null;
+    }
+    array(user.settings.iter().map(|(name, value)| text(format!("{name}={value}"))))
+}
+
+fn role_settings(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let users = view.ring.catalog.users.iter().filter(|user| !user.settings.is_empty());
+    users.map(|user| vec![Datum::Oid(0), Datum::Oid(user.id.0), config(user)]).collect()
+}
+
+fn roles(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |u: &User| {
+        vec![
+            text(u.name.as_str()),
+            Datum::Bool(u.superuser),
+            Datum::Bool(true),
+            Datum::Bool(creates_roles(view, u)),
+            Datum::Bool(false),
+            Datum::Bool(can_login(u)),
+            Datum::Bool(false),
+            Datum::Int4(-1),
+            text("********"),
+            Datum::Null,
+            Datum::Bool(u.superuser),
+            config(u),
+            Datum::Oid(u.id.0),
+        ]
+    };
+    [&database_owner()].into_iter().chain(view.ring.catalog.users.iter()).map(row).collect()
+}
+
+/// As [`roles`]; the password is NULL, for superusers too.
+fn authids(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |u: &User| {
+        vec![
+            Datum::Oid(u.id.0),
+            text(u.name.as_str()),
+            Datum::Bool(u.superuser),
+            Datum::Bool(true),
+            Datum::Bool(creates_roles(view, u)),
+            Datum::Bool(false),
+            Datum::Bool(can_login(u)),
+            Datum::Bool(false),
+            Datum::Bool(u.superuser),
+            Datum::Int4(-1),
+            Datum::Null,
+            Datum::Null,
+        ]
+    };
+    [&database_owner()].into_iter().chain(view.ring.catalog.users.iter()).map(row).collect()
+}
+
+fn users(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |u: &User| {
+        vec![
+            text(u.name.as_str()),
+            Datum::Oid(u.id.0),
+            Datum::Bool(false),
+            Datum::Bool(u.superuser),
+            Datum::Bool(false),
+            Datum::Bool(u.superuser),
+            text("********"),
+            Datum::Null,
+            Datum::Null,
+        ]
+    };
+    view.ring.catalog.users.iter().filter(|u| can_login(u)).map(row).collect()
+}
+
+fn groups(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let users = &view.ring.catalog.users;
+    let members = |role| {
+        let direct = memberships_of(view).filter(move |(of, _, _)| *of == role);
+        array(direct.map(|(_, member, _)| Datum::Int4(member.cast_signed())))
+    };
+    let roles = users.iter().filter(|u| u.kind == UserKind::Role);
+    roles.map(|u| vec![text(u.name.as_str()), Datum::Oid(u.id.0), members(u.id.0)]).collect()
+}
+
+/// Role, member, grantor.
+pub(super) fn memberships_of<'a>(
+    view: &View<'a>,
+) -> impl Iterator<Item = (u32, u32, u32)> + use<'a> {
+    view.ring.catalog.users.grants().filter_map(|(grant, by)| match grant.object {
+        Object::Role(Some(role)) if grant.privilege == Privilege::Execute => {
+            Some((role.0, grant.grantee.0, by.grantor.0))
+        }
+        _ => None,
+    })
+}
+
+fn memberships(view: &View<'_>) -> Vec<Vec<Datum>> {
+    memberships_of(view)
+        .map(|(role, member, grantor)| {
+            vec![Datum::Oid(role), Datum::Oid(member), Datum::Oid(grantor), Datum::Bool(false)]
+        })
+        .collect()
+}
+
+fn settings(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |s: &crate::virtual_table::SettingRow| {
+        let mut row = vec![
+            text(s.name.as_str()),
+            text(s.value.as_str()),
+            Datum::Null,
+            text("Client Connection Defaults"),
+            text(s.description.as_str()),
+            Datum::Null,
+            text("user"),
+            text("string"),
+            text(if s.value == s.default { "default" } else { "session" }),
+        ];
+        row.resize(12, Datum::Null);
+        row.extend([text(s.default.as_str()), text(s.default.as_str())]);
+        row.resize(16, Datum::Null);
+        row.push(Datum::Bool(false));
+        row
+    };
+    view.settings.iter().map(row).collect()
+}
+
+fn offset(seconds: i32) -> Datum {
+    Datum::Interval(datetime::Interval::new(0, 0, i64::from(seconds) * datetime::SECOND_MICROS))
+}
+
+fn time_zones(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |zone: TimeZone| {
+        let now = zone.offset_at(view.now);
+        let is_daylight = Datum::Bool(now.is_daylight);
+        vec![text(zone.name()), text(&*now.abbreviation), offset(now.seconds), is_daylight]
+    };
+    TimeZone::all().map(row).collect()
+}
+
+fn time_zone_abbreviations(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row =
+        |(name, seconds, is_daylight)| vec![text(name), offset(seconds), Datum::Bool(is_daylight)];
+    zone::abbreviations_at(view.now).map(row).collect()
+}

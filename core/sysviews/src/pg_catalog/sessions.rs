@@ -1,0 +1,357 @@
+//! Sessions of clients and the locks they hold or wait for, of all instances; what the own session has prepared.
+//!
+//! What others do is shown to superusers and to members of the role in question only. Locks are those that there
+//! are: a transaction locks the rows that it changes, shown as PostgreSQL shows it, by a lock on the transaction's
+//! id that whoever wants the row waits for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use basalt_base::{TableId, TransactionId};
+use basalt_catalog::ddl::namespaces::DATABASE;
+use basalt_cluster::activity::{Activity, Backend, Wait, xid};
+use basalt_types::Datum;
+use basalt_types::SqlType::{Bool, Int2, Int4, Int8, Name, Oid, Text, TextArray, TimestampTz};
+use basalt_types::lock_tag::AdvisoryKey;
+
+use super::{DATABASE_OID, table};
+use crate::virtual_table::{
+    CursorRow, PG_CURSORS, PG_LOCKS, PG_PREPARED_STATEMENTS, PG_STAT_ACTIVITY, PG_STAT_GSSAPI,
+    PG_STAT_PROGRESS_COPY, PreparedRow, View, VirtualTable, array, text,
+};
+
+pub(super) static TABLES: [VirtualTable; 6] = [
+    table(
+        PG_STAT_ACTIVITY,
+        "pg_stat_activity",
+        &[
+            ("datid", Oid),
+            ("datname", Name),
+            ("pid", Int4),
+            ("leader_pid", Int4),
+            ("usesysid", Oid),
+            ("usename", Name),
+            ("application_name", Text),
+            ("client_addr", Text),
+            ("client_hostname", Text),
+            ("client_port", Int4),
+            ("backend_start", TimestampTz),
+            ("xact_start", TimestampTz),
+            ("query_start", TimestampTz),
+            ("state_change", TimestampTz),
+            ("wait_event_type", Text),
+            ("wait_event", Text),
+            ("state", Text),
+            ("backend_xid", Int4),
+            ("backend_xmin", Int4),
+            ("query_id", Int8),
+            ("query", Text),
+            ("backend_type", Text),
+        ],
+        sessions,
+    ),
+    table(
+        PG_STAT_GSSAPI,
+        "pg_stat_gssapi",
+        &[("pid", Int4), ("gss_authenticated", Bool), ("principal", Text), ("encrypted", Bool)],
+        |view| view.activity.backends.iter().map(without_gssapi).collect(),
+    ),
+    table(
+        PG_STAT_PROGRESS_COPY,
+        "pg_stat_progress_copy",
+        &[
+            ("pid", Int4),
+            ("datid", Oid),
+            ("datname", Name),
+            ("relid", Oid),
+            ("command", Text),
+            ("type", Text),
+            ("bytes_processed", Int8),
+            ("bytes_total", Int8),
+            ("tuples_processed", Int8),
+            ("tuples_excluded", Int8),
+        ],
+        |view| view.activity.backends.iter().filter_map(|of| copy_progress(view, of)).collect(),
+    ),
+    table(
+        PG_LOCKS,
+        "pg_locks",
+        &[
+            ("locktype", Text),
+            ("database", Oid),
+            ("relation", Oid),
+            ("page", Int4),
+            ("tuple", Int2),
+            ("virtualxid", Text),
+            ("transactionid", Int4),
+            ("classid", Oid),
+            ("objid", Oid),
+            ("objsubid", Int2),
+            ("virtualtransaction", Text),
+            ("pid", Int4),
+            ("mode", Text),
+            ("granted", Bool),
+            ("fastpath", Bool),
+            ("waitstart", TimestampTz),
+        ],
+        locks,
+    ),
+    table(
+        PG_PREPARED_STATEMENTS,
+        "pg_prepared_statements",
+        &[
+            ("name", Text),
+            ("statement", Text),
+            ("prepare_time", TimestampTz),
+            ("parameter_types", TextArray),
+            ("from_sql", Bool),
+            ("generic_plans", Int8),
+            ("custom_plans", Int8),
+        ],
+        prepared_statements,
+    ),
+    table(
+        PG_CURSORS,
+        "pg_cursors",
+        &[
+            ("name", Text),
+            ("statement", Text),
+            ("is_holdable", Bool),
+            ("is_binary", Bool),
+            ("is_scrollable", Bool),
+            ("creation_time", TimestampTz),
+        ],
+        cursors,
+    ),
+];
+
+fn prepared_statements(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |of: &PreparedRow| {
+        vec![
+            text(of.name.as_str()),
+            Datum::Text(of.text.clone()),
+            Datum::Timestamp(of.prepared_at),
+            array(of.parameters.iter().map(|ty| text(ty.info().sql_name))),
+            Datum::Bool(false),
+            // Nobody counts how often they ran.
+            Datum::Null,
+            Datum::Null,
+        ]
+    };
+    view.session.statements.iter().map(row).collect()
+}
+
+fn cursors(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |of: &CursorRow| {
+        vec![
+            text(of.name.as_str()),
+            Datum::Text(of.text.clone()),
+            Datum::Bool(of.is_holdable),
+            Datum::Bool(of.is_binary),
+            Datum::Bool(of.is_scrollable),
+            Datum::Timestamp(of.created_at),
+        ]
+    };
+    view.session.cursors.iter().map(row).collect()
+}
+
+fn time(at: Option<i64>) -> Datum {
+    at.map_or(Datum::Null, Datum::Timestamp)
+}
+
+fn xid_datum(transaction: TransactionId) -> Datum {
+    Datum::Int4(xid(transaction).cast_signed())
+}
+
+fn sessions(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let waits = view.activity.waits.iter().map(|wait| (wait.pid, wait)).collect();
+    let holders = view.activity.holders.iter().map(|holder| holder.transaction).collect();
+    let others = Others { waits, holders };
+    view.activity.backends.iter().map(|backend| session(view, backend, &others)).collect()
+}
+
+/// Whether the user who asks may know what a session does.
+fn may_see(view: &View<'_>, backend: &Backend) -> bool {
+    let catalog = &view.ring.catalog;
+    catalog.is_superuser(view.user) || catalog.users.is_member(view.user, backend.user)
+}
+
+fn copy_progress(view: &View<'_>, backend: &Backend) -> Option<Vec<Datum>> {
+    let copy = backend.copy?;
+    let mut row = vec![Datum::Int4(backend.pid), Datum::Oid(DATABASE_OID), text(DATABASE)];
+    if may_see(view, backend) {
+        let command = if copy.is_from { "COPY FROM" } else { "COPY TO" };
+        row.extend([
+            Datum::Oid(copy.table.map_or(0, |table| table.0)),
+            text(command),
+            text("PIPE"),
+        ]);
+        // The total is known of files only.
+        let counts = [copy.bytes, 0, copy.rows, copy.rows_excluded];
+        row.extend(counts.map(|count| Datum::Int8(count.cast_signed())));
+    }
+    row.resize(10, Datum::Null);
+    Some(row)
+}
+
+fn without_gssapi(backend: &Backend) -> Vec<Datum> {
+    vec![Datum::Int4(backend.pid), Datum::Bool(false), Datum::Null, Datum::Bool(false)]
+}
+
+/// What instances other than its own know of a session.
+struct Others<'a> {
+    waits: BTreeMap<i32, &'a Wait>,
+    holders: BTreeSet<TransactionId>,
+}
+
+fn session(view: &View<'_>, backend: &Backend, others: &Others<'_>) -> Vec<Datum> {
+    let users = &view.ring.catalog.users;
+    let user = users.get(backend.user).map(|user| text(user.name.as_str()));
+    let transaction = backend.transaction.filter(|id| others.holders.contains(id));
+    let mut row = vec![
+        Datum::Oid(DATABASE_OID),
+        text(DATABASE),
+        Datum::Int4(backend.pid),
+        Datum::Null,
+        Datum::Oid(backend.user.0),
+        user.unwrap_or(Datum::Null),
+        text(backend.application_name.as_str()),
+    ];
+    if !may_see(view, backend) {
+        row.resize(20, Datum::Null);
+        row[17] = transaction.map_or(Datum::Null, xid_datum);
+        row.extend([text("<insufficient privilege>"), Datum::Null]);
+        return row;
+    }
+    let (address, port) = match &backend.client {
+        Some((address, port)) => (text(address.as_str()), i32::from(*port)),
+        None => (Datum::Null, -1),
+    };
+    let wait = others.waits.get(&backend.pid).map(|wait| wait.event).or(backend.waits_for);
+    let (wait_type, wait) = match wait.map(|event| event.names()) {
+        Some((wait_type, wait)) => (text(wait_type), text(wait)),
+        None => (Datum::Null, Datum::Null),
+    };
+    row.extend([
+        address,
+        Datum::Null,
+        Datum::Int4(port),
+        Datum::Timestamp(backend.started),
+        time(backend.transaction_started),
+        time(backend.query_started),
+        Datum::Timestamp(backend.state_changed),
+        wait_type,
+        wait,
+        text(backend.state.name()),
+        transaction.map_or(Datum::Null, xid_datum),
+        Datum::Null,
+        Datum::Null,
+        text(backend.query.as_str()),
+        text("client backend"),
+    ]);
+    row
+}
+
+/// A row of `pg_locks`.
+struct Lock {
+    /// Who holds it or wants it; `None` for a session outside of transactions.
+    by: Option<TransactionId>,
+    pid: Option<i32>,
+    on: LockedObject,
+    mode: &'static str,
+    /// Since when it is waited for; `None`: it is held.
+    waits_since: Option<i64>,
+}
+
+enum LockedObject {
+    Transaction(TransactionId),
+    Table(TableId),
+    Advisory(AdvisoryKey),
+}
+
+fn locks(view: &View<'_>) -> Vec<Vec<Datum>> {
+    locks_of(view.activity).iter().map(lock).collect()
+}
+
+fn locks_of(activity: &Activity) -> Vec<Lock> {
+    let owners = activity.owners();
+    let mut locks = Vec::new();
+    let changes = |by: TransactionId, table: TableId| Lock {
+        by: Some(by),
+        pid: owners.get(&by).copied(),
+        on: LockedObject::Table(table),
+        mode: "RowExclusiveLock",
+        waits_since: None,
+    };
+    for holder in &activity.holders {
+        let by = holder.transaction;
+        let on = LockedObject::Transaction(by);
+        let pid = owners.get(&by).copied();
+        locks.push(Lock { by: Some(by), pid, on, mode: "ExclusiveLock", waits_since: None });
+        locks.extend(holder.tables.iter().map(|table| changes(by, *table)));
+    }
+    let changed = activity
+        .holders
+        .iter()
+        .flat_map(|holder| holder.tables.iter().map(|table| (holder.transaction, *table)));
+    let changed: BTreeSet<(TransactionId, TableId)> = changed.collect();
+    for wait in &activity.waits {
+        let Some(wanted) = &wait.lock else { continue };
+        let by = wanted.transaction;
+        if !changed.contains(&(by, wanted.table)) {
+            locks.push(changes(by, wanted.table));
+        }
+        if let Some(holder) = wanted.blockers.first() {
+            let on = LockedObject::Transaction(*holder);
+            let (pid, waits_since) = (Some(wait.pid), Some(wait.since));
+            locks.push(Lock { by: Some(by), pid, on, mode: "ShareLock", waits_since });
+        }
+    }
+    let transaction_of = |pid: i32| activity.backends.iter().find(|b| b.pid == pid)?.transaction;
+    locks.extend(activity.advisory.iter().map(|claim| Lock {
+        by: transaction_of(claim.pid),
+        pid: Some(claim.pid),
+        on: LockedObject::Advisory(claim.lock.key),
+        mode: claim.lock.mode(),
+        waits_since: claim.waits_since,
+    }));
+    locks
+}
+
+fn lock(lock: &Lock) -> Vec<Datum> {
+    let (kind, database, relation, transaction) = match lock.on {
+        LockedObject::Transaction(id) => ("transactionid", Datum::Null, Datum::Null, xid_datum(id)),
+        LockedObject::Table(id) => {
+            ("relation", Datum::Oid(DATABASE_OID), Datum::Oid(id.0), Datum::Null)
+        }
+        LockedObject::Advisory(key) if key.parts == AdvisoryKey::TABLE => {
+            ("relation", Datum::Oid(DATABASE_OID), Datum::Oid(key.object), Datum::Null)
+        }
+        LockedObject::Advisory(_) => {
+            ("advisory", Datum::Oid(DATABASE_OID), Datum::Null, Datum::Null)
+        }
+    };
+    let mut row = vec![text(kind), database, relation];
+    row.resize(6, Datum::Null);
+    row.push(transaction);
+    match lock.on {
+        LockedObject::Advisory(AdvisoryKey { class, object, parts })
+            if parts != AdvisoryKey::TABLE =>
+        {
+            row.extend([Datum::Oid(class), Datum::Oid(object), Datum::Int2(parts.into())]);
+        }
+        _ => row.resize(10, Datum::Null),
+    }
+    let by = match (lock.by, lock.pid) {
+        (Some(by), _) => format!("{}/{}", by.instance, xid(by)),
+        (None, pid) => format!("{}/0", pid.unwrap_or_default()),
+    };
+    row.extend([
+        text(by),
+        lock.pid.map_or(Datum::Null, Datum::Int4),
+        text(lock.mode),
+        Datum::Bool(lock.waits_since.is_none()),
+        Datum::Bool(false),
+        time(lock.waits_since),
+    ]);
+    row
+}

@@ -1,0 +1,138 @@
+//! Statistics that monitoring reads. What nobody counts is NULL, where PostgreSQL would have a number.
+//!
+//! Numbers of a database are sums over the instances that are online, since each started.
+
+use basalt_base::TableId;
+use basalt_catalog::ddl::namespaces::DATABASE;
+use basalt_types::Datum;
+use basalt_types::SqlType::{Float8, Int4, Int8, Name, Oid, TimestampTz};
+
+use super::{DATABASE_OID, table};
+use crate::virtual_table::{
+    PG_STAT_ALL_TABLES, PG_STAT_DATABASE, PG_STAT_USER_TABLES, View, VirtualColumn, VirtualTable,
+    bigint, int, no_rows, text, user_tables,
+};
+
+const OF_TABLES: &[VirtualColumn] = &[
+    ("relid", Oid),
+    ("schemaname", Name),
+    ("relname", Name),
+    ("seq_scan", Int8),
+    ("seq_tup_read", Int8),
+    ("idx_scan", Int8),
+    ("idx_tup_fetch", Int8),
+    ("n_tup_ins", Int8),
+    ("n_tup_upd", Int8),
+    ("n_tup_del", Int8),
+    ("n_tup_hot_upd", Int8),
+    ("n_live_tup", Int8),
+    ("n_dead_tup", Int8),
+    ("n_mod_since_analyze", Int8),
+    ("n_ins_since_vacuum", Int8),
+    ("last_vacuum", TimestampTz),
+    ("last_autovacuum", TimestampTz),
+    ("last_analyze", TimestampTz),
+    ("last_autoanalyze", TimestampTz),
+    ("vacuum_count", Int8),
+    ("autovacuum_count", Int8),
+    ("analyze_count", Int8),
+    ("autoanalyze_count", Int8),
+];
+const OF_BLOCKS: &[VirtualColumn] = &[
+    ("relid", Oid),
+    ("schemaname", Name),
+    ("relname", Name),
+    ("heap_blks_read", Int8),
+    ("heap_blks_hit", Int8),
+    ("idx_blks_read", Int8),
+    ("idx_blks_hit", Int8),
+    ("toast_blks_read", Int8),
+    ("toast_blks_hit", Int8),
+    ("tidx_blks_read", Int8),
+    ("tidx_blks_hit", Int8),
+];
+/// Where `n_live_tup` stands.
+const LIVE_ROWS: usize = 11;
+
+pub(super) static TABLES: [VirtualTable; 7] = [
+    table(
+        PG_STAT_DATABASE,
+        "pg_stat_database",
+        &[
+            ("datid", Oid),
+            ("datname", Name),
+            ("numbackends", Int4),
+            ("xact_commit", Int8),
+            ("xact_rollback", Int8),
+            ("blks_read", Int8),
+            ("blks_hit", Int8),
+            ("tup_returned", Int8),
+            ("tup_fetched", Int8),
+            ("tup_inserted", Int8),
+            ("tup_updated", Int8),
+            ("tup_deleted", Int8),
+            ("conflicts", Int8),
+            ("temp_files", Int8),
+            ("temp_bytes", Int8),
+            ("deadlocks", Int8),
+            ("checksum_failures", Int8),
+            ("checksum_last_failure", TimestampTz),
+            ("blk_read_time", Float8),
+            ("blk_write_time", Float8),
+            ("session_time", Float8),
+            ("active_time", Float8),
+            ("idle_in_transaction_time", Float8),
+            ("sessions", Int8),
+            ("sessions_abandoned", Int8),
+            ("sessions_fatal", Int8),
+            ("sessions_killed", Int8),
+            ("stats_reset", TimestampTz),
+        ],
+        database,
+    ),
+    table(PG_STAT_ALL_TABLES, "pg_stat_all_tables", OF_TABLES, tables),
+    table(PG_STAT_USER_TABLES, "pg_stat_user_tables", OF_TABLES, tables),
+    // Nobody looks for rows in what is computed.
+    table(12_152, "pg_stat_sys_tables", OF_TABLES, no_rows),
+    table(12_170, "pg_statio_all_tables", OF_BLOCKS, blocks),
+    table(12_175, "pg_statio_sys_tables", OF_BLOCKS, no_rows),
+    table(12_179, "pg_statio_user_tables", OF_BLOCKS, blocks),
+];
+
+fn database(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let counts = &view.activity.counts;
+    let mut row = vec![
+        Datum::Oid(DATABASE_OID),
+        text(DATABASE),
+        int(view.activity.backends.len()),
+        bigint(counts.commits),
+        bigint(counts.rollbacks),
+    ];
+    row.resize(15, Datum::Null);
+    row.push(bigint(counts.deadlocks));
+    row.resize(23, Datum::Null);
+    row.push(bigint(counts.sessions));
+    row.resize(26, Datum::Null);
+    row.extend([bigint(counts.sessions_terminated), Datum::Null]);
+    vec![row]
+}
+
+/// Rows are in memory: there are no blocks to count.
+fn blocks(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |id: TableId, schema: &str, name: &str| {
+        let mut row = vec![Datum::Oid(id.0), text(schema), text(name)];
+        row.resize(OF_BLOCKS.len(), Datum::Null);
+        row
+    };
+    user_tables(view).map(|table| row(table.id, &table.schema, &table.name)).collect()
+}
+
+fn tables(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |id: TableId, schema: &str, name: &str| {
+        let mut row = vec![Datum::Oid(id.0), text(schema), text(name)];
+        row.resize(OF_TABLES.len(), Datum::Null);
+        row[LIVE_ROWS] = view.activity.rows.get(&id).map_or(Datum::Null, |rows| bigint(*rows));
+        row
+    };
+    user_tables(view).map(|table| row(table.id, &table.schema, &table.name)).collect()
+}

@@ -1,0 +1,568 @@
+//! Relations of which there is little to tell here, or nothing: tools join them, so all are there with their columns.
+//!
+//! `listed.txt` has the columns, which are PostgreSQL 15's. Those in [`ROWS`] have rows, of the columns that a row
+//! names; the others are NULL. What PostgreSQL does and Basalt does not (policies, publications, foreign tables, …) has
+//! none.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock};
+
+use basalt_base::UserId;
+use basalt_catalog::ddl::PG_AUTHID;
+use basalt_catalog::ddl::namespaces::{DATABASE, PG_CATALOG};
+use basalt_catalog::roles::{DefaultAcl, Object, User};
+use basalt_types::function_def::FunctionDef;
+use basalt_types::object_kind::DefaultAclKind;
+use basalt_types::schema::TableDef;
+use basalt_types::user_type::TypeDef;
+use basalt_types::{Datum, SqlType};
+
+use super::acl::shown_default_acl;
+use super::information_schema::{
+    character_lengths, datetime_precision, each_foreign_key, each_key, numeric_sizes, privileges,
+    type_schema,
+};
+use super::relations::{each_index, is_shared};
+use super::server::memberships_of;
+use crate::virtual_table::{
+    EXTENSIONS, View, VirtualColumn, VirtualTable, int, letter, no_rows, text, text_or_null,
+    user_relations, user_sequences, user_tables, user_views,
+};
+
+/// The values of a row by the names of their columns.
+type Row = Vec<(&'static str, Datum)>;
+
+static TABLES: LazyLock<Vec<VirtualTable>> = LazyLock::new(|| {
+    let paragraphs = include_str!("stubs.txt").split("\n\n");
+    paragraphs.filter(|paragraph| !paragraph.starts_with('#')).map(relation).collect()
+});
+
+pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
+    TABLES.iter()
+}
+
+/// Reads `schema.name oid: column type, …`.
+fn relation(paragraph: &'static str) -> VirtualTable {
+    let halves = |text: &'static str, sign: char| {
+        text.split_once(sign).unwrap_or_else(|| panic!("listed.txt: {text:?} in {paragraph}"))
+    };
+    let (head, columns) = halves(paragraph, ':');
+    let (full_name, oid) = halves(head, ' ');
+    let (schema, name) = halves(full_name, '.');
+    let column = |column: &'static str| -> VirtualColumn {
+        let (name, ty) = halves(column.trim(), ' ');
+        let found = SqlType::ALL.into_iter().find(|known| known.info().name == ty);
+        (name, found.unwrap_or_else(|| panic!("listed.txt: no type {ty}")))
+    };
+    let columns: Vec<VirtualColumn> = columns.split(',').map(column).collect();
+    let rows = ROWS.iter().find(|(known, _)| *known == full_name);
+    VirtualTable {
+        schema,
+        name,
+        oid: oid.parse().unwrap_or_else(|_| panic!("listed.txt: no oid {oid}")),
+        columns: columns.leak(),
+        rows: rows.map_or(no_rows, |(_, rows)| *rows),
+    }
+}
+
+/// Rows with the values of all columns.
+fn filled(table: &str, rows: Vec<Row>) -> Vec<Vec<Datum>> {
+    let is_it = |t: &&VirtualTable| table == format!("{}.{}", t.schema, t.name);
+    let columns = TABLES.iter().find(is_it).map_or(&[][..], |table| table.columns);
+    let mut filled = Vec::with_capacity(rows.len());
+    for row in rows {
+        let mut values = vec![Datum::Null; columns.len()];
+        for (name, value) in row {
+            let place = columns.iter().position(|(known, _)| *known == name);
+            let place = place.unwrap_or_else(|| panic!("{table} has no column {name}"));
+            values[place] = value;
+        }
+        filled.push(values);
+    }
+    filled
+}
+
+macro_rules! rows {
+    ($($table:literal: $rows:expr,)*) => {
+        &[$(($table, |view| filled($table, $rows(view)))),*]
+    };
+}
+
+type Rows = fn(&View<'_>) -> Vec<Vec<Datum>>;
+
+static ROWS: &[(&str, Rows)] = rows! {
+    "pg_catalog.pg_available_extensions": available_extensions,
+    "pg_catalog.pg_available_extension_versions": available_versions,
+    "pg_catalog.pg_default_acl": default_acls,
+    "pg_catalog.pg_range": ranges,
+    "pg_catalog.pg_shadow": shadow,
+    "pg_catalog.pg_shdescription": shared_descriptions,
+    "pg_catalog.pg_stat_ssl": connections,
+    "pg_catalog.pg_stat_all_indexes": indexes,
+    "pg_catalog.pg_stat_user_indexes": indexes,
+    "pg_catalog.pg_statio_all_indexes": indexes,
+    "pg_catalog.pg_statio_user_indexes": indexes,
+    "pg_catalog.pg_statio_all_sequences": sequences,
+    "pg_catalog.pg_statio_user_sequences": sequences,
+    "pg_catalog.pg_stat_xact_all_tables": tables_of_users,
+    "pg_catalog.pg_stat_xact_user_tables": tables_of_users,
+    "information_schema.applicable_roles": applicable_roles,
+    "information_schema.character_sets": character_sets,
+    "information_schema.collations": collations,
+    "information_schema.column_domain_usage": columns_of_domains,
+    "information_schema.column_privileges": |view| column_privileges(view, true),
+    "information_schema.constraint_table_usage": tables_of_constraints,
+    "information_schema.domain_constraints": domain_constraints,
+    "information_schema.domains": domains,
+    "information_schema.element_types": element_types,
+    "information_schema.enabled_roles": enabled_roles,
+    "information_schema.information_schema_catalog_name": |_| vec![vec![("catalog_name", text(DATABASE))]],
+    "information_schema.parameters": parameters,
+    "information_schema.role_column_grants": |view| column_privileges(view, false),
+    "information_schema.routines": routines,
+    "information_schema.user_defined_types": composite_types,
+    "information_schema.view_table_usage": tables_of_views,
+};
+
+fn name(name: &str) -> Datum {
+    text(name)
+}
+
+fn available_extensions(_: &View<'_>) -> Vec<Row> {
+    let row = |(extension, version): &(&str, &str)| {
+        let installed = ("installed_version", name(version));
+        vec![("name", name(extension)), ("default_version", name(version)), installed]
+    };
+    EXTENSIONS.iter().map(row).collect()
+}
+
+fn available_versions(_: &View<'_>) -> Vec<Row> {
+    let row = |(extension, version): &(&str, &str)| {
+        let (yes, no) = (Datum::Bool(true), Datum::Bool(false));
+        vec![
+            ("name", name(extension)),
+            ("version", name(version)),
+            ("installed", yes),
+            ("superuser", no.clone()),
+            ("trusted", no.clone()),
+            ("relocatable", no),
+        ]
+    };
+    EXTENSIONS.iter().map(row).collect()
+}
+
+fn ranges(_: &View<'_>) -> Vec<Row> {
+    let types = SqlType::ALL.into_iter().filter_map(|ty| Some((ty, ty.subtype()?)));
+    let row = |(ty, subtype): (SqlType, SqlType)| {
+        vec![
+            ("rngtypid", Datum::Oid(ty.info().oid)),
+            ("rngsubtype", Datum::Oid(subtype.info().oid)),
+            ("rngmultitypid", Datum::Oid(0)),
+            ("rngcollation", Datum::Oid(0)),
+        ]
+    };
+    types.map(row).collect()
+}
+
+fn default_acls(view: &View<'_>) -> Vec<Row> {
+    let users = &view.ring.catalog.users;
+    let default_acl = users.grants().filter_map(|(grant, _)| match grant.object {
+        Object::DefaultAcl(default_acl) => Some(default_acl),
+        _ => None,
+    });
+    let row = |(oid, default_acl): (u32, DefaultAcl)| {
+        let kind = match default_acl.kind {
+            DefaultAclKind::Tables => 'r',
+            DefaultAclKind::Sequences => 'S',
+            DefaultAclKind::Schemas => 'n',
+        };
+        vec![
+            ("oid", Datum::Oid(oid)),
+            ("defaclrole", Datum::Oid(default_acl.maker.0)),
+            ("defaclnamespace", Datum::Oid(default_acl.schema.map_or(0, |schema| schema.0))),
+            ("defaclobjtype", letter(kind)),
+            ("defaclacl", shown_default_acl(users, default_acl)),
+        ]
+    };
+    (1..).zip(default_acl.collect::<BTreeSet<_>>()).map(row).collect()
+}
+
+/// Passwords are shown to nobody.
+fn shadow(view: &View<'_>) -> Vec<Row> {
+    let users = view.ring.catalog.users.iter().filter(|user| super::server::can_login(user));
+    let row = |user: &User| {
+        vec![
+            ("usename", name(&user.name)),
+            ("usesysid", Datum::Oid(user.id.0)),
+            ("usecreatedb", Datum::Bool(false)),
+            ("usesuper", Datum::Bool(user.superuser)),
+            ("userepl", Datum::Bool(false)),
+            ("usebypassrls", Datum::Bool(user.superuser)),
+        ]
+    };
+    users.map(row).collect()
+}
+
+fn shared_descriptions(view: &View<'_>) -> Vec<Row> {
+    let users = &view.ring.catalog.users;
+    // That on a role that is gone is still there.
+    let is_there = |class, oid| class != PG_AUTHID || users.get(UserId(oid)).is_some();
+    let shared = view.ring.catalog.comments.iter();
+    let shared = shared.filter(|(class, oid, _)| is_shared(*class) && is_there(*class, *oid));
+    let row = |(class, oid, description)| {
+        let (object, class) = (("objoid", Datum::Oid(oid)), ("classoid", Datum::Oid(class)));
+        vec![object, class, ("description", name(description))]
+    };
+    shared.map(row).collect()
+}
+
+/// Whoever has the sockets knows whether they are encrypted; it is not told here.
+fn connections(view: &View<'_>) -> Vec<Row> {
+    view.activity.backends.iter().map(|backend| vec![("pid", Datum::Int4(backend.pid))]).collect()
+}
+
+fn indexes(view: &View<'_>) -> Vec<Row> {
+    let row = |(table, index): (&TableDef, super::ShownIndex<'_>)| {
+        vec![
+            ("relid", Datum::Oid(table.id.0)),
+            ("indexrelid", Datum::Oid(index.oid)),
+            ("schemaname", name(&table.schema)),
+            ("relname", name(&table.name)),
+            ("indexrelname", name(index.name)),
+        ]
+    };
+    each_index(view).map(row).collect()
+}
+
+fn relation_names(table: &TableDef) -> Row {
+    vec![
+        ("relid", Datum::Oid(table.id.0)),
+        ("schemaname", name(&table.schema)),
+        ("relname", name(&table.name)),
+    ]
+}
+
+fn sequences(view: &View<'_>) -> Vec<Row> {
+    user_sequences(view).map(|(relation, _)| relation_names(relation)).collect()
+}
+
+fn tables_of_users(view: &View<'_>) -> Vec<Row> {
+    user_tables(view).map(relation_names).collect()
+}
+
+fn is_of_user(view: &View<'_>, role: UserId) -> bool {
+    let catalog = &view.ring.catalog;
+    role == view.user || catalog.is_superuser(view.user) || catalog.users.is_member(view.user, role)
+}
+
+fn enabled_roles(view: &View<'_>) -> Vec<Row> {
+    let roles = view.ring.catalog.users.iter().filter(|role| is_of_user(view, role.id));
+    roles.map(|role| vec![("role_name", name(&role.name))]).collect()
+}
+
+fn applicable_roles(view: &View<'_>) -> Vec<Row> {
+    let users = &view.ring.catalog.users;
+    let role = |oid| users.get(UserId(oid)).map_or(Datum::Null, |user| name(&user.name));
+    let of_user = memberships_of(view).filter(|(_, member, _)| is_of_user(view, UserId(*member)));
+    let row = |(of, member, _)| {
+        vec![("grantee", role(member)), ("role_name", role(of)), ("is_grantable", text("NO"))]
+    };
+    of_user.map(row).collect()
+}
+
+fn character_sets(_: &View<'_>) -> Vec<Row> {
+    vec![vec![
+        ("character_set_name", text("UTF8")),
+        ("character_repertoire", text("UCS")),
+        ("form_of_use", text("UTF8")),
+        ("default_collate_catalog", text(DATABASE)),
+        ("default_collate_schema", text(PG_CATALOG)),
+        ("default_collate_name", text("C")),
+    ]]
+}
+
+fn collations(_: &View<'_>) -> Vec<Row> {
+    let row = |collation| {
+        vec![
+            ("collation_catalog", text(DATABASE)),
+            ("collation_schema", text(PG_CATALOG)),
+            ("collation_name", text(collation)),
+            ("pad_attribute", text("NO PAD")),
+        ]
+    };
+    ["default", "C", "POSIX"].into_iter().map(row).collect()
+}
+
+/// The rights on tables that are rights on their columns, too.
+fn column_privileges(view: &View<'_>, shows_public: bool) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for given in privileges(view, shows_public) {
+        let [grantor, grantee, catalog, schema, table, right, is_grantable, _] = &given[..] else {
+            continue;
+        };
+        let is_of_columns = ["SELECT", "INSERT", "UPDATE", "REFERENCES"].map(text).contains(right);
+        let is_it = |relation: &&TableDef| {
+            name(&relation.schema) == *schema && name(&relation.name) == *table
+        };
+        let relation = user_relations(view).find(is_it).filter(|_| is_of_columns);
+        for column in relation.iter().flat_map(|r| &r.columns).filter(|column| !column.hidden) {
+            rows.push(vec![
+                ("grantor", grantor.clone()),
+                ("grantee", grantee.clone()),
+                ("table_catalog", catalog.clone()),
+                ("table_schema", schema.clone()),
+                ("table_name", table.clone()),
+                ("column_name", name(&column.name)),
+                ("privilege_type", right.clone()),
+                ("is_grantable", is_grantable.clone()),
+            ]);
+        }
+    }
+    rows
+}
+
+/// What a type is called, and as what the catalog has it.
+fn type_names(view: &View<'_>, ty: SqlType) -> Row {
+    let shown = match ty.info().category {
+        'A' => "ARRAY",
+        'C' | 'E' => "USER-DEFINED",
+        _ => ty.info().sql_name,
+    };
+    vec![
+        ("data_type", text(shown)),
+        ("udt_catalog", text(DATABASE)),
+        ("udt_schema", text(type_schema(view, ty).unwrap_or(PG_CATALOG))),
+        ("udt_name", text(ty.info().name)),
+    ]
+}
+
+fn domains(view: &View<'_>) -> Vec<Row> {
+    let row = |def: &Arc<TypeDef>| {
+        let domain = def.domain()?;
+        let (length, octets) = character_lengths(domain.ty, domain.typmod);
+        let [precision, radix, scale] = numeric_sizes(domain.ty, domain.typmod);
+        let mut row = type_names(view, domain.ty);
+        // Unlike a column, one over arrays is called as they are.
+        if domain.ty.element().is_some() {
+            row[0].1 = text(domain.ty.info().sql_name);
+        }
+        row.extend([
+            ("domain_catalog", text(DATABASE)),
+            ("domain_schema", name(&def.schema)),
+            ("domain_name", name(&domain.name)),
+            ("character_maximum_length", length),
+            ("character_octet_length", octets),
+            ("numeric_precision", precision),
+            ("numeric_precision_radix", radix),
+            ("numeric_scale", scale),
+            ("datetime_precision", datetime_precision(domain.ty)),
+            ("domain_default", text_or_null(domain.default.as_deref())),
+            ("dtd_identifier", text("1")),
+        ]);
+        Some(row)
+    };
+    view.ring.catalog.types.iter().filter_map(row).collect()
+}
+
+fn domain_constraints(view: &View<'_>) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for def in view.ring.catalog.types.iter() {
+        for check in def.domain().iter().flat_map(|domain| &domain.checks) {
+            rows.push(vec![
+                ("constraint_catalog", text(DATABASE)),
+                ("constraint_schema", name(&def.schema)),
+                ("constraint_name", name(&check.name)),
+                ("domain_catalog", text(DATABASE)),
+                ("domain_schema", name(&def.schema)),
+                ("domain_name", name(def.name())),
+                ("is_deferrable", text("NO")),
+                ("initially_deferred", text("NO")),
+            ]);
+        }
+    }
+    rows
+}
+
+fn columns_of_domains(view: &View<'_>) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for table in user_relations(view).filter(|relation| relation.sequence().is_none()) {
+        for column in table.columns.iter().filter(|column| !column.hidden) {
+            let Some(domain) = &column.domain else { continue };
+            let Some(def) = view.ring.catalog.types.by_oid(domain.oid) else { continue };
+            rows.push(vec![
+                ("domain_catalog", text(DATABASE)),
+                ("domain_schema", name(&def.schema)),
+                ("domain_name", name(def.name())),
+                ("table_catalog", text(DATABASE)),
+                ("table_schema", name(&table.schema)),
+                ("table_name", name(&table.name)),
+                ("column_name", name(&column.name)),
+            ]);
+        }
+    }
+    rows
+}
+
+fn composite_types(view: &View<'_>) -> Vec<Row> {
+    let composites = view.ring.catalog.types.iter().filter(|def| def.relation_oid().is_some());
+    let row = |def: &Arc<TypeDef>| {
+        vec![
+            ("user_defined_type_catalog", text(DATABASE)),
+            ("user_defined_type_schema", name(&def.schema)),
+            ("user_defined_type_name", name(def.name())),
+            ("user_defined_type_category", text("STRUCTURED")),
+            ("is_instantiable", text("YES")),
+        ]
+    };
+    composites.map(row).collect()
+}
+
+/// What tells functions of one name apart.
+fn specific_name(function: &FunctionDef) -> Datum {
+    text(format!("{}_{}", function.name, function.oid))
+}
+
+/// The functions of users; `pg_proc` has the others.
+fn routines(view: &View<'_>) -> Vec<Row> {
+    use basalt_types::function_def::FunctionVolatility::Immutable;
+    let yes_or_no = |yes| text(if yes { "YES" } else { "NO" });
+    let row = |function: &Arc<FunctionDef>| {
+        let returned = match (function.returns.ty, &function.returns.relation) {
+            (Some(ty), _) => type_names(view, ty),
+            (None, None) => type_names(view, SqlType::Record),
+            (None, Some(relation)) => {
+                vec![("data_type", text("USER-DEFINED")), ("udt_name", name(relation))]
+            }
+        };
+        let mut row = vec![
+            ("specific_catalog", text(DATABASE)),
+            ("specific_schema", name(&function.schema)),
+            ("specific_name", specific_name(function)),
+            ("routine_catalog", text(DATABASE)),
+            ("routine_schema", name(&function.schema)),
+            ("routine_name", name(&function.name)),
+            ("routine_type", text("FUNCTION")),
+            ("dtd_identifier", text("0")),
+            ("routine_body", text("SQL")),
+            ("routine_definition", name(&function.query)),
+            ("external_language", text("SQL")),
+            ("parameter_style", text("GENERAL")),
+            ("is_deterministic", yes_or_no(function.volatility == Immutable)),
+            ("sql_data_access", text("MODIFIES")),
+            ("is_null_call", yes_or_no(function.is_strict)),
+            ("schema_level_routine", text("YES")),
+            ("max_dynamic_result_sets", Datum::Int4(0)),
+            ("security_type", text("INVOKER")),
+            ("as_locator", text("NO")),
+            ("is_udt_dependent", text("NO")),
+        ];
+        row.extend(returned.into_iter().map(|(column, value)| match column {
+            "udt_catalog" => ("type_udt_catalog", value),
+            "udt_schema" => ("type_udt_schema", value),
+            "udt_name" => ("type_udt_name", value),
+            other => (other, value),
+        }));
+        row
+    };
+    view.ring.catalog.functions.iter().map(row).collect()
+}
+
+fn parameters(view: &View<'_>) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for function in view.ring.catalog.functions.iter() {
+        let given = function.parameters.iter();
+        let given = given.map(|p| (p.name.as_str(), p.ty, p.default.as_deref(), "IN"));
+        let columns = function.returns.columns.iter();
+        let columns = columns.map(|(name, ty)| (name.as_str(), *ty, None, "OUT"));
+        for (at, (parameter, ty, default, mode)) in given.chain(columns).enumerate() {
+            let mut row = type_names(view, ty);
+            row.extend([
+                ("specific_catalog", text(DATABASE)),
+                ("specific_schema", name(&function.schema)),
+                ("specific_name", specific_name(function)),
+                ("ordinal_position", int(at + 1)),
+                ("parameter_mode", text(mode)),
+                ("is_result", text("NO")),
+                ("as_locator", text("NO")),
+                ("parameter_name", text_or_null(Some(parameter).filter(|name| !name.is_empty()))),
+                ("dtd_identifier", text((at + 1).to_string())),
+                ("parameter_default", text_or_null(default)),
+            ]);
+            rows.push(row);
+        }
+    }
+    rows
+}
+
+/// The element types of arrays in columns, domains and parameters.
+fn element_types(view: &View<'_>) -> Vec<Row> {
+    let mut rows = Vec::new();
+    let mut add = |schema: &str, object: Datum, kind: &str, place: usize, ty: SqlType| {
+        let Some(element) = ty.element().filter(|_| !ty.is_vector()) else { return };
+        let mut row = type_names(view, element);
+        row.extend([
+            ("object_catalog", text(DATABASE)),
+            ("object_schema", text(schema)),
+            ("object_name", object),
+            ("object_type", text(kind)),
+            ("collection_type_identifier", text(place.to_string())),
+            ("dtd_identifier", text(format!("a{place}"))),
+        ]);
+        rows.push(row);
+    };
+    for table in user_relations(view).filter(|relation| relation.sequence().is_none()) {
+        let shown = table.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
+        for (at, column) in shown.filter(|(_, column)| column.domain.is_none()) {
+            add(&table.schema, name(&table.name), "TABLE", at + 1, column.ty);
+        }
+    }
+    for def in view.ring.catalog.types.iter() {
+        if let Some(domain) = def.domain() {
+            add(&def.schema, name(&domain.name), "DOMAIN", 1, domain.ty);
+        }
+    }
+    for function in view.ring.catalog.functions.iter() {
+        let result = function.returns.ty.into_iter().map(|ty| (0, ty));
+        for (at, ty) in (1..).zip(function.types()).chain(result) {
+            add(&function.schema, specific_name(function), "ROUTINE", at, ty);
+        }
+    }
+    rows
+}
+
+fn tables_of_constraints(view: &View<'_>) -> Vec<Row> {
+    let row = |table: &TableDef, schema: &str, constraint: &str| {
+        vec![
+            ("table_catalog", text(DATABASE)),
+            ("table_schema", name(&table.schema)),
+            ("table_name", name(&table.name)),
+            ("constraint_catalog", text(DATABASE)),
+            ("constraint_schema", text(schema)),
+            ("constraint_name", text(constraint)),
+        ]
+    };
+    let keys = each_key(view).into_iter();
+    let keys = keys.map(|(table, key)| row(table, &table.schema, key.name));
+    let foreign = each_foreign_key(view).into_iter().filter_map(|(table, key)| {
+        let parent = view.ring.catalog.by_id(key.references)?;
+        Some(row(parent, &table.schema, &key.name))
+    });
+    keys.chain(foreign).collect()
+}
+
+fn tables_of_views(view: &View<'_>) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for (relation, definition) in user_views(view) {
+        for table in definition.sources.iter().filter_map(|id| view.ring.catalog.by_id(*id)) {
+            rows.push(vec![
+                ("view_catalog", text(DATABASE)),
+                ("view_schema", name(&relation.schema)),
+                ("view_name", name(&relation.name)),
+                ("table_catalog", text(DATABASE)),
+                ("table_schema", name(&table.schema)),
+                ("table_name", name(&table.name)),
+            ]);
+        }
+    }
+    rows
+}

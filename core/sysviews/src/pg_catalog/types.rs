@@ -1,0 +1,587 @@
+//! Types, the functions that read and write them, and collations.
+//!
+//! `pg_proc` lists the functions that statements can call, and those that `pg_type` points to: drivers ask whether
+//! `typinput` is `array_in`, or join `typreceive` with `pg_proc`.
+
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::roles::ADMIN;
+use basalt_expr::function::{self, Function, Volatility};
+use basalt_types::SqlType::{
+    Bool, Char, CharArray, Float4, Int2, Int4, Name, Oid, OidArray, OidVector, Regproc, Text,
+    TextArray,
+};
+use basalt_types::function_def::{FunctionDef, FunctionVolatility};
+use basalt_types::user_type::{DomainDef, TypeKind};
+use basalt_types::{Datum, SqlType};
+
+use super::{
+    C_COLLATION, DEFAULT_COLLATION, PG_CATALOG_OID, alignment, collation, is_by_value, schema_oid,
+    storage, table,
+};
+use crate::virtual_table::{View, VirtualTable, array, letter, small, text};
+
+pub(super) static TABLES: [VirtualTable; 4] = [
+    table(
+        3501,
+        "pg_enum",
+        &[("oid", Oid), ("enumtypid", Oid), ("enumsortorder", Float4), ("enumlabel", Name)],
+        enum_labels,
+    ),
+    table(
+        1247,
+        "pg_type",
+        &[
+            ("oid", Oid),
+            ("typname", Name),
+            ("typnamespace", Oid),
+            ("typowner", Oid),
+            ("typlen", Int2),
+            ("typbyval", Bool),
+            ("typtype", Char),
+            ("typcategory", Char),
+            ("typispreferred", Bool),
+            ("typisdefined", Bool),
+            ("typdelim", Char),
+            ("typrelid", Oid),
+            ("typsubscript", Regproc),
+            ("typelem", Oid),
+            ("typarray", Oid),
+            ("typinput", Regproc),
+            ("typoutput", Regproc),
+            ("typreceive", Regproc),
+            ("typsend", Regproc),
+            ("typmodin", Regproc),
+            ("typmodout", Regproc),
+            ("typanalyze", Regproc),
+            ("typalign", Char),
+            ("typstorage", Char),
+            ("typnotnull", Bool),
+            ("typbasetype", Oid),
+            ("typtypmod", Int4),
+            ("typndims", Int4),
+            ("typcollation", Oid),
+            ("typdefaultbin", Text),
+            ("typdefault", Text),
+            ("typacl", TextArray),
+        ],
+        types,
+    ),
+    table(
+        1255,
+        "pg_proc",
+        &[
+            ("oid", Oid),
+            ("proname", Name),
+            ("pronamespace", Oid),
+            ("proowner", Oid),
+            ("prolang", Oid),
+            ("procost", Float4),
+            ("prorows", Float4),
+            ("provariadic", Oid),
+            ("prosupport", Regproc),
+            ("prokind", Char),
+            ("prosecdef", Bool),
+            ("proleakproof", Bool),
+            ("proisstrict", Bool),
+            ("proretset", Bool),
+            ("provolatile", Char),
+            ("proparallel", Char),
+            ("pronargs", Int2),
+            ("pronargdefaults", Int2),
+            ("prorettype", Oid),
+            ("proargtypes", OidVector),
+            ("proallargtypes", OidArray),
+            ("proargmodes", CharArray),
+            ("proargnames", TextArray),
+            ("proargdefaults", Text),
+            ("protrftypes", OidArray),
+            ("prosrc", Text),
+            ("probin", Text),
+            ("prosqlbody", Text),
+            ("proconfig", TextArray),
+            ("proacl", TextArray),
+        ],
+        functions,
+    ),
+    table(
+        3456,
+        "pg_collation",
+        &[
+            ("oid", Oid),
+            ("collname", Name),
+            ("collnamespace", Oid),
+            ("collowner", Oid),
+            ("collprovider", Char),
+            ("collisdeterministic", Bool),
+            ("collencoding", Int4),
+            ("collcollate", Text),
+            ("collctype", Text),
+            ("colliculocale", Text),
+            ("collversion", Text),
+        ],
+        collations,
+    ),
+];
+
+/// Input, output, receive and send functions of a type, by PostgreSQL's oids.
+struct Io {
+    input: u32,
+    output: u32,
+    receive: u32,
+    send: u32,
+    /// What the four names have in front of `in`, `out`, `recv`, `send`.
+    prefix: &'static str,
+}
+
+const ARRAY_IO: Io = Io { input: 750, output: 751, receive: 2400, send: 2401, prefix: "array_" };
+const DOMAIN_INPUT: u32 = 2597;
+const DOMAIN_RECEIVE: u32 = 2598;
+const ARRAY_SUBSCRIPTS: u32 = 6179;
+const JSONB_SUBSCRIPTS: u32 = 6098;
+const ENUM_IO: Io = Io { input: 3504, output: 3505, receive: 3506, send: 3507, prefix: "enum_" };
+/// Types that only functions have.
+const ANY_ENUM: u32 = 3500;
+const CSTRING: u32 = 2275;
+const INTERNAL_TYPE: u32 = 2281;
+const ANY_ARRAY: u32 = 2277;
+/// Internal language, as all of these functions.
+const INTERNAL: u32 = 12;
+
+fn io(ty: SqlType) -> Io {
+    let (input, output, receive, send, prefix) = match ty {
+        SqlType::Unknown => (109, 110, 2416, 2417, "unknown"),
+        SqlType::Bool => (1242, 1243, 2436, 2437, "bool"),
+        SqlType::Int2 => (38, 39, 2404, 2405, "int2"),
+        SqlType::Int4 => (42, 43, 2406, 2407, "int4"),
+        SqlType::Int8 => (460, 461, 2408, 2409, "int8"),
+        SqlType::Float4 => (200, 201, 2424, 2425, "float4"),
+        SqlType::Float8 => (214, 215, 2426, 2427, "float8"),
+        SqlType::Numeric => (1701, 1702, 2460, 2461, "numeric_"),
+        SqlType::Text => (46, 47, 2414, 2415, "text"),
+        SqlType::Varchar => (1046, 1047, 2432, 2433, "varchar"),
+        SqlType::Bpchar => (1044, 1045, 2430, 2431, "bpchar"),
+        SqlType::Name => (34, 35, 2422, 2423, "name"),
+        SqlType::Bytea => (1244, 31, 2412, 2413, "bytea"),
+        SqlType::Date => (1084, 1085, 2468, 2469, "date_"),
+        SqlType::Timestamp => (1312, 1313, 2474, 2475, "timestamp_"),
+        SqlType::TimestampTz => (1150, 1151, 2476, 2477, "timestamptz_"),
+        SqlType::Time => (1143, 1144, 2470, 2471, "time_"),
+        SqlType::TimeTz => (1350, 1351, 2472, 2473, "timetz_"),
+        SqlType::Interval => (1160, 1161, 2478, 2479, "interval_"),
+        SqlType::Uuid => (2952, 2953, 2961, 2962, "uuid_"),
+        SqlType::Json => (321, 322, 323, 324, "json_"),
+        SqlType::Jsonb => (3806, 3804, 3805, 3803, "jsonb_"),
+        SqlType::Jsonpath => (4001, 4003, 4002, 4004, "jsonpath_"),
+        SqlType::Inet => (910, 911, 2496, 2497, "inet_"),
+        SqlType::Cidr => (1267, 1427, 2498, 2499, "cidr_"),
+        SqlType::Oid => (1798, 1799, 2418, 2419, "oid"),
+        SqlType::Xid => (50, 51, 2440, 2441, "xid"),
+        SqlType::Char => (1245, 33, 2434, 2435, "char"),
+        SqlType::Void => (2298, 2299, 3120, 3121, "void_"),
+        SqlType::Record => (2290, 2291, 2402, 2403, "record_"),
+        SqlType::Regclass => (2218, 2219, 2452, 2453, "regclass"),
+        SqlType::Regtype => (2220, 2221, 2454, 2455, "regtype"),
+        SqlType::Regproc => (44, 45, 2444, 2445, "regproc"),
+        SqlType::Regprocedure => (2212, 2213, 2446, 2447, "regprocedure"),
+        SqlType::Regoperator => (2214, 2215, 2450, 2451, "regoperator"),
+        SqlType::Regnamespace => (4084, 4085, 4087, 4088, "regnamespace"),
+        SqlType::Regrole => (4098, 4092, 4094, 4095, "regrole"),
+        SqlType::Enum(_) => return ENUM_IO,
+        SqlType::Composite(_) => return io(SqlType::Record),
+        ty if ty.subtype().is_some() => (3834, 3835, 3836, 3837, "range_"),
+        SqlType::Int2Vector => (40, 41, 2410, 2411, "int2vector"),
+        SqlType::OidVector => (54, 55, 2420, 2421, "oidvector"),
+        _ => return ARRAY_IO,
+    };
+    Io { input, output, receive, send, prefix }
+}
+
+/// Vectors are types of their own, with arrays over them.
+fn is_array(ty: SqlType) -> bool {
+    ty.element().is_some() && !ty.is_vector()
+}
+
+fn enum_labels(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let mut rows = Vec::new();
+    for def in view.ring.catalog.types.iter() {
+        let TypeKind::Enum(def) = &def.kind else { continue };
+        rows.extend(def.labels.iter().map(|label| {
+            let order = Datum::Float4(label.sort_order());
+            vec![Datum::Oid(label.oid), Datum::Oid(def.oid), order, text(&*label.name)]
+        }));
+    }
+    rows
+}
+
+fn types(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let mut rows = Vec::new();
+    let catalog = &view.ring.catalog;
+    let of_users = catalog.types.iter().filter(|def| def.domain().is_none()).map(|def| {
+        let schema = schema_oid(catalog, &def.schema);
+        (def.ty(), schema, def.owner.0)
+    });
+    let from_start = SqlType::ALL.into_iter().map(|ty| (ty, PG_CATALOG_OID, ADMIN.0));
+    for (ty, schema, owner) in from_start.chain(of_users).filter(|(ty, ..)| !is_array(*ty)) {
+        let pseudo = matches!(ty, SqlType::Unknown | SqlType::Void | SqlType::Record);
+        rows.push(type_row(&TypeRow {
+            oid: ty.info().oid,
+            schema,
+            owner,
+            name: ty.info().name.to_owned(),
+            len: ty.info().len,
+            relation: match ty {
+                SqlType::Composite(ty) => ty.def().relation_oid,
+                _ => 0,
+            },
+            by_value: is_by_value(ty),
+            kind: match ty {
+                SqlType::Enum(_) => 'e',
+                SqlType::Composite(_) => 'c',
+                _ if pseudo => 'p',
+                ty if ty.subtype().is_some() => 'r',
+                _ => 'b',
+            },
+            category: ty.info().category,
+            preferred: ty.info().preferred,
+            element: ty.element().map_or(0, |element| element.info().oid),
+            array: ty.info().array_oid,
+            io: io(ty),
+            alignment: alignment(ty),
+            storage: storage(ty),
+            collation: collation(ty),
+        }));
+        if ty.info().array_oid != 0 {
+            rows.push(type_row(&TypeRow {
+                oid: ty.info().array_oid,
+                schema,
+                owner,
+                name: format!("_{}", ty.info().name),
+                len: -1,
+                relation: 0,
+                by_value: false,
+                kind: 'b',
+                category: 'A',
+                preferred: false,
+                element: ty.info().oid,
+                array: 0,
+                io: ARRAY_IO,
+                alignment: if alignment(ty) == 'd' { 'd' } else { 'i' },
+                storage: 'x',
+                collation: collation(ty),
+            }));
+        }
+    }
+    rows.extend(catalog.types.iter().filter_map(|def| {
+        let schema = schema_oid(catalog, &def.schema);
+        Some(domain_row(def.domain()?, schema, def.owner.0))
+    }));
+    rows
+}
+
+fn domain_row(domain: &DomainDef, schema: u32, owner: u32) -> Vec<Datum> {
+    let ty = domain.ty;
+    let base = io(ty);
+    let mut row = type_row(&TypeRow {
+        oid: domain.oid,
+        schema,
+        owner,
+        name: domain.name.clone(),
+        len: ty.info().len,
+        relation: 0,
+        by_value: is_by_value(ty),
+        kind: 'd',
+        category: ty.info().category,
+        preferred: false,
+        element: 0,
+        array: domain.array_oid,
+        io: Io { input: DOMAIN_INPUT, receive: DOMAIN_RECEIVE, ..base },
+        alignment: alignment(ty),
+        storage: storage(ty),
+        collation: collation(ty),
+    });
+    let column = |name: &str| TABLES[1].columns.iter().position(|(known, _)| *known == name);
+    let default = domain.default.as_deref().map_or(Datum::Null, text);
+    for (name, value) in [
+        ("typinput", named(DOMAIN_INPUT, "domain_in")),
+        ("typreceive", named(DOMAIN_RECEIVE, "domain_recv")),
+        ("typnotnull", Datum::Bool(!domain.nullable)),
+        ("typbasetype", Datum::Oid(ty.info().oid)),
+        ("typtypmod", Datum::Int4(domain.typmod)),
+        ("typdefaultbin", default.clone()),
+        ("typdefault", default),
+    ] {
+        if let Some(at) = column(name) {
+            row[at] = value;
+        }
+    }
+    row
+}
+
+struct TypeRow {
+    oid: u32,
+    schema: u32,
+    owner: u32,
+    name: String,
+    len: i16,
+    /// The relation that has the fields of a composite type.
+    relation: u32,
+    by_value: bool,
+    kind: char,
+    category: char,
+    preferred: bool,
+    element: u32,
+    array: u32,
+    io: Io,
+    alignment: char,
+    storage: char,
+    collation: u32,
+}
+
+fn type_row(t: &TypeRow) -> Vec<Datum> {
+    vec![
+        Datum::Oid(t.oid),
+        text(t.name.as_str()),
+        Datum::Oid(t.schema),
+        Datum::Oid(t.owner),
+        Datum::Int2(t.len),
+        Datum::Bool(t.by_value),
+        letter(t.kind),
+        letter(t.category),
+        Datum::Bool(t.preferred),
+        Datum::Bool(true),
+        letter(','),
+        Datum::Oid(t.relation),
+        if t.oid == SqlType::Jsonb.info().oid {
+            named(JSONB_SUBSCRIPTS, "jsonb_subscript_handler")
+        } else if t.element == 0 {
+            no_function()
+        } else {
+            named(ARRAY_SUBSCRIPTS, "array_subscript_handler")
+        },
+        Datum::Oid(t.element),
+        Datum::Oid(t.array),
+        named(t.io.input, &format!("{}in", t.io.prefix)),
+        named(t.io.output, &format!("{}out", t.io.prefix)),
+        named(t.io.receive, &format!("{}recv", t.io.prefix)),
+        named(t.io.send, &format!("{}send", t.io.prefix)),
+        no_function(),
+        no_function(),
+        no_function(),
+        letter(t.alignment),
+        letter(t.storage),
+        Datum::Bool(false),
+        Datum::Oid(0),
+        Datum::Int4(-1),
+        Datum::Int4(0),
+        Datum::Oid(t.collation),
+        Datum::Null,
+        Datum::Null,
+        Datum::Null,
+    ]
+}
+
+fn named(oid: u32, name: &str) -> Datum {
+    Datum::Object { oid, name: name.into() }
+}
+
+fn no_function() -> Datum {
+    named(0, "-")
+}
+
+/// A function that reads or writes values of a type.
+pub struct IoFunction {
+    pub oid: u32,
+    pub name: String,
+    /// Types of its arguments, with commas between.
+    pub arguments: String,
+    argument_oids: Vec<u32>,
+    pub returns: u32,
+}
+
+/// The input, output, receive and send functions of every type.
+pub fn io_functions_of_types() -> impl Iterator<Item = IoFunction> {
+    let types = SqlType::ALL.into_iter().filter(|ty| !is_array(*ty));
+    let own = types.flat_map(|ty| io_functions(&io(ty), ty.info().sql_name, ty.info().oid));
+    let own = own.chain(io_functions(&ENUM_IO, "anyenum", ANY_ENUM));
+    own.chain(io_functions(&ARRAY_IO, "anyarray", ANY_ARRAY))
+}
+
+fn io_functions(io: &Io, type_name: &str, ty: u32) -> [IoFunction; 4] {
+    // These are told the element type or a modifier, too.
+    let more = io.prefix == ARRAY_IO.prefix
+        || [
+            "varchar",
+            "bpchar",
+            "numeric_",
+            "timestamp_",
+            "timestamptz_",
+            "time_",
+            "timetz_",
+            "interval_",
+        ]
+        .contains(&io.prefix);
+    let function = |oid, suffix: &str, from: &str, from_oid, returns| {
+        let reads = from_oid != ty;
+        let arguments = if more && reads { format!("{from},oid,integer") } else { from.to_owned() };
+        let argument_oids = if more && reads { vec![from_oid, 26, 23] } else { vec![from_oid] };
+        let name = format!("{}{suffix}", io.prefix);
+        IoFunction { oid, name, arguments, argument_oids, returns }
+    };
+    [
+        function(io.input, "in", "cstring", CSTRING, ty),
+        function(io.output, "out", type_name, ty, CSTRING),
+        function(io.receive, "recv", "internal", INTERNAL_TYPE, ty),
+        function(io.send, "send", type_name, ty, SqlType::Bytea.info().oid),
+    ]
+}
+
+fn functions(view: &View<'_>) -> Vec<Vec<Datum>> {
+    let of_types: Vec<IoFunction> = io_functions_of_types().collect();
+    let is_known = |f: &&Function| of_types.iter().any(|known| known.oid == f.oid);
+    let others = function::all().filter(|f| !is_known(f)).map(callable);
+    let rows = of_types.iter().map(|f| {
+        function_row(&FunctionRow {
+            oid: f.oid,
+            name: &f.name,
+            is_strict: true,
+            volatility: 'i',
+            variadic: 0,
+            result: f.returns,
+            args: f.argument_oids.clone(),
+        })
+    });
+    let catalog = &view.ring.catalog;
+    let own = catalog.functions.iter().map(|def| written_in_sql(catalog, def));
+    rows.chain(others).chain(own).collect()
+}
+
+/// A function that a user has written.
+fn written_in_sql(catalog: &Catalog, def: &FunctionDef) -> Vec<Datum> {
+    const SQL: u32 = 14;
+    const RECORD: u32 = 2249;
+    let mut row = function_row(&FunctionRow {
+        oid: def.oid,
+        name: &def.name,
+        is_strict: def.is_strict,
+        volatility: match def.volatility {
+            FunctionVolatility::Immutable => 'i',
+            FunctionVolatility::Stable => 's',
+            FunctionVolatility::Volatile => 'v',
+        },
+        variadic: 0,
+        result: def.returns.ty.map_or(RECORD, |ty| ty.info().oid),
+        args: def.parameters.iter().map(|parameter| parameter.ty.info().oid).collect(),
+    });
+    let (inputs, columns) = (def.parameters.len(), &def.returns.columns);
+    let is_table = !columns.is_empty() && def.returns.relation.is_none();
+    row[2] = Datum::Oid(schema_oid(catalog, &def.schema));
+    row[3] = Datum::Oid(def.owner.0);
+    row[4] = Datum::Oid(SQL);
+    row[5] = Datum::Float4(100.0);
+    row[6] = Datum::Float4(if def.returns.is_set { 1_000.0 } else { 0.0 });
+    row[13] = Datum::Bool(def.returns.is_set);
+    row[15] = letter('u');
+    row[17] = small(inputs - def.required());
+    let names = def.parameters.iter().map(|parameter| &parameter.name);
+    let mut names: Vec<&String> = names.collect();
+    if is_table {
+        let types = def.types().into_iter().chain(columns.iter().map(|(_, ty)| *ty));
+        row[20] = array(types.map(|ty| Datum::Oid(ty.info().oid)));
+        let modes = std::iter::repeat_n('i', inputs).chain(std::iter::repeat_n('t', columns.len()));
+        row[21] = array(modes.map(letter));
+        names.extend(columns.iter().map(|(name, _)| name));
+    }
+    if names.iter().any(|name| !name.is_empty()) {
+        row[22] = array(names.into_iter().map(|name| text(name.as_str())));
+    }
+    row[25] = text(if def.sql_body().is_none() { &def.query } else { "" });
+    row[27] = def.sql_body().map_or(Datum::Null, Datum::text);
+    row
+}
+
+/// A row of `pg_proc`, as far as functions differ.
+struct FunctionRow<'n> {
+    oid: u32,
+    name: &'n str,
+    is_strict: bool,
+    volatility: char,
+    variadic: u32,
+    result: u32,
+    args: Vec<u32>,
+}
+
+fn function_row(f: &FunctionRow<'_>) -> Vec<Datum> {
+    let mut row = vec![
+        Datum::Oid(f.oid),
+        text(f.name),
+        Datum::Oid(PG_CATALOG_OID),
+        Datum::Oid(ADMIN.0),
+        Datum::Oid(INTERNAL),
+        Datum::Float4(1.0),
+        Datum::Float4(0.0),
+        Datum::Oid(f.variadic),
+        no_function(),
+        letter('f'),
+        Datum::Bool(false),
+        Datum::Bool(false),
+        Datum::Bool(f.is_strict),
+        Datum::Bool(false),
+        letter(f.volatility),
+        letter('s'),
+        small(f.args.len()),
+        small(0),
+        Datum::Oid(f.result),
+        array(f.args.iter().map(|oid| Datum::Oid(*oid))),
+    ];
+    row.resize(25, Datum::Null);
+    row.push(text(f.name));
+    row.resize(30, Datum::Null);
+    row
+}
+
+/// A function that statements call.
+fn callable(f: &'static Function) -> Vec<Datum> {
+    const ANY_OID: u32 = 2276;
+    let oid = |ty: &SqlType| match *ty {
+        function::ANY => ANY_OID,
+        function::ANY_ARRAY => ANY_ARRAY,
+        ty => ty.info().oid,
+    };
+    function_row(&FunctionRow {
+        oid: f.oid,
+        name: f.name,
+        is_strict: f.strict,
+        volatility: match f.volatility {
+            Volatility::Immutable => 'i',
+            Volatility::Stable => 's',
+            Volatility::Volatile => 'v',
+        },
+        variadic: if f.variadic { f.args.last().map_or(0, oid) } else { 0 },
+        result: if f.result == function::SAME_ARRAY { ANY_ARRAY } else { f.result.info().oid },
+        args: f.args.iter().map(oid).collect(),
+    })
+}
+
+fn collations(_: &View<'_>) -> Vec<Vec<Datum>> {
+    let row = |oid, name: &str, provider, locale: Option<&str>| {
+        let locale = locale.map_or(Datum::Null, text);
+        vec![
+            Datum::Oid(oid),
+            text(name),
+            Datum::Oid(PG_CATALOG_OID),
+            Datum::Oid(ADMIN.0),
+            letter(provider),
+            Datum::Bool(true),
+            Datum::Int4(-1),
+            locale.clone(),
+            locale,
+            Datum::Null,
+            Datum::Null,
+        ]
+    };
+    vec![
+        row(DEFAULT_COLLATION, "default", 'd', None),
+        row(C_COLLATION, "C", 'c', Some("C")),
+        row(951, "POSIX", 'c', Some("POSIX")),
+    ]
+}

@@ -1,0 +1,5 @@
+//! Unifies the Cargo features of third-party crates across test builds. It contains no code.
+//!
+//! Cargo resolves features per invocation, so `cargo test -p basalt-exec` would otherwise rebuild
+//! dependencies that `cargo test` has already built with more features. Every crate under `core`
+//! has this crate as a development dependency, and `.ci/run` checks that nothing is rebuilt.

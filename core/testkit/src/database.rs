@@ -1,0 +1,685 @@
+//! A catalog and a store for tests: tables made by the DDL plans themselves, rows in a tree.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::Poll;
+
+use basalt_base::{
+    BucketId, CatalogVersion, ConstraintId, IndexId, SqlError, SqlResult, SqlState, TableId, UserId,
+};
+use basalt_catalog::ddl::{
+    CheckRequest, CreateTableRequest, DdlRequest, DistributionRequest, IndexKeyRequest,
+    UniqueRequest,
+};
+use basalt_exec::operator::open;
+use basalt_exec::{
+    CommandTag, ExecContext, ExecOutcome, Execution, Memory, Pool, Reader, ScanPosition,
+    ScanRequest, ScanSource, SharedRows, Slice, StoredRows, VirtualRows, point,
+};
+use basalt_expr::budget::Work;
+use basalt_expr::function::Function;
+use basalt_expr::regex::Patterns;
+use basalt_expr::{CatalogFunctions, EvalContext, SessionValues};
+use basalt_plan::catalog::{Catalog, Relation, VirtualColumn, VirtualTable};
+use basalt_plan::{Ddl, Physical, Plan, PointPlan, Prepared, layout_of};
+use basalt_planner::bind::BindContext;
+use basalt_planner::prepare;
+use basalt_runtime::{Executor, Rng};
+use basalt_storage::model_disk::ModelDisk;
+use basalt_storage::{DiskHandle, TemporarySpace};
+use basalt_types::object_kind::ObjectKind;
+use basalt_types::schema::{
+    CheckDef, ColumnDef, Constraints, Distribution, IndexColumn, IndexDef, IndexMethod,
+    RelationKind, TableDef, TableRef,
+};
+use basalt_types::user_type::TypeDef;
+use basalt_types::{
+    Datum, RowRef, RowWrite, SqlType, TextContext, TextStyle, memcomparable, text_format,
+};
+use bytes::Bytes;
+
+/// A database of one session.
+#[derive(Clone)]
+pub struct TestDb {
+    pub tables: Vec<TableRef>,
+    rows: BTreeMap<(TableId, BucketId, Vec<u8>), Bytes>,
+    version: u64,
+    next_id: u32,
+    search_path: Vec<String>,
+    rng: RefCell<Rng>,
+    pub memory_limit: usize,
+    /// Most rows that a scan gives at once: few, so that tests see it go on.
+    pub scan_rows: usize,
+    /// Each statement is run once more with temporary files from so many bytes on, and has to do the same.
+    pub spill_from: Option<usize>,
+}
+
+/// What a statement gives.
+type Ran = SqlResult<(Vec<Vec<Datum>>, ExecOutcome)>;
+
+const BUCKETS: u16 = 30;
+
+impl Default for TestDb {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl TestDb {
+    pub fn new() -> TestDb {
+        TestDb {
+            tables: Vec::new(),
+            rows: BTreeMap::new(),
+            version: 1,
+            next_id: 16_384,
+            search_path: vec!["public".into()],
+            rng: RefCell::new(Rng::from_u64(1)),
+            memory_limit: 16 << 20,
+            scan_rows: 3,
+            spill_from: None,
+        }
+    }
+
+    /// Runs every statement of a text; what a client would see of each, a line an item.
+    pub fn run(&mut self, text: &str) -> String {
+        match self.try_run(text, &[]) {
+            Ok(lines) => lines.join("\n"),
+            Err(e) => shown_error(&e),
+        }
+    }
+
+    pub fn try_run(&mut self, text: &str, params: &[&str]) -> SqlResult<Vec<String>> {
+        let mut lines = Vec::new();
+        for parsed in basalt_parser::parse(text)? {
+            let context = self.bind_context();
+            let prepared = prepare(&parsed.stmt, &parsed.source(text), context, Vec::new());
+            self.compare_with_shape(&text[parsed.range.clone()], &prepared);
+            let prepared =
+                prepared.map_err(|e| basalt_parser::moved(e, text, parsed.range.start))?;
+            self.run_prepared(&prepared, params, &mut lines)?;
+        }
+        Ok(lines)
+    }
+
+    fn bind_context(&self) -> BindContext<'_> {
+        BindContext {
+            catalog: self,
+            search_path: &self.search_path,
+            user: UserId(1),
+            style: TextStyle::plain(),
+        }
+    }
+
+    pub fn prepare(&self, text: &str) -> SqlResult<Prepared> {
+        let parsed = basalt_parser::parse(text)?.remove(0);
+        let context = self.bind_context();
+        prepare(&parsed.stmt, &parsed.source(text), context, Vec::new())
+    }
+
+    fn run_prepared(
+        &mut self,
+        prepared: &Prepared,
+        params: &[&str],
+        lines: &mut Vec<String>,
+    ) -> SqlResult<()> {
+        if let Plan::Ddl(ddl, _) = &prepared.plan {
+            lines.push(self.change_schema(ddl));
+            return Ok(());
+        }
+        if let Plan::Session(_) | Plan::Access(_) | Plan::AlterSystem(_) | Plan::Copy(_) =
+            &prepared.plan
+        {
+            lines.push("not run here".into());
+            return Ok(());
+        }
+        let params: SqlResult<Vec<Datum>> = params
+            .iter()
+            .zip(&prepared.params)
+            .map(|(text, ty)| match *text {
+                "NULL" => Ok(Datum::Null),
+                text => text_format::parse(*ty, -1, text),
+            })
+            .collect();
+        let (rows, outcome) = self.execute(prepared, &params?)?;
+        if let Some(columns) = &prepared.columns {
+            let names: Vec<&str> = columns.iter().map(|c| c.name.as_str()).collect();
+            lines.push(names.join(" | "));
+            for row in rows {
+                let cells: Vec<String> = row
+                    .iter()
+                    .zip(columns)
+                    .map(|(value, column)| match value {
+                        Datum::Null => "NULL".into(),
+                        value => text_format::to_string(column.ty, value),
+                    })
+                    .collect();
+                lines.push(cells.join(" | "));
+            }
+        }
+        lines.push(outcome.tag.to_string());
+        self.apply(outcome.writes);
+        Ok(())
+    }
+
+    pub fn execute(&self, prepared: &Prepared, params: &[Datum]) -> Ran {
+        let rng = RefCell::new(self.rng.borrow().clone());
+        let again = rng.clone();
+        let whole = self.run_in_slices(prepared, params, &self.rng, Slice::endless);
+        let rows = if self.rows.len() > 1000 { 100 } else { 1 };
+        let cut = self.run_in_slices(prepared, params, &rng, || Slice::new(rows));
+        assert_eq!(whole, cut, "{}: cut into slices it does something else", prepared.text);
+        if let Some(from) = self.spill_from.filter(|_| prepared.analyzes.is_none()) {
+            let spilled = self.run_spilling(prepared, params, &again, from);
+            assert_eq!(
+                comparable(prepared, &whole),
+                comparable(prepared, &spilled),
+                "{}: with temporary files it does something else",
+                prepared.text
+            );
+        }
+        if let Plan::Point(plan) = &prepared.plan
+            && prepared.analyzes.is_none()
+            && params.len() == prepared.params.len()
+        {
+            let point = self.run_point(plan, params);
+            assert_eq!(whole, point, "{}: the point path does something else", prepared.text);
+        }
+        whole
+    }
+
+    /// A statement with its constants as parameters, and these, if a session would run it so.
+    fn shape(&self, text: &str) -> Option<(Prepared, Vec<Datum>)> {
+        let lifted = basalt_parser::lift(text)?;
+        let parsed = basalt_parser::parse(&lifted.text).unwrap().remove(0);
+        let context = self.bind_context();
+        let source = parsed.source(&lifted.text);
+        let shape = prepare(&parsed.stmt, &source, context, lifted.types.clone()).ok()?;
+        if shape.converts_params {
+            return None;
+        }
+        let constants =
+            lifted.constants(&shape.params, &TextContext::new(TextStyle::plain(), 0)).ok()?;
+        Some((shape, constants))
+    }
+
+    /// A statement does the same with its constants as parameters, or is refused both ways.
+    fn compare_with_shape(&self, text: &str, prepared: &SqlResult<Prepared>) {
+        let Some((shape, constants)) = self.shape(text) else { return };
+        let Ok(prepared) = prepared else { panic!("{text} is refused: {prepared:?}") };
+        assert_eq!(shape.columns, prepared.columns, "{text}");
+        assert_eq!(
+            matches!(shape.plan, Plan::Point(_)),
+            matches!(prepared.plan, Plan::Point(_)),
+            "{text}: only one of them is read by its key"
+        );
+        let run = |prepared: &Prepared, params: &[Datum]| {
+            let rng = RefCell::new(self.rng.borrow().clone());
+            self.run_in_slices(prepared, params, &rng, Slice::endless)
+        };
+        assert_eq!(run(&shape, &constants), run(prepared, &[]), "{text}");
+    }
+
+    /// The point path as an instance takes it: with the statement's own parameters and no more.
+    fn run_point(
+        &self,
+        plan: &PointPlan,
+        params: &[Datum],
+    ) -> SqlResult<(Vec<Vec<Datum>>, ExecOutcome)> {
+        let row = point::execute(plan, params, self, &mut point::KeyBuffer::default())?;
+        let mut rows: Vec<Vec<Datum>> = Vec::new();
+        let sent = point::send(plan, row.as_deref(), &mut rows)?;
+        Ok((rows, ExecOutcome { tag: CommandTag::Select(sent), writes: Vec::new() }))
+    }
+
+    /// How many slices of so many rows a statement takes.
+    pub fn slices(&self, text: &str, rows: usize) -> usize {
+        let mut slices = 0;
+        let slice = || {
+            slices += 1;
+            Slice::new(rows)
+        };
+        self.run_in_slices(&self.prepare(text).unwrap(), &[], &self.rng, slice).unwrap();
+        slices
+    }
+
+    /// How many rows each batch of a query has.
+    pub fn batches(&self, text: &str) -> Vec<usize> {
+        let prepared = self.prepare(text).unwrap();
+        let Plan::Query(plan) = &prepared.plan else { panic!("{text} is no query") };
+        let memory = Memory::new(self.memory_limit, &Pool::new(usize::MAX, "All"));
+        // Room for what subqueries take from the rows around them.
+        let params = vec![Datum::Null; prepared.outer_params];
+        self.with_eval(&params, &self.rng, |eval| {
+            let (memory, slice, shared) = (&memory, &Slice::endless(), &SharedRows::new());
+            let context = ExecContext {
+                reader: self,
+                eval,
+                memory,
+                slice,
+                shared,
+                virtuals: &VirtualRows::default(),
+                instrumentation: None,
+            };
+            let mut operator = open(plan);
+            let mut batches = Vec::new();
+            while let Poll::Ready(Ok(Some(batch))) = operator.next(&context) {
+                batches.push(batch.len());
+            }
+            batches
+        })
+    }
+
+    fn run_in_slices(
+        &self,
+        prepared: &Prepared,
+        params: &[Datum],
+        rng: &RefCell<Rng>,
+        slice: impl FnMut() -> Slice,
+    ) -> Ran {
+        let memory = Memory::new(self.memory_limit, &Pool::new(usize::MAX, "All"));
+        self.run_with(memory, (prepared, params), rng, slice, || {})
+    }
+
+    /// Runs a statement that writes what it can to temporary files, from so many bytes on.
+    pub fn run_spilling(
+        &self,
+        prepared: &Prepared,
+        params: &[Datum],
+        rng: &RefCell<Rng>,
+        from: usize,
+    ) -> Ran {
+        let mut disk = ModelDisk::default();
+        let handle = DiskHandle::new(Executor::new().spawner());
+        let memory = Memory::new(self.memory_limit, &Pool::new(usize::MAX, "All"));
+        let memory = memory.spilling(&TemporarySpace::new(&handle, u64::MAX), from);
+        let mut work = || {
+            for (id, op) in handle.take_ops() {
+                let result = disk.run(op).expect("no crash point is set");
+                handle.complete(id, result);
+            }
+        };
+        let ran = self.run_with(memory, (prepared, params), rng, || Slice::new(100), &mut work);
+        work();
+        assert_eq!((disk.paths(), disk.open_files()), (Vec::new(), 0), "{}", prepared.text);
+        ran
+    }
+
+    /// Runs a statement in slices, between which `pause` is called.
+    fn run_with(
+        &self,
+        memory: Memory,
+        (prepared, params): (&Prepared, &[Datum]),
+        rng: &RefCell<Rng>,
+        mut slice: impl FnMut() -> Slice,
+        mut pause: impl FnMut(),
+    ) -> Ran {
+        let mut rows: Vec<Vec<Datum>> = Vec::new();
+        self.with_eval(params, rng, |eval| {
+            let mut execution = Execution::new(prepared, eval.params, memory)?;
+            loop {
+                match execution.advance(self, eval, &slice(), &mut rows) {
+                    Poll::Ready(outcome) => return Ok((rows, outcome?)),
+                    Poll::Pending => pause(),
+                }
+            }
+        })
+    }
+
+    fn with_eval<T>(
+        &self,
+        params: &[Datum],
+        rng: &RefCell<Rng>,
+        what: impl FnOnce(EvalContext<'_>) -> T,
+    ) -> T {
+        let session = SessionValues {
+            current_user: "admin".into(),
+            session_user: "admin".into(),
+            database: "basalt".into(),
+            version: "PostgreSQL 15.0 (Basalt)".into(),
+            backend_pid: 1,
+            style: TextStyle::default(),
+        };
+        what(EvalContext {
+            params,
+            failures: &[],
+            transaction_time: 0,
+            statement_time: 0,
+            session: &session,
+            rng,
+            catalog: Some(self),
+            work: &Work::default(),
+            patterns: &Patterns::default(),
+            case_operand: None,
+        })
+    }
+
+    pub fn apply(&mut self, writes: Vec<RowWrite>) {
+        for write in writes {
+            let place = (write.table, write.bucket, write.key.to_vec());
+            match write.row {
+                Some(row) => self.rows.insert(place, row),
+                None => self.rows.remove(&place),
+            };
+        }
+    }
+
+    fn id(&mut self) -> u32 {
+        self.next_id += 1;
+        self.next_id
+    }
+
+    /// Carries a change out; gives the notices, the warnings and the tag, or the request it knows nothing of.
+    pub fn change_schema(&mut self, ddl: &Ddl) -> String {
+        self.version += 1;
+        match &ddl.request {
+            Some(DdlRequest::CreateTable(create)) => {
+                let table = self.table_of(create);
+                self.tables.push(Arc::new(table));
+            }
+            Some(DdlRequest::CreateIndex(create)) => {
+                let id = IndexId(self.id());
+                let at = self.tables.iter().position(|t| t.name == create.table).unwrap();
+                let mut table = TableDef::clone(&self.tables[at]);
+                let column = |key: &IndexKeyRequest| IndexColumn {
+                    column: table.column(&key.column).unwrap(),
+                    descending: key.descending,
+                    nulls_first: key.nulls_first,
+                };
+                let columns = create.columns.iter().map(column).collect();
+                let name = create.name.clone().unwrap_or_else(|| format!("{}_idx", table.name));
+                let unique = create.unique;
+                table.indexes.push(IndexDef {
+                    id,
+                    name,
+                    columns,
+                    unique,
+                    is_constraint: false,
+                    is_partial: false,
+                    include: Vec::new(),
+                    method: create.method,
+                });
+                self.tables[at] = Arc::new(table);
+            }
+            Some(DdlRequest::Drop(drop)) if drop.kind == ObjectKind::Table => {
+                let is_dropped = |t: &TableRef| drop.names.iter().any(|name| name.name == t.name);
+                self.tables.retain(|table| !is_dropped(table));
+            }
+            Some(DdlRequest::Drop(drop)) if drop.kind == ObjectKind::Index => {
+                for table in &mut self.tables {
+                    let mut def = TableDef::clone(table);
+                    def.indexes.retain(|i| !drop.names.iter().any(|name| name.name == i.name));
+                    *table = Arc::new(def);
+                }
+            }
+            Some(DdlRequest::Truncate { tables: names, .. }) => {
+                for name in names {
+                    let id = self.tables.iter().find(|t| t.name == name.name).unwrap().id;
+                    self.rows.retain(|(table, _, _), _| *table != id);
+                }
+            }
+            Some(other) => return format!("{other:?}"),
+            None => {}
+        }
+        let notices = ddl.notices.iter().map(|notice| format!("NOTICE {notice}\n"));
+        let warnings = ddl.warnings().into_iter().map(|warning| format!("WARNING {warning}\n"));
+        notices.chain(warnings).chain([ddl.tag.to_owned()]).collect()
+    }
+
+    fn table_of(&mut self, create: &CreateTableRequest) -> TableDef {
+        let mut columns = create.columns.clone();
+        let mut primary_key = create.primary_key.clone();
+        if primary_key.is_empty() {
+            primary_key.push(columns.len() as u16);
+            let key = ColumnDef::plain("_rowid", SqlType::Uuid, -1);
+            columns.push(ColumnDef { nullable: false, hidden: true, ..key });
+        }
+        let distribution = match &create.distribution {
+            DistributionRequest::Global => Distribution::Global,
+            DistributionRequest::Sharded { columns, tier } => Distribution::Sharded {
+                columns: if columns.is_empty() { primary_key.clone() } else { columns.clone() },
+                tier: tier.clone().unwrap_or_else(|| "default".into()),
+            },
+        };
+        let unique = |id: u32, unique: &UniqueRequest| IndexDef {
+            id: IndexId(id),
+            name: unique.name.clone().unwrap_or_else(|| {
+                let names: Vec<&str> =
+                    unique.columns.iter().map(|c| columns[usize::from(*c)].name.as_str()).collect();
+                format!("{}_{}_key", create.name, names.join("_"))
+            }),
+            columns: unique
+                .columns
+                .iter()
+                .map(|c| IndexColumn { column: *c, descending: false, nulls_first: false })
+                .collect(),
+            unique: true,
+            is_constraint: true,
+            is_partial: false,
+            include: Vec::new(),
+            method: IndexMethod::Tree,
+        };
+        let check = |(k, check): (usize, &CheckRequest)| CheckDef {
+            id: ConstraintId(k as u32),
+            name: check.name.clone().unwrap_or_else(|| format!("{}_check{k}", create.name)),
+            condition: check.condition.clone(),
+            calls: check.calls.clone(),
+            is_validated: true,
+        };
+        let checks = create.checks.iter().enumerate().map(check).collect();
+        let constraints = Constraints { checks, ..Constraints::default() };
+        let first = self.next_id + 10;
+        self.next_id += 100;
+        let indexes = create.uniques.iter().zip(first..).map(|(u, id)| unique(id, u)).collect();
+        TableDef {
+            id: TableId(self.next_id),
+            schema: create.schema.clone(),
+            name: create.name.clone(),
+            owner: UserId(1),
+            kind: RelationKind::Table,
+            primary_key,
+            primary_key_name: create
+                .primary_key_name
+                .clone()
+                .unwrap_or_else(|| format!("{}_pkey", create.name)),
+            primary_key_id: IndexId(self.next_id + 1),
+            distribution,
+            engine: create.engine,
+            unlogged: create.unlogged,
+            indexes,
+            constraints,
+            version: CatalogVersion(self.version),
+            operable: true,
+            columns,
+        }
+    }
+
+    /// Keys and rows of an index, by scanning the table.
+    fn index_rows(&self, table: &TableDef, id: IndexId) -> Vec<(Vec<u8>, Bytes)> {
+        let layout = layout_of(&Arc::new(table.clone()));
+        let index = table.indexes.iter().find(|i| i.id == id).unwrap();
+        let mut rows = Vec::new();
+        for ((owner, _, key), bytes) in &self.rows {
+            if *owner != table.id {
+                continue;
+            }
+            let row = RowRef::new(&layout, bytes).unwrap();
+            let mut index_key = Vec::new();
+            for c in &index.columns {
+                let order = c.order();
+                let at = usize::from(c.column);
+                let value = row.datum(at).unwrap();
+                memcomparable::encode(table.columns[at].ty, &value, order, &mut index_key).unwrap();
+            }
+            index_key.extend_from_slice(key);
+            rows.push((index_key, bytes.clone()));
+        }
+        rows.sort();
+        rows
+    }
+}
+
+impl Reader for TestDb {
+    fn bucket_count(&self, _table: &TableDef) -> u16 {
+        BUCKETS
+    }
+
+    fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
+        Ok(self.rows.get(&(table.id, bucket, key.to_vec())).cloned())
+    }
+
+    fn scan<'s>(
+        &'s self,
+        request: &ScanRequest<'_>,
+        position: &mut ScanPosition,
+        limit: usize,
+        rows: &mut dyn StoredRows<'s>,
+    ) -> SqlResult<usize> {
+        let all: Box<dyn Iterator<Item = (BucketId, Vec<u8>, Bytes)>> = match request.source {
+            ScanSource::Index(id) => {
+                let rows = self.index_rows(request.table, id).into_iter();
+                Box::new(rows.map(|(key, row)| (BucketId(0), key, row)))
+            }
+            _ => {
+                let (bucket, key) = position.after.clone().unwrap_or((BucketId(0), Vec::new()));
+                let rows = self.rows.range((request.table.id, bucket, key)..);
+                let rows = rows.take_while(|((table, _, _), _)| *table == request.table.id);
+                Box::new(rows.map(|((_, bucket, key), row)| (*bucket, key.clone(), row.clone())))
+            }
+        };
+        let wanted = |bucket: BucketId, key: &[u8]| {
+            let here = match request.source {
+                ScanSource::Bucket(one) => one == bucket,
+                _ => true,
+            };
+            let behind = position.after.as_ref().is_none_or(|(b, k)| (bucket, key) > (*b, k));
+            here && behind && request.range.contains(key)
+        };
+        let limit = limit.min(self.scan_rows);
+        let mut found: Vec<_> =
+            all.filter(|(bucket, key, _)| wanted(*bucket, key)).take(limit + 1).collect();
+        position.done = found.len() <= limit;
+        found.truncate(limit);
+        let looked_at = found.len();
+        for (bucket, key, row) in found {
+            rows.add_shared(&row);
+            position.after = Some((bucket, key));
+        }
+        Ok(looked_at)
+    }
+
+    fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
+        assert_eq!(table.name, "pg_tables");
+        Ok(self
+            .tables
+            .iter()
+            .map(|t| vec![Datum::text(t.schema.as_str()), Datum::text(t.name.as_str())])
+            .collect())
+    }
+}
+
+impl CatalogFunctions for TestDb {
+    fn call(&self, function: &'static Function, _: &[Datum]) -> SqlResult<Datum> {
+        match function.name {
+            "current_schema" => {
+                Ok(self.search_path.first().map_or(Datum::Null, |s| Datum::text(s.as_str())))
+            }
+            other => Err(SqlError::unsupported(format_args!("{other}() in a test"))),
+        }
+    }
+}
+
+impl Catalog for TestDb {
+    fn version(&self) -> CatalogVersion {
+        CatalogVersion(self.version)
+    }
+
+    fn relation(&self, schema: &str, name: &str) -> Option<Relation> {
+        if (schema, name) == ("pg_catalog", "pg_tables") {
+            let column = |name: &str| VirtualColumn { name: name.into(), ty: SqlType::Name };
+            return Some(Relation::Virtual(Arc::new(VirtualTable {
+                id: TableId(12_000),
+                schema: schema.into(),
+                name: name.into(),
+                columns: vec![column("schemaname"), column("tablename")],
+            })));
+        }
+        let table = self.tables.iter().find(|t| t.schema == schema && t.name == name)?;
+        Some(Relation::Table(table.clone()))
+    }
+
+    fn user_type(&self, _: &str, _: &str) -> Option<Arc<TypeDef>> {
+        None
+    }
+
+    fn table(&self, id: TableId) -> Option<TableRef> {
+        self.tables.iter().find(|t| t.id == id).cloned()
+    }
+
+    fn index(&self, schema: &str, name: &str) -> Option<(TableRef, IndexId)> {
+        self.tables.iter().filter(|t| t.schema == schema).find_map(|t| {
+            if t.primary_key_name == name {
+                return Some((t.clone(), t.primary_key_id));
+            }
+            let index = t.indexes.iter().find(|i| i.name == name)?;
+            Some((t.clone(), index.id))
+        })
+    }
+
+    fn has_schema(&self, name: &str) -> bool {
+        matches!(name, "public" | "pg_catalog")
+    }
+
+    fn has_tier(&self, name: &str) -> bool {
+        matches!(name, "default" | "hot")
+    }
+
+    fn user(&self, name: &str) -> Option<UserId> {
+        (name == "admin").then_some(UserId(1))
+    }
+
+    fn table_bytes(&self, id: TableId) -> Option<u64> {
+        let rows = self.rows.range((id, BucketId(0), Vec::new())..);
+        Some(100 * rows.take_while(|((table, _, _), _)| *table == id).count() as u64)
+    }
+
+    fn is_spread(&self) -> bool {
+        false
+    }
+}
+
+/// What two runs of a statement have in common: the order of rows that nobody asked for may be another, and so may be
+/// which error is met first.
+fn comparable(prepared: &Prepared, ran: &Ran) -> Result<(Vec<String>, ExecOutcome), SqlState> {
+    let (rows, outcome) = ran.as_ref().map_err(|error| error.state)?;
+    let mut rows: Vec<String> = rows.iter().map(|row| format!("{row:?}")).collect();
+    if matches!(&prepared.plan, Plan::Query(plan) if loses_order(plan)) {
+        rows.sort_unstable();
+    }
+    Ok((rows, outcome.clone()))
+}
+
+/// Whether a join gives its rows in another order where it does not fit in memory, and no sort comes behind it.
+fn loses_order(plan: &Physical) -> bool {
+    match plan {
+        Physical::HashJoin(_) => true,
+        Physical::Sort { .. } | Physical::Aggregate(_) => false,
+        plan => plan.inputs().into_iter().any(loses_order),
+    }
+}
+
+/// An error as one line and its details.
+pub fn shown_error(e: &SqlError) -> String {
+    let mut text = format!("ERROR {} {}", e.state.code(), e.message);
+    if let Some(position) = e.fields.position {
+        text.push_str(&format!(" @{position}"));
+    }
+    if let Some(detail) = &e.fields.detail {
+        text.push_str(&format!("\n  DETAIL {detail}"));
+    }
+    if let Some(hint) = &e.fields.hint {
+        text.push_str(&format!("\n  HINT {hint}"));
+    }
+    assert_ne!(e.state, SqlState::InternalError, "{text}");
+    text
+}

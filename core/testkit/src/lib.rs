@@ -1,0 +1,5 @@
+//! TBD
+
+pub mod database;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,7 @@
+//! Tests that run SQL through the parser, the planner and the executor together.
+
+mod distribute;
+mod executor;
+mod limits;
+mod parameterize;
+mod vectorized;

@@ -1,0 +1,436 @@
+//! Arrays of one to six dimensions.
+//!
+//! An array is the list of its elements, row by row, and the lengths of its dimensions:
+//!
+//! ```text
+//!   {{1,2,3},{4,5,6}}     lengths 2, 3     elements 1 2 3 4 5 6
+//!   {}                    no lengths       no elements
+//! ```
+//! Subscripts begin at 1. PostgreSQL's arrays with other bounds are refused where they come in.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState, limits};
+
+use super::Datum;
+
+/// As in PostgreSQL.
+pub const DIMENSIONS_MAX: usize = 6;
+
+/// How long each dimension is, the outermost first; none for an array without elements.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Lengths {
+    // In this order arrays with the same elements are compared.
+    count: usize,
+    of: [usize; DIMENSIONS_MAX],
+}
+
+impl Lengths {
+    /// Errors: 54000 for too many dimensions or elements.
+    pub fn new(lengths: &[usize]) -> SqlResult<Lengths> {
+        let mut of = [0; DIMENSIONS_MAX];
+        let Some(place) = of.get_mut(..lengths.len()) else {
+            return Err(too_many_dimensions(lengths.len()));
+        };
+        place.copy_from_slice(lengths);
+        if lengths.contains(&0) {
+            return Ok(Lengths::default());
+        }
+        let elements = lengths.iter().try_fold(1usize, |all, length| all.checked_mul(*length));
+        check_count(elements.unwrap_or(usize::MAX))?;
+        Ok(Lengths { count: lengths.len(), of })
+    }
+
+    /// How many elements there are in all.
+    pub fn elements(&self) -> usize {
+        if self.is_empty() { 0 } else { self.iter().product() }
+    }
+
+    /// How many elements one step of a dimension, counted from 0, passes over.
+    fn stride(&self, dimension: usize) -> usize {
+        self[dimension + 1..].iter().product()
+    }
+}
+
+impl Deref for Lengths {
+    type Target = [usize];
+
+    fn deref(&self) -> &[usize] {
+        &self.of[..self.count]
+    }
+}
+
+/// 54000.
+pub fn too_many_dimensions(dimensions: usize) -> SqlError {
+    let message = format!(
+        "number of array dimensions ({dimensions}) exceeds the maximum allowed ({DIMENSIONS_MAX})"
+    );
+    SqlError::new(SqlState::ProgramLimitExceeded, message)
+}
+
+/// 54000 for more elements than an array may have.
+pub fn check_count(elements: usize) -> SqlResult<()> {
+    if elements <= limits::ARRAY_ELEMENTS_MAX { Ok(()) } else { Err(too_many_elements()) }
+}
+
+/// 54000.
+pub fn too_many_elements() -> SqlError {
+    let message =
+        format!("array size exceeds the maximum allowed ({})", limits::ARRAY_ELEMENTS_MAX);
+    SqlError::new(SqlState::ProgramLimitExceeded, message)
+}
+
+/// See the module. As a slice it is all elements, of whatever dimension.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Array(Form);
+
+#[derive(Clone, Debug, PartialEq)]
+enum Form {
+    /// One dimension, or none.
+    List(Arc<[Datum]>),
+    Nested(Arc<Nested>),
+}
+
+#[derive(Debug, PartialEq)]
+struct Nested {
+    lengths: Lengths,
+    elements: Box<[Datum]>,
+}
+
+impl Deref for Array {
+    type Target = [Datum];
+
+    fn deref(&self) -> &[Datum] {
+        match &self.0 {
+            Form::List(elements) => elements,
+            Form::Nested(nested) => &nested.elements,
+        }
+    }
+}
+
+impl From<Vec<Datum>> for Array {
+    fn from(elements: Vec<Datum>) -> Array {
+        Array(Form::List(elements.into()))
+    }
+}
+
+impl From<&[Datum]> for Array {
+    fn from(elements: &[Datum]) -> Array {
+        Array(Form::List(elements.into()))
+    }
+}
+
+impl<const N: usize> From<[Datum; N]> for Array {
+    fn from(elements: [Datum; N]) -> Array {
+        Array(Form::List(elements.into()))
+    }
+}
+
+impl FromIterator<Datum> for Array {
+    fn from_iter<I: IntoIterator<Item = Datum>>(elements: I) -> Array {
+        Array(Form::List(elements.into_iter().collect()))
+    }
+}
+
+impl Array {
+    /// An array of these lengths, which say how many elements there are.
+    pub fn new(lengths: Lengths, elements: Vec<Datum>) -> Array {
+        assert_eq!(lengths.elements(), elements.len(), "elements of an array of {lengths:?}");
+        match lengths.len() {
+            0 | 1 => Array(Form::List(elements.into())),
+            _ => Array(Form::Nested(Arc::new(Nested { lengths, elements: elements.into() }))),
+        }
+    }
+
+    pub fn lengths(&self) -> Lengths {
+        match &self.0 {
+            Form::List(elements) if elements.is_empty() => Lengths::default(),
+            Form::List(elements) => {
+                let mut of = [0; DIMENSIONS_MAX];
+                of[0] = elements.len();
+                Lengths { count: 1, of }
+            }
+            Form::Nested(nested) => nested.lengths,
+        }
+    }
+
+    /// Whether it has more than one dimension.
+    pub fn is_nested(&self) -> bool {
+        matches!(self.0, Form::Nested(_))
+    }
+
+    /// The array with another value in the place of each element.
+    pub fn map(&self, change: impl FnMut(&Datum) -> SqlResult<Datum>) -> SqlResult<Array> {
+        let elements = self.iter().map(change).collect::<SqlResult<Vec<Datum>>>()?;
+        Ok(Array::new(self.lengths(), elements))
+    }
+
+    /// The element at these subscripts, from 1; `None` outside, and for other than one subscript a dimension.
+    pub fn get_at(&self, subscripts: &[i32]) -> Option<&Datum> {
+        let lengths = self.lengths();
+        if subscripts.len() != lengths.len() {
+            return None;
+        }
+        let mut at = 0;
+        for (dimension, subscript) in subscripts.iter().enumerate() {
+            let index = usize::try_from(i64::from(*subscript) - 1).ok()?;
+            if index >= lengths[dimension] {
+                return None;
+            }
+            at += index * lengths.stride(dimension);
+        }
+        self.get(at)
+    }
+
+    /// What lies within these bounds, first and last, of the outer dimensions, and all of the others; empty if there is
+    /// nothing.
+    pub fn slice(&self, bounds: &[(i32, i32)]) -> Array {
+        let mut lengths = self.lengths();
+        if bounds.len() > lengths.len() {
+            return Array::from([]);
+        }
+        let mut firsts = [0; DIMENSIONS_MAX];
+        for (dimension, (first, last)) in bounds.iter().enumerate() {
+            let first = usize::try_from(i64::from(*first) - 1).unwrap_or(0);
+            let last = usize::try_from(*last).unwrap_or(0).min(lengths[dimension]);
+            if first >= last {
+                return Array::from([]);
+            }
+            firsts[dimension] = first;
+            lengths.of[dimension] = last - first;
+        }
+        let whole = self.lengths();
+        let elements = places(&whole, &firsts, &lengths).map(|place| self[place].clone());
+        Array::new(lengths, elements.collect())
+    }
+
+    /// The array with another element at these subscripts, from 1. One of one dimension grows as far as it has to.
+    ///
+    /// Errors: 2202E outside of several dimensions, and for another number of subscripts; 54000.
+    pub fn with_element(&self, subscripts: &[i32], element: Datum) -> SqlResult<Array> {
+        if !self.is_empty() && subscripts.len() != self.lengths().len() {
+            return Err(subscript_error("wrong number of array subscripts"));
+        }
+        let bounds: Vec<_> = subscripts.iter().map(|at| (Some(*at), Some(*at))).collect();
+        self.with_slice(&bounds, &[element])
+    }
+
+    /// The array with `values`, of which there may be more, in the place of what lies within these bounds, first and last.
+    /// Without one it is that of the dimension. One of one dimension grows as far as it has to.
+    ///
+    /// Errors: as [`Array::with_element`]; 2202E for too few values.
+    pub fn with_slice(
+        &self,
+        bounds: &[(Option<i32>, Option<i32>)],
+        values: &[Datum],
+    ) -> SqlResult<Array> {
+        let whole = self.lengths();
+        if whole.is_empty() && bounds.iter().any(|(first, last)| first.is_none() || last.is_none())
+        {
+            let detail = "When assigning to a slice of an empty array value, slice boundaries must be fully specified.";
+            return Err(subscript_error("array slice subscript must provide both boundaries")
+                .with_detail(detail));
+        }
+        if !whole.is_empty() && bounds.len() > whole.len() {
+            return Err(subscript_error("wrong number of array subscripts"));
+        }
+        let (mut grown, mut part, mut firsts) = (whole, whole, [0; DIMENSIONS_MAX]);
+        if whole.is_empty() {
+            if bounds.len() > DIMENSIONS_MAX {
+                return Err(too_many_dimensions(bounds.len()));
+            }
+            (grown.count, part.count) = (bounds.len(), bounds.len());
+        }
+        let grows = grown.len() == 1 || whole.is_empty();
+        for (dimension, (first, last)) in bounds.iter().enumerate() {
+            let length = grown.of[dimension] as i64;
+            let first = first.map_or(1, i64::from);
+            let last = last.map_or(length, i64::from);
+            if first > last {
+                return Err(subscript_error("upper bound cannot be less than lower bound"));
+            }
+            if !grows && (first < 1 || last > length) {
+                return Err(subscript_error("array subscript out of range"));
+            }
+            if first < 1 || whole.is_empty() && first != 1 {
+                return Err(SqlError::unsupported("an array whose subscripts do not begin at 1"));
+            }
+            firsts[dimension] = first as usize - 1;
+            part.of[dimension] = (last - first + 1) as usize;
+            grown.of[dimension] = length.max(last) as usize;
+        }
+        let grown = Lengths::new(&grown)?;
+        let Some(values) = values.get(..part.elements()) else {
+            return Err(subscript_error("source array too small"));
+        };
+        let mut elements = self.to_vec();
+        elements.resize(grown.elements(), Datum::Null);
+        for (place, value) in places(&grown, &firsts, &part).zip(values) {
+            elements[place] = value.clone();
+        }
+        Ok(Array::new(grown, elements))
+    }
+
+    /// Arrays of the same lengths, side by side in a new outermost dimension; `None` if their lengths differ.
+    ///
+    /// Errors: 54000.
+    pub fn stack<'a>(parts: impl Iterator<Item = &'a Array>) -> SqlResult<Option<Array>> {
+        let (mut count, mut inner, mut elements) = (0, None, Vec::new());
+        for part in parts {
+            if *inner.get_or_insert(part.lengths()) != part.lengths() {
+                return Ok(None);
+            }
+            count += 1;
+            check_count(elements.len() + part.len())?;
+            elements.extend_from_slice(part);
+        }
+        let inner = inner.unwrap_or_default();
+        if elements.is_empty() {
+            return Ok(Some(Array::from([])));
+        }
+        let lengths: Vec<usize> = [count].into_iter().chain(inner.iter().copied()).collect();
+        Ok(Some(Array::new(Lengths::new(&lengths)?, elements)))
+    }
+
+    /// The arrays in the outermost of several dimensions.
+    pub fn parts(&self) -> impl Iterator<Item = Array> {
+        let mut lengths = self.lengths();
+        lengths.of.rotate_left(1);
+        lengths.of[DIMENSIONS_MAX - 1] = 0;
+        lengths.count = lengths.count.saturating_sub(1);
+        let elements = if self.is_nested() { &self[..] } else { &[] };
+        elements
+            .chunks(lengths.elements().max(1))
+            .map(move |elements| Array::new(lengths, elements.to_vec()))
+    }
+
+    /// `left || right`: of the same number of dimensions, or one is an element of the outermost dimension of the other.
+    ///
+    /// Errors: 2202E for lengths that do not fit, 54000.
+    pub fn concat(left: &Array, right: &Array) -> SqlResult<Array> {
+        let (a, b) = (left.lengths(), right.lengths());
+        if a.is_empty() || b.is_empty() {
+            return Ok(if a.is_empty() { right } else { left }.clone());
+        }
+        let (outer, fits) = match a.len() as i32 - b.len() as i32 {
+            0 => (a[0] + b[0], a[1..] == b[1..]),
+            1 => (a[0] + 1, a[1..] == b[..]),
+            -1 => (b[0] + 1, a[..] == b[1..]),
+            _ => {
+                let detail = format!(
+                    "Arrays of {} and {} dimensions are not compatible for concatenation.",
+                    a.len(),
+                    b.len()
+                );
+                return Err(incompatible(detail));
+            }
+        };
+        if !fits {
+            let same = a.len() == b.len();
+            let what = if same { "element dimensions" } else { "dimensions" };
+            let detail =
+                format!("Arrays with differing {what} are not compatible for concatenation.");
+            return Err(incompatible(detail));
+        }
+        let deeper = if a.len() >= b.len() { a } else { b };
+        let lengths: Vec<usize> = [outer].into_iter().chain(deeper[1..].iter().copied()).collect();
+        let lengths = Lengths::new(&lengths)?;
+        Ok(Array::new(lengths, left.iter().chain(right.iter()).cloned().collect()))
+    }
+
+    /// Each element, with how many brackets open before it and close behind it.
+    pub fn bracketed(&self) -> impl Iterator<Item = (usize, &Datum, usize)> {
+        let lengths = self.lengths();
+        let edges = move |nth: usize| {
+            let is_edge = |dimension: &usize| {
+                nth.is_multiple_of(lengths[*dimension] * lengths.stride(*dimension))
+            };
+            (0..lengths.len()).filter(is_edge).count()
+        };
+        self.iter().enumerate().map(move |(nth, value)| (edges(nth), value, edges(nth + 1)))
+    }
+}
+
+/// Where the elements of a part of these lengths, which begins at `firsts`, are among those of the whole.
+fn places(
+    whole: &Lengths,
+    firsts: &[usize; DIMENSIONS_MAX],
+    part: &Lengths,
+) -> impl Iterator<Item = usize> {
+    let (whole, firsts, part) = (*whole, *firsts, *part);
+    let place = move |nth: usize| -> usize {
+        let of = |dimension: usize| {
+            let index = nth / part.stride(dimension) % part[dimension];
+            (firsts[dimension] + index) * whole.stride(dimension)
+        };
+        (0..part.len()).map(of).sum()
+    };
+    (0..part.elements()).map(place)
+}
+
+/// 2202E.
+fn subscript_error(message: &str) -> SqlError {
+    SqlError::new(SqlState::ArraySubscriptError, message)
+}
+
+fn incompatible(detail: String) -> SqlError {
+    SqlError::new(SqlState::ArraySubscriptError, "cannot concatenate incompatible arrays")
+        .with_detail(detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// An array of these lengths with the elements 1, 2, ….
+    fn numbered(lengths: &[usize]) -> Array {
+        let lengths = Lengths::new(lengths).unwrap();
+        Array::new(lengths, (1..=lengths.elements()).map(|n| Datum::Int4(n as i32)).collect())
+    }
+
+    fn text(array: &Array) -> String {
+        crate::text_format::to_string(crate::SqlType::Int4Array, &Datum::Array(array.clone()))
+    }
+
+    #[test]
+    fn an_array_is_no_larger_than_a_slice() {
+        assert_eq!(size_of::<Array>(), size_of::<Arc<[Datum]>>());
+    }
+
+    #[test]
+    fn parts_of_arrays() {
+        let cube = numbered(&[2, 2, 3]);
+        assert_eq!(text(&cube), "{{{1,2,3},{4,5,6}},{{7,8,9},{10,11,12}}}");
+        assert_eq!(text(&cube.slice(&[(2, 9), (0, 1)])), "{{{7,8,9}}}");
+        assert_eq!(text(&cube.slice(&[(1, 2), (2, 2), (2, 3)])), "{{{5,6}},{{11,12}}}");
+        assert_eq!(text(&cube.slice(&[(2, 1)])), "{}");
+        assert_eq!(cube.get_at(&[2, 1, 3]), Some(&Datum::Int4(9)));
+        let changed = cube.with_slice(&[(Some(2), None), (Some(1), Some(1))], &numbered(&[4]));
+        assert_eq!(text(&changed.unwrap()), "{{{1,2,3},{4,5,6}},{{1,2,3},{10,11,12}}}");
+        for outside in [&[2, 1][..], &[2, 1, 4], &[0, 1, 1], &[1, 1, i32::MIN]] {
+            assert_eq!(cube.get_at(outside), None);
+        }
+    }
+
+    proptest! {
+        /// The parts of an array are what it was stacked from, and joined they are the array.
+        #[test]
+        fn stacked_arrays_come_apart(lengths in prop::collection::vec(1..4usize, 1..5), count in 1..4usize) {
+            let part = numbered(&lengths);
+            let whole = Array::stack((0..count).map(|_| &part)).unwrap().unwrap();
+            prop_assert_eq!(whole.lengths().len(), lengths.len() + 1);
+            prop_assert!(whole.parts().count() == count && whole.parts().all(|one| one == part));
+            let one = Array::stack([&part].into_iter()).unwrap().unwrap();
+            let mut joined = Array::from([]);
+            for nth in 1..=count as i32 {
+                prop_assert_eq!(&whole.slice(&[(nth, nth)]), &one);
+                joined = Array::concat(&joined, &one).unwrap();
+            }
+            prop_assert_eq!(&joined, &whole);
+            prop_assert_eq!(Array::concat(&whole, &part).unwrap().lengths()[0], count + 1);
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Sums and differences of dates, times and intervals.
+//!
+//! Months are added first, and a day that the new month has not becomes its last; then days, then the time. With
+//! a time zone, months and days are counted on the zone's clocks and the time in UTC: a day may have 23 hours.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+
+use super::interval::{Interval, interval_out_of_range};
+use super::zone::TimeZone;
+use super::{
+    Civil, DAY_MICROS, HOUR_MICROS, MINUTE_MICROS, SECOND_MICROS, TIMESTAMP_NEG_INFINITY,
+    civil_from_days, days_from_civil, is_infinite, month_days, out_of_range, timestamp_is_valid,
+};
+
+fn checked(micros: Option<i64>) -> SqlResult<i64> {
+    let valid = micros.filter(|micros| timestamp_is_valid(*micros) && !is_infinite(*micros));
+    valid.ok_or_else(|| out_of_range("timestamp"))
+}
+
+/// The time on a zone's clocks of a moment in UTC; infinities stay.
+pub fn to_local(micros: i64, zone: &TimeZone) -> SqlResult<i64> {
+    shift(micros, i64::from(zone.seconds_at(micros)))
+}
+
+/// The moment in UTC when a zone's clocks show a time; infinities stay.
+pub fn from_local(micros: i64, zone: &TimeZone) -> SqlResult<i64> {
+    shift(micros, -i64::from(zone.seconds_of_local(micros)))
+}
+
+/// A timestamp moved by seconds; infinities stay. 22008 where it leaves the range, as all errors here.
+pub fn shift(micros: i64, seconds: i64) -> SqlResult<i64> {
+    if is_infinite(micros) {
+        return Ok(micros);
+    }
+    checked(micros.checked_add(seconds * SECOND_MICROS))
+}
+
+/// `timestamp + interval`.
+pub fn add(micros: i64, interval: Interval) -> SqlResult<i64> {
+    if is_infinite(micros) {
+        return Ok(micros);
+    }
+    let moved = add_months_and_days(micros, interval)?;
+    checked(moved.checked_add(interval.micros))
+}
+
+/// `timestamptz + interval` in a zone.
+pub fn add_in_zone(micros: i64, interval: Interval, zone: &TimeZone) -> SqlResult<i64> {
+    if is_infinite(micros) {
+        return Ok(micros);
+    }
+    let mut moved = micros;
+    // One after the other, since either may land where the clocks change.
+    for step in [Interval::new(interval.months, 0, 0), Interval::new(0, interval.days, 0)] {
+        if step != Interval::default() {
+            let local = add_months_and_days(to_local(moved, zone)?, step)?;
+            moved = from_local(local, zone)?;
+        }
+    }
+    checked(moved.checked_add(interval.micros))
+}
+
+fn add_months_and_days(micros: i64, interval: Interval) -> SqlResult<i64> {
+    let (mut days, time) = (micros.div_euclid(DAY_MICROS), micros.rem_euclid(DAY_MICROS));
+    if interval.months != 0 {
+        let civil = civil_from_days(days);
+        let months = civil.year * 12 + civil.month - 1 + i64::from(interval.months);
+        let (year, month) = (months.div_euclid(12), months.rem_euclid(12) + 1);
+        let day = civil.day.min(month_days(year, month));
+        days = days_from_civil(Civil { year, month, day });
+    }
+    days += i64::from(interval.days);
+    checked(days.checked_mul(DAY_MICROS).and_then(|days| days.checked_add(time)))
+}
+
+/// `timestamp - timestamp`: days and a time, without months.
+pub fn difference(left: i64, right: i64) -> SqlResult<Interval> {
+    if is_infinite(left) || is_infinite(right) {
+        let message = "cannot subtract infinite timestamps";
+        return Err(SqlError::new(SqlState::DatetimeFieldOverflow, message));
+    }
+    let micros = left.checked_sub(right).ok_or_else(interval_out_of_range)?;
+    Interval::new(0, 0, micros).justify_hours()
+}
+
+/// `age(left, right)`: years, months and days as people count them.
+pub fn age(left: i64, right: i64) -> SqlResult<Interval> {
+    // PostgreSQL reads infinity as the last moment that has a date.
+    if left.min(right) == TIMESTAMP_NEG_INFINITY {
+        return Err(out_of_range("timestamp"));
+    }
+    let (later, earlier) = if left < right { (right, left) } else { (left, right) };
+    let split = |micros: i64| {
+        (civil_from_days(micros.div_euclid(DAY_MICROS)), micros.rem_euclid(DAY_MICROS))
+    };
+    let ((to, to_time), (from, from_time)) = (split(later), split(earlier));
+    let mut months = (to.year - from.year) * 12 + to.month - from.month;
+    let mut days = to.day - from.day;
+    let mut micros = to_time - from_time;
+    if micros < 0 {
+        micros += DAY_MICROS;
+        days -= 1;
+    }
+    // The days of a month that is not whole are those of the month that begins it.
+    while days < 0 {
+        days += month_days(from.year, from.month);
+        months -= 1;
+    }
+    let sign = if left < right { -1 } else { 1 };
+    let months = i32::try_from(sign * months).map_err(|_| interval_out_of_range())?;
+    Ok(Interval::new(months, (sign * days) as i32, sign * micros))
+}
+
+/// `date_bin(stride, micros, origin)`: the last moment not after `micros` that is whole strides from `origin`.
+pub fn bin(stride: Interval, micros: i64, origin: i64) -> SqlResult<i64> {
+    let error = |state, message: &str| Err(SqlError::new(state, message));
+    if is_infinite(micros) {
+        return Ok(micros);
+    }
+    if is_infinite(origin) {
+        return error(SqlState::DatetimeFieldOverflow, "origin out of range");
+    }
+    if stride.months != 0 {
+        let message = "timestamps cannot be binned into intervals containing months or years";
+        return error(SqlState::FeatureNotSupported, message);
+    }
+    let length = i64::from(stride.days)
+        .checked_mul(DAY_MICROS)
+        .and_then(|days| days.checked_add(stride.micros))
+        .ok_or_else(interval_out_of_range)?;
+    if length <= 0 {
+        return error(SqlState::DatetimeFieldOverflow, "stride must be greater than zero");
+    }
+    let distance = micros.checked_sub(origin).ok_or_else(interval_out_of_range)?;
+    checked(origin.checked_add(distance.div_euclid(length).saturating_mul(length)))
+}
+
+/// A time of day moved by an interval, of which months and days do not count.
+pub fn add_to_time(micros: i64, interval: Interval) -> i64 {
+    (micros + interval.micros % DAY_MICROS).rem_euclid(DAY_MICROS)
+}
+
+/// The timestamp of calendar and clock fields. A year below zero is one BC.
+///
+/// Errors: 22008 for fields that no calendar or clock has.
+pub fn from_fields(date: [i64; 3], hour: i64, minute: i64, second: f64) -> SqlResult<i64> {
+    let [year, month, day] = date;
+    let days = date_from_fields(year, month, day)?;
+    let time = time_from_fields(hour, minute, second)?;
+    checked(days.checked_mul(DAY_MICROS).and_then(|days| days.checked_add(time)))
+}
+
+/// Days since 2000-01-01 of a date in numbers.
+pub fn date_from_fields(year: i64, month: i64, day: i64) -> SqlResult<i64> {
+    let overflow = || {
+        let message = format!("date field value out of range: {year}-{month:02}-{day:02}");
+        SqlError::new(SqlState::DatetimeFieldOverflow, message)
+    };
+    let counted = if year < 0 { year + 1 } else { year };
+    let is_day =
+        year != 0 && (1..=12).contains(&month) && (1..=month_days(counted, month)).contains(&day);
+    if !is_day {
+        return Err(overflow());
+    }
+    let days = days_from_civil(Civil { year: counted, month, day });
+    if (super::DATE_MIN..=super::DATE_MAX).contains(&days) {
+        return Ok(days);
+    }
+    let message = format!("date out of range: {year}-{month:02}-{day:02}");
+    Err(SqlError::new(SqlState::DatetimeFieldOverflow, message))
+}
+
+/// Microseconds since midnight of a time in numbers.
+pub fn time_from_fields(hour: i64, minute: i64, second: f64) -> SqlResult<i64> {
+    let micros = (second * SECOND_MICROS as f64).round_ties_even();
+    let is_time = (0..=24).contains(&hour)
+        && (0..60).contains(&minute)
+        && (0.0..=60.0 * SECOND_MICROS as f64).contains(&micros);
+    let total = || hour * HOUR_MICROS + minute * MINUTE_MICROS + micros as i64;
+    is_time.then(total).filter(|total| *total <= DAY_MICROS).ok_or_else(|| {
+        let shown = crate::float::general(second, 6);
+        let message = format!("time field value out of range: {hour}:{minute:02}:{shown:0>2}");
+        SqlError::new(SqlState::DatetimeFieldOverflow, message)
+    })
+}

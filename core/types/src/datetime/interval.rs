@@ -1,0 +1,192 @@
+//! Intervals: months, days and microseconds, each with its own sign.
+//!
+//! The three are kept apart since a month has no fixed number of days, and a day none of hours. Where one number
+//! is needed (comparison, sums of fractions) a month has 30 days and a day 24 hours. Fractions of a larger unit
+//! go down to smaller ones, never the other way, unless `justify_days` and its like are asked.
+
+use std::cmp::Ordering;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+
+use super::{DAY_MICROS, SECOND_MICROS};
+
+pub const MONTH_DAYS: i64 = 30;
+
+/// A length of time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Interval {
+    pub months: i32,
+    pub days: i32,
+    pub micros: i64,
+}
+
+/// `22008`.
+pub fn interval_out_of_range() -> SqlError {
+    SqlError::new(SqlState::DatetimeFieldOverflow, "interval out of range")
+}
+
+/// A double that is a whole number up to a millionth, made whole.
+fn near_whole(value: f64) -> f64 {
+    (value * 1e6).round_ties_even() / 1e6
+}
+
+fn to_i32(value: f64) -> SqlResult<i32> {
+    let is_within = (f64::from(i32::MIN)..=f64::from(i32::MAX)).contains(&value);
+    if is_within { Ok(value as i32) } else { Err(interval_out_of_range()) }
+}
+
+fn to_i64(value: f64) -> SqlResult<i64> {
+    // 2^63 is the first double out of range.
+    let limit = 9_223_372_036_854_775_808.0;
+    if (-limit..limit).contains(&value) { Ok(value as i64) } else { Err(interval_out_of_range()) }
+}
+
+impl Interval {
+    pub const fn new(months: i32, days: i32, micros: i64) -> Interval {
+        Interval { months, days, micros }
+    }
+
+    /// Microseconds, by which intervals are compared.
+    pub fn span(self) -> i128 {
+        let days = i128::from(self.months) * i128::from(MONTH_DAYS) + i128::from(self.days);
+        days * i128::from(DAY_MICROS) + i128::from(self.micros)
+    }
+
+    /// An interval of this span: the one with most months.
+    pub fn from_span(span: i128) -> Interval {
+        let part = |span: i128, unit: i128, least: i64, most: i64| {
+            (span / unit).clamp(i128::from(least), i128::from(most))
+        };
+        let (least, most) = (i64::from(i32::MIN), i64::from(i32::MAX));
+        let day = i128::from(DAY_MICROS);
+        let month = day * i128::from(MONTH_DAYS);
+        let months = part(span, month, least, most);
+        let days = part(span - months * month, day, least, most);
+        let micros = part(span - months * month - days * day, 1, i64::MIN, i64::MAX);
+        Interval::new(months as i32, days as i32, micros as i64)
+    }
+
+    /// Errors: 22008 where a part overflows; so do all operations below.
+    pub fn plus(self, other: Interval) -> SqlResult<Interval> {
+        let sum = || {
+            Some(Interval {
+                months: self.months.checked_add(other.months)?,
+                days: self.days.checked_add(other.days)?,
+                micros: self.micros.checked_add(other.micros)?,
+            })
+        };
+        sum().ok_or_else(interval_out_of_range)
+    }
+
+    pub fn minus(self, other: Interval) -> SqlResult<Interval> {
+        let difference = || {
+            Some(Interval {
+                months: self.months.checked_sub(other.months)?,
+                days: self.days.checked_sub(other.days)?,
+                micros: self.micros.checked_sub(other.micros)?,
+            })
+        };
+        difference().ok_or_else(interval_out_of_range)
+    }
+
+    pub fn negate(self) -> SqlResult<Interval> {
+        Interval::default().minus(self)
+    }
+
+    pub fn multiply(self, factor: f64) -> SqlResult<Interval> {
+        let months = to_i32(f64::from(self.months) * factor)?;
+        let days = to_i32(f64::from(self.days) * factor)?;
+        let lost = (
+            f64::from(self.months) * factor - f64::from(months),
+            f64::from(self.days) * factor - f64::from(days),
+        );
+        Interval::with_rest(months, days, self.micros as f64 * factor, lost)
+    }
+
+    /// Error: 22012 for zero.
+    pub fn divide(self, divisor: f64) -> SqlResult<Interval> {
+        if divisor == 0.0 {
+            return Err(SqlError::new(SqlState::DivisionByZero, "division by zero"));
+        }
+        let (months, days) = (f64::from(self.months) / divisor, f64::from(self.days) / divisor);
+        let whole = (to_i32(months)?, to_i32(days)?);
+        let lost = (months - f64::from(whole.0), days - f64::from(whole.1));
+        Interval::with_rest(whole.0, whole.1, self.micros as f64 / divisor, lost)
+    }
+
+    /// The interval with the lost fractions of a month and of a day in its smaller units.
+    fn with_rest(months: i32, days: i32, micros: f64, lost: (f64, f64)) -> SqlResult<Interval> {
+        let day_seconds = 86_400.0;
+        let more_days = near_whole(lost.0 * MONTH_DAYS as f64);
+        let mut seconds = near_whole((lost.1 + more_days - more_days.trunc()) * day_seconds);
+        let mut days = i64::from(days) + more_days as i64;
+        if seconds.abs() >= day_seconds {
+            let whole = (seconds / day_seconds).trunc();
+            days += whole as i64;
+            seconds -= whole * day_seconds;
+        }
+        let micros = (micros + seconds * SECOND_MICROS as f64).round_ties_even();
+        let days = i32::try_from(days).map_err(|_| interval_out_of_range())?;
+        Ok(Interval::new(months, days, to_i64(micros)?))
+    }
+
+    /// Whole days out of the hours, with one sign for both.
+    pub fn justify_hours(self) -> SqlResult<Interval> {
+        let moved = i64::from(self.days) + self.micros / DAY_MICROS;
+        let (days, micros) = one_sign(moved, self.micros % DAY_MICROS, DAY_MICROS);
+        let days = i32::try_from(days).map_err(|_| interval_out_of_range())?;
+        Ok(Interval { days, micros, ..self })
+    }
+
+    /// Whole months out of the days, with one sign for both.
+    pub fn justify_days(self) -> SqlResult<Interval> {
+        let days = i64::from(self.days);
+        let moved = i64::from(self.months) + days / MONTH_DAYS;
+        let (months, days) = one_sign(moved, days % MONTH_DAYS, MONTH_DAYS);
+        let months = i32::try_from(months).map_err(|_| interval_out_of_range())?;
+        Ok(Interval { months, days: days as i32, ..self })
+    }
+
+    /// Both at once, with one sign for all.
+    pub fn justify(self) -> SqlResult<Interval> {
+        let (mut months, mut days, mut micros) =
+            (i64::from(self.months), i64::from(self.days), self.micros);
+        days += micros / DAY_MICROS;
+        micros %= DAY_MICROS;
+        months += days / MONTH_DAYS;
+        days %= MONTH_DAYS;
+        match (months.signum(), (days, micros).cmp(&(0, 0))) {
+            (1, Ordering::Less) => (months, days) = (months - 1, days + MONTH_DAYS),
+            (-1, Ordering::Greater) => (months, days) = (months + 1, days - MONTH_DAYS),
+            _ => {}
+        }
+        (days, micros) = one_sign(days, micros, DAY_MICROS);
+        let months = i32::try_from(months).map_err(|_| interval_out_of_range())?;
+        Ok(Interval::new(months, days as i32, micros))
+    }
+}
+
+/// Two parts of a sum with the same sign; `unit` of the small one make one of the large one.
+fn one_sign(large: i64, small: i64, unit: i64) -> (i64, i64) {
+    if large > 0 && small < 0 {
+        (large - 1, small + unit)
+    } else if large < 0 && small > 0 {
+        (large + 1, small - unit)
+    } else {
+        (large, small)
+    }
+}
+
+impl PartialOrd for Interval {
+    fn partial_cmp(&self, other: &Interval) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Interval {
+    /// Compares by span, then by parts. SQL's comparisons look at [`Interval::span`] alone.
+    fn cmp(&self, other: &Interval) -> Ordering {
+        let parts = |i: &Interval| (i.span(), i.months, i.days);
+        parts(self).cmp(&parts(other))
+    }
+}

@@ -1,0 +1,121 @@
+//! The fields and the precision that an interval is limited to: `INTERVAL DAY TO SECOND(3)`.
+//!
+//! As a type modifier they are `fields << 16 | precision`, where `fields` has a bit for each field and 7FFF stands
+//! for all, and a precision of FFFF for none. -1 is neither.
+
+use super::interval::Interval;
+use super::keywords::Unit;
+use super::{HOUR_MICROS, MINUTE_MICROS, round_half_away};
+
+/// Which fields an interval has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fields(u16);
+
+const MONTH: u16 = 1 << 1;
+const YEAR: u16 = 1 << 2;
+const DAY: u16 = 1 << 3;
+const HOUR: u16 = 1 << 10;
+const MINUTE: u16 = 1 << 11;
+const SECOND: u16 = 1 << 12;
+const NO_PRECISION: i32 = 0xFFFF;
+
+/// Every choice of fields that SQL has, and how a type is called with it.
+const NAMES: &[(u16, &str)] = &[
+    (YEAR, "year"),
+    (MONTH, "month"),
+    (DAY, "day"),
+    (HOUR, "hour"),
+    (MINUTE, "minute"),
+    (SECOND, "second"),
+    (YEAR | MONTH, "year to month"),
+    (DAY | HOUR, "day to hour"),
+    (DAY | HOUR | MINUTE, "day to minute"),
+    (DAY | HOUR | MINUTE | SECOND, "day to second"),
+    (HOUR | MINUTE, "hour to minute"),
+    (HOUR | MINUTE | SECOND, "hour to second"),
+    (MINUTE | SECOND, "minute to second"),
+];
+
+impl Fields {
+    pub const ALL: Fields = Fields(0x7FFF);
+    pub(super) const MINUTE_TO_SECOND: Fields = Fields(MINUTE | SECOND);
+
+    /// `day to second` and its like, in lower case.
+    pub fn named(name: &str) -> Option<Fields> {
+        NAMES.iter().find(|(_, known)| *known == name).map(|(bits, _)| Fields(*bits))
+    }
+
+    pub fn of_typmod(typmod: i32) -> Fields {
+        if typmod < 0 { Fields::ALL } else { Fields((typmod >> 16) as u16 & 0x7FFF) }
+    }
+
+    /// The type modifier; -1 where nothing is limited.
+    pub fn typmod(self, precision: Option<i32>) -> i32 {
+        if self == Fields::ALL && precision.is_none() {
+            return -1;
+        }
+        i32::from(self.0) << 16 | precision.unwrap_or(NO_PRECISION)
+    }
+
+    /// The smallest unit, which a number without a unit has.
+    pub(super) fn last_unit(self) -> Unit {
+        match self.0 {
+            YEAR => Unit::Year,
+            bits if bits & SECOND != 0 => Unit::Second,
+            bits if bits & MINUTE != 0 => Unit::Minute,
+            bits if bits & HOUR != 0 => Unit::Hour,
+            bits if bits & DAY != 0 => Unit::Day,
+            _ => Unit::Month,
+        }
+    }
+}
+
+/// Digits behind the point of seconds; `None` for all six.
+fn precision(typmod: i32) -> Option<i32> {
+    Some(typmod & 0xFFFF).filter(|precision| typmod >= 0 && *precision != NO_PRECISION)
+}
+
+/// What a type is called beside `interval`, as ` day to second(3)`.
+pub fn suffix(typmod: i32) -> String {
+    let fields = Fields::of_typmod(typmod);
+    let name = NAMES.iter().find(|(bits, _)| *bits == fields.0);
+    let name = name.map_or(String::new(), |(_, name)| format!(" {name}"));
+    precision(typmod).map_or(name.clone(), |digits| format!("{name}({digits})"))
+}
+
+/// The interval without what is smaller than its fields, and rounded.
+pub fn limit(interval: Interval, typmod: i32) -> Interval {
+    let Interval { mut months, mut days, mut micros } = interval;
+    match Fields::of_typmod(typmod).last_unit() {
+        Unit::Year => (months, days, micros) = (months / 12 * 12, 0, 0),
+        Unit::Month => (days, micros) = (0, 0),
+        Unit::Day => micros = 0,
+        Unit::Hour => micros = micros / HOUR_MICROS * HOUR_MICROS,
+        Unit::Minute => micros = micros / MINUTE_MICROS * MINUTE_MICROS,
+        _ => {}
+    }
+    if let Some(digits) = precision(typmod) {
+        micros = round_half_away(micros, digits);
+    }
+    Interval::new(months, days, micros)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// As PostgreSQL 15 stores them in `atttypmod`.
+    #[test]
+    fn type_modifiers() {
+        for (name, precision, typmod, shown) in [
+            ("day to second", Some(3), 470_286_339, " day to second(3)"),
+            ("year to month", None, 458_751, " year to month"),
+        ] {
+            let fields = Fields::named(name).unwrap();
+            assert_eq!((fields.typmod(precision), &*suffix(typmod)), (typmod, shown));
+            assert_eq!(Fields::of_typmod(typmod), fields);
+        }
+        assert_eq!(Fields::ALL.typmod(None), -1);
+        assert_eq!(suffix(Fields::ALL.typmod(Some(2))), "(2)");
+    }
+}

@@ -1,0 +1,441 @@
+//! Text input and output of intervals.
+//!
+//! ```text
+//!   1 year 2 months -3 days 04:05:06.7     units in any order, a time
+//!   1-2 3 4:05:06                          SQL: years-months days time
+//!   P1Y2M3DT4H5M6.7S                       ISO 8601
+//!   @ 1 week ago
+//! ```
+//!
+//! Source: manual, 8.5.4.
+
+use basalt_base::SqlResult;
+
+use super::input::{Problem, clock_time, fraction};
+use super::interval::{Interval, interval_out_of_range};
+use super::interval_fields::Fields;
+use super::keywords::{Unit, word};
+use super::lexer::{Kind, Token, scan};
+use super::{DAY_MICROS, HOUR_MICROS, MINUTE_MICROS, SECOND_MICROS};
+use crate::format_settings::IntervalStyle;
+
+/// The parts as they are gathered; years apart from months, as errors tell them apart.
+#[derive(Default)]
+struct Sum {
+    years: i32,
+    months: i32,
+    days: i32,
+    micros: i64,
+}
+
+type Decoded<T> = Result<T, Problem>;
+
+const OVERFLOW: Problem = Problem::IntervalOverflow;
+
+impl Sum {
+    fn add_micros(&mut self, whole: i64, fraction: f64, scale: i64) -> Decoded<()> {
+        let whole = whole.checked_mul(scale).and_then(|micros| self.micros.checked_add(micros));
+        self.micros = whole.ok_or(OVERFLOW)?;
+        self.add_fraction(fraction, scale)
+    }
+
+    /// A fraction of a unit of so many microseconds.
+    fn add_fraction(&mut self, fraction: f64, scale: i64) -> Decoded<()> {
+        let exact = fraction * scale as f64;
+        let mut micros = exact as i64;
+        let rest = exact - micros as f64;
+        if rest.abs() > 0.5 {
+            micros += rest.signum() as i64;
+        }
+        self.micros = self.micros.checked_add(micros).ok_or(OVERFLOW)?;
+        Ok(())
+    }
+
+    fn add_days(&mut self, whole: i64, scale: i32) -> Decoded<()> {
+        add(&mut self.days, whole, scale)
+    }
+
+    /// A fraction of a unit of so many days.
+    fn add_fraction_of_days(&mut self, fraction: f64, scale: i32) -> Decoded<()> {
+        let exact = fraction * f64::from(scale);
+        self.add_days(exact as i64, 1)?;
+        self.add_fraction(exact - exact.trunc(), DAY_MICROS)
+    }
+
+    fn add_months(&mut self, whole: i64, fraction: f64) -> Decoded<()> {
+        add(&mut self.months, whole, 1)?;
+        self.add_fraction_of_days(fraction, 30)
+    }
+
+    fn add_years(&mut self, whole: i64, fraction: f64, scale: i32) -> Decoded<()> {
+        add(&mut self.years, whole, scale)?;
+        let months = (fraction * f64::from(scale) * 12.0).round_ties_even();
+        add(&mut self.months, months as i64, 1)
+    }
+
+    fn add_unit(&mut self, unit: Unit, whole: i64, fraction: f64) -> Decoded<()> {
+        match unit {
+            Unit::Microsecond => self.add_micros(whole, fraction, 1),
+            Unit::Millisecond => self.add_micros(whole, fraction, 1_000),
+            Unit::Second => self.add_micros(whole, fraction, SECOND_MICROS),
+            Unit::Minute => self.add_micros(whole, fraction, MINUTE_MICROS),
+            Unit::Hour => self.add_micros(whole, fraction, HOUR_MICROS),
+            Unit::Day => {
+                self.add_days(whole, 1)?;
+                self.add_fraction(fraction, DAY_MICROS)
+            }
+            Unit::Week => {
+                self.add_days(whole, 7)?;
+                self.add_fraction_of_days(fraction, 7)
+            }
+            Unit::Month => self.add_months(whole, fraction),
+            Unit::Year => self.add_years(whole, fraction, 1),
+            Unit::Decade => self.add_years(whole, fraction, 10),
+            Unit::Century => self.add_years(whole, fraction, 100),
+            Unit::Millennium => self.add_years(whole, fraction, 1_000),
+            Unit::Quarter => Err(Problem::BadFormat),
+        }
+    }
+
+    fn negate(&mut self) -> Decoded<()> {
+        self.years = self.years.checked_neg().ok_or(OVERFLOW)?;
+        self.months = self.months.checked_neg().ok_or(OVERFLOW)?;
+        self.days = self.days.checked_neg().ok_or(OVERFLOW)?;
+        self.micros = self.micros.checked_neg().ok_or(OVERFLOW)?;
+        Ok(())
+    }
+
+    fn interval(self) -> SqlResult<Interval> {
+        let months = i64::from(self.years) * 12 + i64::from(self.months);
+        let months = i32::try_from(months).map_err(|_| interval_out_of_range())?;
+        Ok(Interval::new(months, self.days, self.micros))
+    }
+}
+
+fn add(sum: &mut i32, value: i64, scale: i32) -> Decoded<()> {
+    let scaled = i32::try_from(value).ok().and_then(|value| value.checked_mul(scale));
+    *sum = scaled.and_then(|value| sum.checked_add(value)).ok_or(OVERFLOW)?;
+    Ok(())
+}
+
+/// Text input of `interval` with a type modifier, which says what a number without a unit is.
+pub fn parse_interval(text: &str, modifier: i32, style: IntervalStyle) -> SqlResult<Interval> {
+    let fields = Fields::of_typmod(modifier);
+    let read = match by_units(text, fields, style) {
+        Err(Problem::BadFormat) => iso8601(text),
+        read => read,
+    };
+    let sum = read.map_err(|problem| {
+        let problem = if problem == Problem::FieldOverflow { OVERFLOW } else { problem };
+        problem.error(text, "interval")
+    })?;
+    sum.interval()
+}
+
+/// Reads from the right, so that units come before their numbers.
+fn by_units(text: &str, fields: Fields, style: IntervalStyle) -> Decoded<Sum> {
+    let tokens = scan(text, |letters| word(letters).is_some())?;
+    // In SQL's style a sign in front counts for all, if it is the only one.
+    let is_signed = |token: &Token| token.text.starts_with(['-', '+']);
+    let all_negative = style == IntervalStyle::SqlStandard
+        && tokens.first().is_some_and(|first| first.text.starts_with('-'))
+        && !tokens.iter().skip(1).any(is_signed);
+    let mut sum = Sum::default();
+    let mut seen: Vec<Unit> = Vec::new();
+    let mut unit = None;
+    let mut is_ago = false;
+    for token in tokens.iter().rev() {
+        let has_time = matches!(token.kind, Kind::Time)
+            || (token.kind == Kind::Signed && token.text.contains(':'));
+        match token.kind {
+            _ if has_time => {
+                let mut micros = time(&token.text, fields)?;
+                if all_negative && micros > 0 {
+                    micros = -micros;
+                }
+                sum.micros = micros;
+                mark(&mut seen, &[Unit::Hour, Unit::Minute, Unit::Second])?;
+                mark(&mut seen, &[Unit::Millisecond, Unit::Microsecond])?;
+                unit = Some(Unit::Day);
+            }
+            Kind::Word | Kind::SignedWord => match token.text.as_str() {
+                "ago" => is_ago = true,
+                "at" | "on" => {}
+                name => unit = Some(Unit::named(name).ok_or(Problem::BadFormat)?),
+            },
+            _ => {
+                let own = unit.unwrap_or(fields.last_unit());
+                let (own, whole, part) = number(&token.text, own)?;
+                let negate = all_negative && (whole > 0 || part > 0.0);
+                let (whole, part) = if negate { (-whole, -part) } else { (whole, part) };
+                sum.add_unit(own, whole, part)?;
+                mark(&mut seen, &[own])?;
+                if own == Unit::Second && part != 0.0 {
+                    mark(&mut seen, &[Unit::Millisecond, Unit::Microsecond])?;
+                }
+                // `3 4 hours` are days and hours.
+                unit = Some(if own == Unit::Hour { Unit::Day } else { own });
+            }
+        }
+    }
+    if seen.is_empty() {
+        return Err(Problem::BadFormat);
+    }
+    if is_ago {
+        sum.negate()?;
+    }
+    Ok(sum)
+}
+
+/// Each unit comes once.
+fn mark(seen: &mut Vec<Unit>, units: &[Unit]) -> Decoded<()> {
+    if units.iter().any(|unit| seen.contains(unit)) {
+        return Err(Problem::BadFormat);
+    }
+    seen.extend_from_slice(units);
+    Ok(())
+}
+
+/// `[-]hh:mm[:ss[.ffffff]]` in microseconds.
+fn time(text: &str, fields: Fields) -> Decoded<i64> {
+    let unsigned = text.trim_start_matches(['-', '+']);
+    let [hour, minute, second, micros] = clock_time(unsigned, fields == Fields::MINUTE_TO_SECOND)?;
+    let hours = hour.checked_mul(HOUR_MICROS);
+    let rest = minute * MINUTE_MICROS + second * SECOND_MICROS + micros;
+    let total = hours.and_then(|hours| hours.checked_add(rest)).ok_or(Problem::FieldOverflow)?;
+    Ok(if text.starts_with('-') { -total } else { total })
+}
+
+/// A number of a unit, `1.5` or SQL's `years-months`: unit, whole part, fraction.
+fn number(text: &str, unit: Unit) -> Decoded<(Unit, i64, f64)> {
+    let is_negative = text.starts_with('-');
+    let sign = if is_negative { "-" } else { "" };
+    let unsigned = text.trim_start_matches(['-', '+']);
+    let end = unsigned.find(|c: char| !c.is_ascii_digit()).unwrap_or(unsigned.len());
+    let (digits, rest) = unsigned.split_at(end);
+    let digits = if digits.is_empty() { "0" } else { digits };
+    let whole: i64 = format!("{sign}{digits}").parse().map_err(|_| Problem::FieldOverflow)?;
+    if let Some(months) = rest.strip_prefix('-') {
+        if !months.bytes().all(|b| b.is_ascii_digit()) {
+            return Err(Problem::BadFormat);
+        }
+        let months = if months.is_empty() { 0 } else { months.parse().unwrap_or(12) };
+        if months > 11 {
+            return Err(Problem::FieldOverflow);
+        }
+        let months = if is_negative { -months } else { months };
+        let total = whole.checked_mul(12).and_then(|total| total.checked_add(months));
+        return Ok((Unit::Month, total.ok_or(Problem::FieldOverflow)?, 0.0));
+    }
+    let part = if rest.is_empty() { 0.0 } else { fraction(rest)? };
+    Ok((unit, whole, if is_negative { -part } else { part }))
+}
+
+/// `PnYnMnDTnHnMnS`, `PnW`, `Pyyyy-mm-ddThh:mm:ss`, `PyyyymmddThhmmss`.
+fn iso8601(text: &str) -> Decoded<Sum> {
+    let mut rest = text.strip_prefix('P').filter(|r| !r.is_empty()).ok_or(Problem::BadFormat)?;
+    let mut sum = Sum::default();
+    let (mut in_time, mut has_field) = (false, false);
+    while !rest.is_empty() {
+        if let Some(time) = rest.strip_prefix('T') {
+            (rest, in_time, has_field) = (time, true, false);
+            continue;
+        }
+        let start = rest;
+        let (whole, part) = iso_number(&mut rest)?;
+        let designator = rest.chars().next();
+        let unit = match (designator, in_time) {
+            (Some('Y'), false) => Some(Unit::Year),
+            (Some('M'), false) => Some(Unit::Month),
+            (Some('W'), false) => Some(Unit::Week),
+            (Some('D'), false) => Some(Unit::Day),
+            (Some('H'), true) => Some(Unit::Hour),
+            (Some('M'), true) => Some(Unit::Minute),
+            (Some('S'), true) => Some(Unit::Second),
+            (None | Some('T' | '-'), false) | (None | Some(':'), true) => None,
+            _ => return Err(Problem::BadFormat),
+        };
+        if let Some(unit) = unit {
+            rest = &rest[1..];
+            sum.add_unit(unit, whole, part)?;
+            has_field = true;
+            continue;
+        }
+        if has_field {
+            return Err(Problem::BadFormat);
+        }
+        let units = if in_time {
+            [Unit::Hour, Unit::Minute, Unit::Second]
+        } else {
+            [Unit::Year, Unit::Month, Unit::Day]
+        };
+        let width = start.trim_start_matches('-').bytes().take_while(u8::is_ascii_digit).count();
+        let is_basic = width == if in_time { 6 } else { 8 };
+        if is_basic && !matches!(designator, Some('-' | ':')) {
+            for (unit, value) in
+                units.into_iter().zip([whole / 10_000, whole / 100 % 100, whole % 100])
+            {
+                sum.add_unit(unit, value, 0.0)?;
+            }
+            sum.add_fraction(part, if in_time { 1 } else { DAY_MICROS })?;
+        } else {
+            sum.add_unit(units[0], whole, part)?;
+            let delimiter = if in_time { ':' } else { '-' };
+            for unit in &units[1..] {
+                let Some(next) = rest.strip_prefix(delimiter) else { break };
+                rest = next;
+                let (whole, part) = iso_number(&mut rest)?;
+                sum.add_unit(*unit, whole, part)?;
+            }
+        }
+        if !rest.is_empty() && (in_time || !rest.starts_with('T')) {
+            return Err(Problem::BadFormat);
+        }
+    }
+    Ok(sum)
+}
+
+/// Takes a number off the front: its whole part and its fraction, with the same sign.
+fn iso_number(rest: &mut &str) -> Decoded<(i64, f64)> {
+    let unsigned = rest.strip_prefix('-').unwrap_or(rest);
+    let end = unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len());
+    let length = rest.len() - unsigned.len() + end;
+    let value: f64 = rest[..length].parse().map_err(|_| Problem::BadFormat)?;
+    if !(-1e15..=1e15).contains(&value) {
+        return Err(Problem::FieldOverflow);
+    }
+    *rest = &rest[length..];
+    Ok((value.trunc() as i64, value - value.trunc()))
+}
+
+/// Years, months, days, hours, minutes, seconds and microseconds, each with its sign.
+fn parts(interval: Interval) -> [i64; 7] {
+    let (months, micros) = (i64::from(interval.months), interval.micros);
+    [
+        months / 12,
+        months % 12,
+        i64::from(interval.days),
+        micros / HOUR_MICROS,
+        micros / MINUTE_MICROS % 60,
+        micros / SECOND_MICROS % 60,
+        micros % SECOND_MICROS,
+    ]
+}
+
+/// `ss[.ffffff]` without sign, of `width` digits at least.
+fn seconds(second: i64, micros: i64, width: usize) -> String {
+    let whole = format!("{:0width$}", second.abs());
+    if micros == 0 {
+        return whole;
+    }
+    let digits = format!("{:06}", micros.abs());
+    format!("{whole}.{}", digits.trim_end_matches('0'))
+}
+
+/// The text form of an interval.
+pub fn interval_text(interval: Interval, style: IntervalStyle) -> String {
+    match style {
+        IntervalStyle::Postgres => postgres(interval),
+        IntervalStyle::PostgresVerbose => verbose(interval),
+        IntervalStyle::SqlStandard => sql_standard(interval),
+        IntervalStyle::Iso8601 => iso8601_text(interval),
+    }
+}
+
+/// `1 year -2 days +03:04:05`: a plus only behind a negative part.
+fn postgres(interval: Interval) -> String {
+    let [years, months, days, hours, minutes, second, micros] = parts(interval);
+    let mut words = Vec::new();
+    let mut after_negative = false;
+    for (value, unit) in [(years, "year"), (months, "mon"), (days, "day")] {
+        if value != 0 {
+            let sign = if after_negative && value > 0 { "+" } else { "" };
+            let plural = if value == 1 { "" } else { "s" };
+            words.push(format!("{sign}{value} {unit}{plural}"));
+            after_negative = value < 0;
+        }
+    }
+    if interval.micros != 0 || words.is_empty() {
+        let sign = match interval.micros {
+            ..0 => "-",
+            _ if after_negative => "+",
+            _ => "",
+        };
+        let (hours, minutes) = (hours.abs(), minutes.abs());
+        words.push(format!("{sign}{hours:02}:{minutes:02}:{}", seconds(second, micros, 2)));
+    }
+    words.join(" ")
+}
+
+/// `@ 1 year 2 days ago`: the first part says whether it is ago, and the others are seen from there.
+fn verbose(interval: Interval) -> String {
+    let [years, months, days, hours, minutes, second, micros] = parts(interval);
+    let mut text = "@".to_owned();
+    let mut is_ago = None;
+    let units =
+        [(years, "year"), (months, "mon"), (days, "day"), (hours, "hour"), (minutes, "min")];
+    for (value, unit) in units {
+        if value != 0 {
+            let shown = if *is_ago.get_or_insert(value < 0) { -value } else { value };
+            let plural = if shown == 1 { "" } else { "s" };
+            text.push_str(&format!(" {shown} {unit}{plural}"));
+        }
+    }
+    if second != 0 || micros != 0 {
+        let is_negative = second < 0 || micros < 0;
+        let sign = if *is_ago.get_or_insert(is_negative) == is_negative { "" } else { "-" };
+        let plural = if second.abs() == 1 && micros == 0 { "" } else { "s" };
+        text.push_str(&format!(" {sign}{} sec{plural}", seconds(second, micros, 1)));
+    }
+    match is_ago {
+        None => text.push_str(" 0"),
+        Some(true) => text.push_str(" ago"),
+        Some(false) => {}
+    }
+    text
+}
+
+/// `1-2`, `3 04:05:06`, or `+1-2 +3 +4:05:06` for what SQL has no interval for.
+fn sql_standard(interval: Interval) -> String {
+    let parts = parts(interval);
+    let has_negative = parts.iter().any(|part| *part < 0);
+    let has_positive = parts.iter().any(|part| *part > 0);
+    let has_months = interval.months != 0;
+    let has_rest = interval.days != 0 || interval.micros != 0;
+    if !has_negative && !has_positive {
+        return "0".to_owned();
+    }
+    let [years, months, days, hours, minutes, second, micros] = parts.map(i64::abs);
+    let time = format!("{hours}:{minutes:02}:{}", seconds(second, micros, 2));
+    if (has_negative && has_positive) || (has_months && has_rest) {
+        let sign = |is_negative| if is_negative { '-' } else { '+' };
+        let signs = [sign(interval.months < 0), sign(interval.days < 0), sign(interval.micros < 0)];
+        return format!("{}{years}-{months} {}{days} {}{time}", signs[0], signs[1], signs[2]);
+    }
+    let sign = if has_negative { "-" } else { "" };
+    if has_months {
+        format!("{sign}{years}-{months}")
+    } else if days != 0 {
+        format!("{sign}{days} {time}")
+    } else {
+        format!("{sign}{time}")
+    }
+}
+
+fn iso8601_text(interval: Interval) -> String {
+    let [years, months, days, hours, minutes, second, micros] = parts(interval);
+    let shown = |parts: &[(i64, char)]| -> String {
+        let parts = parts.iter().filter(|(value, _)| *value != 0);
+        parts.map(|(value, unit)| format!("{value}{unit}")).collect()
+    };
+    let mut text = format!("P{}", shown(&[(years, 'Y'), (months, 'M'), (days, 'D')]));
+    if interval.micros != 0 {
+        text.push('T');
+        text.push_str(&shown(&[(hours, 'H'), (minutes, 'M')]));
+    }
+    if second != 0 || micros != 0 {
+        let sign = if second < 0 || micros < 0 { "-" } else { "" };
+        text.push_str(&format!("{sign}{}S", seconds(second, micros, 1)));
+    }
+    if text == "P" { "PT0S".to_owned() } else { text }
+}

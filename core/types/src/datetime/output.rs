@@ -1,0 +1,154 @@
+//! Text output of dates and times in the session's style.
+//!
+//! | `DateStyle` | `timestamptz` in Europe/Prague |
+//! |---|---|
+//! | ISO | `2024-12-31 07:37:16.5+01` |
+//! | SQL, MDY | `12/31/2024 07:37:16.5 CET` |
+//! | SQL, DMY | `31/12/2024 07:37:16.5 CET` |
+//! | Postgres, MDY | `Tue Dec 31 07:37:16.5 2024 CET` |
+//! | German | `31.12.2024 07:37:16.5 CET` |
+
+use std::io::Write as _;
+
+use super::zone::Offset;
+use super::{
+    Civil, DATE_INFINITY, DATE_NEG_INFINITY, DAY_MICROS, HOUR_MICROS, MINUTE_MICROS, SECOND_MICROS,
+    TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY, TimeTz, civil_from_days,
+};
+use crate::format_settings::{DateOrder, DateStyle, TextStyle};
+
+const MONTHS: [&str; 12] =
+    ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+const WEEKDAYS: [&str; 7] = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
+/// Longer names of zones are cut.
+const ABBREVIATION_MAX: usize = 10;
+
+/// Appends text to bytes, which cannot fail.
+macro_rules! put {
+    ($out:expr, $($text:tt)*) => {
+        write!($out, $($text)*).expect("a vector takes any bytes")
+    };
+}
+
+/// The year as it is shown, without its BC.
+fn shown_year(civil: Civil) -> i64 {
+    if civil.year <= 0 { 1 - civil.year } else { civil.year }
+}
+
+fn write_era(civil: Civil, out: &mut Vec<u8>) {
+    if civil.year <= 0 {
+        out.extend_from_slice(b" BC");
+    }
+}
+
+/// Appends a date.
+pub fn write_date(days: i32, style: &TextStyle, out: &mut Vec<u8>) {
+    match days {
+        DATE_INFINITY => return out.extend_from_slice(b"infinity"),
+        DATE_NEG_INFINITY => return out.extend_from_slice(b"-infinity"),
+        _ => {}
+    }
+    let civil = civil_from_days(i64::from(days));
+    match style.date_style {
+        DateStyle::Postgres => write_numbers(civil, '-', style.date_order, out),
+        style_of_numbers => write_day(civil, style_of_numbers, style.date_order, out),
+    }
+    write_era(civil, out);
+}
+
+/// A day in the styles that have numbers only.
+fn write_day(civil: Civil, style: DateStyle, order: DateOrder, out: &mut Vec<u8>) {
+    let (year, month, day) = (shown_year(civil), civil.month, civil.day);
+    match style {
+        DateStyle::German => put!(out, "{day:02}.{month:02}.{year:04}"),
+        DateStyle::Sql => write_numbers(civil, '/', order, out),
+        _ => put!(out, "{year:04}-{month:02}-{day:02}"),
+    }
+}
+
+fn write_numbers(civil: Civil, delimiter: char, order: DateOrder, out: &mut Vec<u8>) {
+    let (first, second) = match order {
+        DateOrder::Dmy => (civil.day, civil.month),
+        _ => (civil.month, civil.day),
+    };
+    put!(out, "{first:02}{delimiter}{second:02}{delimiter}{:04}", shown_year(civil));
+}
+
+/// Appends a time of day.
+pub fn write_time(micros: i64, out: &mut Vec<u8>) {
+    let (hour, minute) = (micros / HOUR_MICROS, micros / MINUTE_MICROS % 60);
+    let (second, fraction) = (micros / SECOND_MICROS % 60, micros % SECOND_MICROS);
+    put!(out, "{hour:02}:{minute:02}:{second:02}");
+    if fraction != 0 {
+        let digits = format!("{fraction:06}");
+        out.push(b'.');
+        out.extend_from_slice(digits.trim_end_matches('0').as_bytes());
+    }
+}
+
+/// Appends a time of day with its zone.
+pub fn write_timetz(time: TimeTz, out: &mut Vec<u8>) {
+    write_time(time.micros, out);
+    write_offset(-time.west, out);
+}
+
+/// `+hh[:mm[:ss]]`, as short as it can be.
+fn write_offset(seconds: i32, out: &mut Vec<u8>) {
+    let sign = if seconds < 0 { '-' } else { '+' };
+    let seconds = seconds.abs();
+    put!(out, "{sign}{:02}", seconds / 3600);
+    if seconds % 3600 != 0 {
+        put!(out, ":{:02}", seconds / 60 % 60);
+    }
+    if seconds % 60 != 0 {
+        put!(out, ":{:02}", seconds % 60);
+    }
+}
+
+/// Appends a timestamp.
+pub fn write_timestamp(micros: i64, style: &TextStyle, out: &mut Vec<u8>) {
+    write_moment(micros, None, style, out);
+}
+
+/// Appends a timestamp with time zone, as the clocks of the session's zone showed it.
+pub fn write_timestamptz(micros: i64, style: &TextStyle, out: &mut Vec<u8>) {
+    if super::is_infinite(micros) {
+        return write_moment(micros, None, style, out);
+    }
+    let offset = style.zone.offset_at(micros);
+    let local = micros + i64::from(offset.seconds) * SECOND_MICROS;
+    write_moment(local, Some(&offset), style, out);
+}
+
+fn write_moment(micros: i64, offset: Option<&Offset>, style: &TextStyle, out: &mut Vec<u8>) {
+    match micros {
+        TIMESTAMP_INFINITY => return out.extend_from_slice(b"infinity"),
+        TIMESTAMP_NEG_INFINITY => return out.extend_from_slice(b"-infinity"),
+        _ => {}
+    }
+    let (days, time) = (micros.div_euclid(DAY_MICROS), micros.rem_euclid(DAY_MICROS));
+    let civil = civil_from_days(days);
+    if style.date_style == DateStyle::Postgres {
+        let weekday = WEEKDAYS[(days + 6).rem_euclid(7) as usize];
+        let month = MONTHS[civil.month as usize - 1];
+        match style.date_order {
+            DateOrder::Dmy => put!(out, "{weekday} {:02} {month} ", civil.day),
+            _ => put!(out, "{weekday} {month} {:02} ", civil.day),
+        }
+        write_time(time, out);
+        put!(out, " {:04}", shown_year(civil));
+    } else {
+        write_day(civil, style.date_style, style.date_order, out);
+        out.push(b' ');
+        write_time(time, out);
+    }
+    if let Some(offset) = offset {
+        if style.date_style == DateStyle::Iso {
+            write_offset(offset.seconds, out);
+        } else {
+            let name = &offset.abbreviation;
+            put!(out, " {}", name.get(..ABBREVIATION_MAX).unwrap_or(name));
+        }
+    }
+    write_era(civil, out);
+}

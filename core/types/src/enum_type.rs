@@ -1,0 +1,242 @@
+//! Enum types, as users make them.
+//!
+//! Types are copied and compared everywhere, so an [`EnumType`] is a reference, and what it refers to is all that is known
+//! of the type: reading and writing its values takes no catalog. Equal definitions are one. They are never freed: a thread
+//! keeps as many as `CREATE TYPE` and `ALTER TYPE` have made.
+//!
+//! ```text
+//!   CREATE TYPE mood AS ENUM ('sad', 'ok')             sad 0x10000                  ok 0x20000
+//!   ALTER TYPE mood ADD VALUE 'so-so' BEFORE 'ok'      sad 0x10000  so-so 0x18000   ok 0x20000
+//! ```
+//! A value is its place, and is shown by its label: [`Datum::Object`]. Rows and keys have the place alone, so that a label
+//! can change.
+
+use std::cell::RefCell;
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::encode::Wire;
+use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
+
+use super::types::TypeInfo;
+use super::{Datum, quote_identifier};
+
+/// Between neighbours of a new type, so that others fit between them.
+const SPACING: u32 = 1 << 16;
+/// What a new type may have.
+pub const LABELS_MAX: usize = 10_000;
+
+/// What is kept of an enum type.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EnumDef {
+    pub oid: u32,
+    pub array_oid: u32,
+    pub name: String,
+    /// In the order of their places.
+    pub labels: Vec<EnumLabel>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EnumLabel {
+    pub oid: u32,
+    /// Never changes.
+    pub place: u32,
+    pub name: Arc<str>,
+}
+
+impl EnumLabel {
+    /// `enumsortorder`: 1, 2, … for those of a new type.
+    pub fn sort_order(&self) -> f32 {
+        self.place as f32 / SPACING as f32
+    }
+}
+
+impl EnumDef {
+    /// The place of the label that comes at `at`; `None` where no other fits.
+    pub fn place_at(&self, at: usize) -> Option<u32> {
+        let before = at.checked_sub(1).map_or(0, |at| self.labels[at].place);
+        let place = match self.labels.get(at) {
+            Some(next) => before + (next.place - before) / 2,
+            None => before.checked_add(SPACING)?,
+        };
+        (place > before).then_some(place)
+    }
+}
+
+/// An enum type. Two are equal if their oids are.
+#[derive(Clone, Copy)]
+pub struct EnumType(&'static Known);
+
+struct Known {
+    def: EnumDef,
+    info: TypeInfo,
+    array_info: TypeInfo,
+}
+
+thread_local! {
+    static KNOWN: RefCell<BTreeMap<EnumDef, EnumType>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+impl EnumType {
+    /// The type with this definition.
+    pub fn of(def: EnumDef) -> EnumType {
+        if let Some(known) = KNOWN.with_borrow(|all| all.get(&def).copied()) {
+            return known;
+        }
+        let leak = |text: String| -> &'static str { Box::leak(text.into_boxed_str()) };
+        let shown = quote_identifier(&def.name);
+        let info = TypeInfo {
+            oid: def.oid,
+            name: leak(def.name.clone()),
+            sql_name: leak(shown.clone()),
+            len: 4,
+            category: 'E',
+            preferred: false,
+            array_oid: def.array_oid,
+        };
+        let array_info = TypeInfo {
+            oid: def.array_oid,
+            name: leak(format!("_{}", def.name)),
+            sql_name: leak(format!("{shown}[]")),
+            len: -1,
+            category: 'A',
+            preferred: false,
+            array_oid: 0,
+        };
+        let ty = EnumType(Box::leak(Box::new(Known { def: def.clone(), info, array_info })));
+        KNOWN.with_borrow_mut(|all| all.insert(def, ty));
+        ty
+    }
+
+    pub fn def(self) -> &'static EnumDef {
+        &self.0.def
+    }
+
+    pub fn info(self) -> &'static TypeInfo {
+        &self.0.info
+    }
+
+    pub fn array_info(self) -> &'static TypeInfo {
+        &self.0.array_info
+    }
+
+    /// All values, in their order.
+    pub fn values(self) -> impl Iterator<Item = Datum> {
+        self.def().labels.iter().map(value)
+    }
+
+    /// The value with this label. `22P02` for none.
+    pub fn labelled(self, label: &str) -> SqlResult<Datum> {
+        let found = self.def().labels.iter().find(|known| &*known.name == label);
+        found.map(value).ok_or_else(|| {
+            let name = self.info().sql_name;
+            let message = format!("invalid input value for enum {name}: \"{label}\"");
+            SqlError::new(SqlState::InvalidTextRepresentation, message)
+        })
+    }
+
+    /// The value at this place. `XX001` for none.
+    pub fn at(self, place: u32) -> SqlResult<Datum> {
+        let labels = &self.def().labels;
+        match labels.binary_search_by_key(&place, |label| label.place) {
+            Ok(at) => Ok(value(&labels[at])),
+            Err(_) => {
+                let message = format!("enum {} has no value at {place}", self.info().sql_name);
+                Err(SqlError::new(SqlState::DataCorrupted, message))
+            }
+        }
+    }
+}
+
+fn value(label: &EnumLabel) -> Datum {
+    Datum::Object { oid: label.place, name: label.name.clone() }
+}
+
+impl PartialEq for EnumType {
+    fn eq(&self, other: &EnumType) -> bool {
+        self.def().oid == other.def().oid
+    }
+}
+
+impl Eq for EnumType {}
+
+impl PartialOrd for EnumType {
+    fn partial_cmp(&self, other: &EnumType) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for EnumType {
+    fn cmp(&self, other: &EnumType) -> Ordering {
+        self.def().oid.cmp(&other.def().oid)
+    }
+}
+
+impl Hash for EnumType {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.def().oid.hash(state);
+    }
+}
+
+impl std::fmt::Debug for EnumType {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}#{}", self.def().name, self.def().oid)
+    }
+}
+
+impl Wire for EnumType {
+    fn write(&self, w: &mut Writer) {
+        self.def().write(w);
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        let def = EnumDef::read(r)?;
+        if !def.labels.is_sorted_by(|a, b| a.place < b.place) {
+            return r.invalid("labels of an enum that are not in order");
+        }
+        Ok(EnumType::of(def))
+    }
+}
+
+wire_struct!(EnumDef { oid, array_oid, name, labels });
+wire_struct!(EnumLabel { oid, place, name });
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mood(labels: &[&str]) -> EnumDef {
+        let mut def = EnumDef { oid: 1, array_oid: 2, name: "mood".into(), labels: Vec::new() };
+        for (at, name) in labels.iter().enumerate() {
+            let place = def.place_at(at).unwrap();
+            def.labels.push(EnumLabel { oid: 3, place, name: (*name).into() });
+        }
+        def
+    }
+
+    #[test]
+    fn others_fit_between_two_labels_until_there_is_no_room() {
+        let mut def = mood(&["sad", "ok"]);
+        let orders: Vec<f32> = def.labels.iter().map(EnumLabel::sort_order).collect();
+        assert_eq!(orders, [1.0, 2.0]);
+        let mut added = 0;
+        while let Some(place) = def.place_at(1) {
+            def.labels.insert(1, EnumLabel { oid: 4, place, name: added.to_string().into() });
+            assert!(def.labels.is_sorted_by(|a, b| a.place < b.place));
+            added += 1;
+        }
+        assert_eq!(added, 16);
+        assert!(def.place_at(def.labels.len()).is_some(), "there is room behind the last one");
+    }
+
+    #[test]
+    fn equal_definitions_are_one() {
+        let (a, b) = (EnumType::of(mood(&["sad"])), EnumType::of(mood(&["sad"])));
+        assert!(std::ptr::eq(a.0, b.0));
+        let more = EnumType::of(mood(&["sad", "ok"]));
+        assert!(a == more && !std::ptr::eq(a.0, more.0));
+        assert!(a.labelled("ok").is_err() && more.labelled("ok").is_ok());
+    }
+}

@@ -1,0 +1,206 @@
+//! `inet` and `cidr`: addresses of the Internet with the length of their network's part.
+//!
+//! A value is kept as bytes in PostgreSQL's order, by family, network, length and address:
+//!
+//! | byte | holds |
+//! |---|---|
+//! | 0 | 2 for IPv4, 3 for IPv6 |
+//! | 4 or 16 | the address without the bits behind the network's part |
+//! | 1 | bits of the network's part |
+//! | 4 or 16 | the address |
+
+use core::net::IpAddr;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+
+use super::SqlType;
+
+const IPV4: u8 = 2;
+const IPV6: u8 = 3;
+
+/// An address and the length of its network's part in bits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Inet {
+    pub address: IpAddr,
+    pub bits: u8,
+}
+
+impl Inet {
+    /// All of the address is the network's part.
+    fn is_host(self) -> bool {
+        u32::from(self.bits) == width(self.address)
+    }
+
+    /// 4 or 6.
+    pub fn version(self) -> i32 {
+        if self.address.is_ipv4() { 4 } else { 6 }
+    }
+
+    /// The address with zeros behind the network's part.
+    pub fn network(self) -> IpAddr {
+        let hidden = width(self.address) - u32::from(self.bits);
+        match self.address {
+            IpAddr::V4(v4) => IpAddr::from(
+                (v4.to_bits() & u32::MAX.checked_shl(hidden).unwrap_or(0)).to_be_bytes(),
+            ),
+            IpAddr::V6(v6) => IpAddr::from(
+                (v6.to_bits() & u128::MAX.checked_shl(hidden).unwrap_or(0)).to_be_bytes(),
+            ),
+        }
+    }
+
+    /// As it is kept.
+    pub fn to_bytes(self) -> Vec<u8> {
+        let mut bytes = vec![if self.address.is_ipv4() { IPV4 } else { IPV6 }];
+        push(self.network(), &mut bytes);
+        bytes.push(self.bits);
+        push(self.address, &mut bytes);
+        bytes
+    }
+
+    /// From what [`Inet::to_bytes`] gave.
+    pub fn from_bytes(bytes: &[u8]) -> SqlResult<Inet> {
+        let corrupt = || SqlError::internal("bytes that are no address".to_owned());
+        let length = if bytes.first() == Some(&IPV4) { 4 } else { 16 };
+        let bits = *bytes.get(1 + length).ok_or_else(corrupt)?;
+        let address = bytes.get(2 + length..).and_then(address_of).ok_or_else(corrupt)?;
+        Ok(Inet { address, bits })
+    }
+
+    /// The text of `inet` or `cidr`; an `inet` does not show the length of a whole address.
+    pub fn text(self, ty: SqlType) -> String {
+        match ty {
+            SqlType::Inet if self.is_host() => self.address.to_string(),
+            _ => format!("{}/{}", self.address, self.bits),
+        }
+    }
+
+    /// # Errors
+    /// `22P02`, also for a `cidr` with bits behind the network's part.
+    pub fn parse(ty: SqlType, text: &str) -> SqlResult<Inet> {
+        let invalid = || {
+            let message = format!("invalid input syntax for type {}: \"{text}\"", ty.info().name);
+            SqlError::new(SqlState::InvalidTextRepresentation, message)
+        };
+        let (address, bits) = match text.trim().split_once('/') {
+            Some((address, bits)) => (address, Some(bits)),
+            None => (text.trim(), None),
+        };
+        let address: IpAddr = address.parse().map_err(|_| invalid())?;
+        let bits = match bits {
+            Some(bits) => bits.parse().ok().filter(|bits| u32::from(*bits) <= width(address)),
+            None => u8::try_from(width(address)).ok(),
+        };
+        let inet = Inet { address, bits: bits.ok_or_else(invalid)? };
+        if ty == SqlType::Cidr && inet.network() != address {
+            let message = format!("invalid cidr value: \"{text}\"");
+            return Err(SqlError::new(SqlState::InvalidTextRepresentation, message)
+                .with_detail("Value has bits set to right of mask."));
+        }
+        Ok(inet)
+    }
+
+    /// PostgreSQL's binary form: family, bits, whether it is a `cidr`, bytes of the address, the address.
+    pub fn send(self, ty: SqlType, out: &mut Vec<u8>) {
+        let family = if self.address.is_ipv4() { IPV4 } else { IPV6 };
+        let length = (width(self.address) / 8) as u8;
+        out.extend_from_slice(&[family, self.bits, u8::from(ty == SqlType::Cidr), length]);
+        push(self.address, out);
+    }
+
+    /// # Errors
+    /// `22P03`, also for a `cidr` with bits behind the network's part.
+    pub fn receive(ty: SqlType, bytes: &[u8]) -> SqlResult<Inet> {
+        let invalid = || {
+            let message = format!("invalid address in external \"{}\" value", ty.info().name);
+            SqlError::new(SqlState::InvalidBinaryRepresentation, message)
+        };
+        let (header, address) = bytes.split_first_chunk::<4>().ok_or_else(invalid)?;
+        let address = address_of(address).ok_or_else(invalid)?;
+        if u32::from(header[1]) > width(address) {
+            return Err(invalid());
+        }
+        let inet = Inet { address, bits: header[1] };
+        if ty == SqlType::Cidr && inet.network() != address {
+            let message = "invalid external \"cidr\" value";
+            return Err(SqlError::new(SqlState::InvalidBinaryRepresentation, message)
+                .with_detail("Value has bits set to right of mask."));
+        }
+        Ok(inet)
+    }
+}
+
+fn width(address: IpAddr) -> u32 {
+    if address.is_ipv4() { 32 } else { 128 }
+}
+
+fn push(address: IpAddr, out: &mut Vec<u8>) {
+    match address {
+        IpAddr::V4(v4) => out.extend_from_slice(&v4.octets()),
+        IpAddr::V6(v6) => out.extend_from_slice(&v6.octets()),
+    }
+}
+
+fn address_of(bytes: &[u8]) -> Option<IpAddr> {
+    match bytes.len() {
+        4 => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
+        16 => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_and_bytes_are_postgresqls() {
+        for (ty, text, shown) in [
+            (SqlType::Inet, "10.1.2.3", "10.1.2.3"),
+            (SqlType::Inet, "10.1.2.3/8", "10.1.2.3/8"),
+            (SqlType::Cidr, "10.0.0.0/8", "10.0.0.0/8"),
+            (SqlType::Cidr, "::1", "::1/128"),
+            (SqlType::Inet, "2001:DB8::/32", "2001:db8::/32"),
+        ] {
+            let inet = Inet::parse(ty, text).unwrap();
+            assert_eq!(inet.text(ty), shown);
+            assert_eq!(Inet::from_bytes(&inet.to_bytes()).unwrap(), inet);
+            let mut sent = Vec::new();
+            inet.send(ty, &mut sent);
+            assert_eq!(Inet::receive(ty, &sent).unwrap(), inet);
+        }
+        for (ty, text) in
+            [(SqlType::Inet, "10.1.2"), (SqlType::Inet, "::/129"), (SqlType::Cidr, "10.0.0.1/8")]
+        {
+            assert_eq!(
+                Inet::parse(ty, text).unwrap_err().state,
+                SqlState::InvalidTextRepresentation
+            );
+        }
+    }
+
+    #[test]
+    fn a_network_has_no_bits_behind_its_part_in_binary_either() {
+        let mut sent = Vec::new();
+        Inet::parse(SqlType::Inet, "10.0.0.1/8").unwrap().send(SqlType::Inet, &mut sent);
+        assert!(Inet::receive(SqlType::Inet, &sent).is_ok());
+        let error = Inet::receive(SqlType::Cidr, &sent).unwrap_err();
+        assert_eq!(error.state, SqlState::InvalidBinaryRepresentation);
+    }
+
+    #[test]
+    fn bytes_are_in_the_order_of_addresses() {
+        let sorted = [
+            "9.0.0.0/8",
+            "10.0.0.0/8",
+            "10.1.2.3/8",
+            "10.0.0.0/16",
+            "10.0.0.0",
+            "11.0.0.0/8",
+            "::/0",
+            "::1",
+        ];
+        let bytes = sorted.map(|text| Inet::parse(SqlType::Inet, text).unwrap().to_bytes());
+        assert!(bytes.is_sorted(), "{bytes:?}");
+    }
+}

@@ -1,0 +1,214 @@
+//! JSON values: what `json` and `jsonb` are checked and computed with.
+//!
+//! A value of either type is its text. That of `json` stays as it was written. That of `jsonb` is canonical, so that
+//! its parts are canonical, too, and can be taken out of it as they are:
+//!
+//! ```text
+//!   {"b":1, "aa":[1e2,1.50 ], "b":"\u00e9"}    as json
+//!   {"b": "é", "aa": [100, 1.50]}              as jsonb: keys once, by length and bytes; numbers as `numeric`
+//! ```
+//!
+//! Equal values of `jsonb` may still differ in text, by the zeros behind a point: [`super::keycode`] has their order.
+
+mod parse;
+pub mod path;
+
+use std::fmt::Write as _;
+
+pub use parse::{check, parse, parse_canonical, unescaped};
+
+use basalt_base::SqlResult;
+
+/// Levels of arrays and objects within each other (54001): functions recurse once a level.
+pub const JSON_DEPTH_MAX: usize = 512;
+/// Scalars, arrays and objects of a value that is taken apart (54000): each takes some tens of bytes meanwhile.
+pub const JSON_NODES_MAX: usize = 2 << 20;
+
+/// A value, taken apart.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Json {
+    Null,
+    Bool(bool),
+    /// As it is written in its type.
+    Number(String),
+    String(String),
+    Array(Vec<Json>),
+    /// For `jsonb`, in canonical order: see [`Json::canonical_object`].
+    Object(Vec<(String, Json)>),
+}
+
+/// The canonical text of any JSON text.
+///
+/// Errors: 22P02, 22P05 for `\u0000`, 22003 for a number beyond `numeric`, 54000 and 54001 for too many parts or
+/// levels.
+pub fn canonical(text: &str) -> SqlResult<String> {
+    Ok(parse_canonical(text)?.to_string())
+}
+
+impl Json {
+    /// An object of `jsonb`: shorter keys first, then by their bytes; of a key that is there twice the last value.
+    pub fn canonical_object(mut fields: Vec<(String, Json)>) -> Json {
+        fields.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
+        let mut unique: Vec<(String, Json)> = Vec::with_capacity(fields.len());
+        for field in fields {
+            match unique.last_mut() {
+                Some(last) if last.0 == field.0 => *last = field,
+                _ => unique.push(field),
+            }
+        }
+        Json::Object(unique)
+    }
+
+    pub fn is_scalar(&self) -> bool {
+        !matches!(self, Json::Array(_) | Json::Object(_))
+    }
+
+    /// What `jsonb_typeof` calls it.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Json::Null => "null",
+            Json::Bool(_) => "boolean",
+            Json::Number(_) => "number",
+            Json::String(_) => "string",
+            Json::Array(_) => "array",
+            Json::Object(_) => "object",
+        }
+    }
+
+    fn write(&self, spacing: &Spacing, out: &mut String) {
+        match self {
+            Json::Null => out.push_str("null"),
+            Json::Bool(value) => out.push_str(if *value { "true" } else { "false" }),
+            Json::Number(digits) => out.push_str(digits),
+            Json::String(text) => write_string(text, out),
+            Json::Array(elements) => {
+                for (at, element) in elements.iter().enumerate() {
+                    out.push_str(if at == 0 { "[" } else { spacing.comma });
+                    element.write(spacing, out);
+                }
+                out.push_str(if elements.is_empty() { "[]" } else { "]" });
+            }
+            Json::Object(fields) => {
+                for (at, (key, value)) in fields.iter().enumerate() {
+                    out.push_str(if at == 0 { "{" } else { spacing.comma });
+                    write_string(key, out);
+                    out.push_str(spacing.colon);
+                    value.write(spacing, out);
+                }
+                out.push_str(if fields.is_empty() { "{}" } else { "}" });
+            }
+        }
+    }
+
+    /// Without any blanks, as functions of `json` write.
+    pub fn to_compact(&self) -> String {
+        let mut out = String::new();
+        self.write(&Spacing { comma: ",", colon: ":" }, &mut out);
+        out
+    }
+
+    /// A line for each part, as `jsonb_pretty` gives it.
+    pub fn to_pretty(&self) -> String {
+        let mut out = String::new();
+        self.write_pretty(0, &mut out);
+        out
+    }
+
+    fn write_pretty(&self, level: usize, out: &mut String) {
+        let line = |level: usize, out: &mut String| {
+            out.push('\n');
+            out.extend(std::iter::repeat_n("    ", level));
+        };
+        match self {
+            Json::Array(elements) => {
+                out.push('[');
+                for (at, element) in elements.iter().enumerate() {
+                    out.push_str(if at == 0 { "" } else { "," });
+                    line(level + 1, out);
+                    element.write_pretty(level + 1, out);
+                }
+                line(level, out);
+                out.push(']');
+            }
+            Json::Object(fields) => {
+                out.push('{');
+                for (at, (key, value)) in fields.iter().enumerate() {
+                    out.push_str(if at == 0 { "" } else { "," });
+                    line(level + 1, out);
+                    write_string(key, out);
+                    out.push_str(": ");
+                    value.write_pretty(level + 1, out);
+                }
+                line(level, out);
+                out.push('}');
+            }
+            scalar => scalar.write(&CANONICAL, out),
+        }
+    }
+}
+
+/// The text that `jsonb` has.
+impl std::fmt::Display for Json {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut out = String::new();
+        self.write(&CANONICAL, &mut out);
+        f.write_str(&out)
+    }
+}
+
+/// What stands between the parts.
+struct Spacing {
+    comma: &'static str,
+    colon: &'static str,
+}
+
+const CANONICAL: Spacing = Spacing { comma: ", ", colon: ": " };
+
+/// Appends a text with its quotes, and escapes where JSON needs them.
+pub fn write_string(text: &str, out: &mut String) {
+    out.push('"');
+    for c in text.chars() {
+        match c {
+            '"' => out.push_str("\\\""),
+            '\\' => out.push_str("\\\\"),
+            '\u{8}' => out.push_str("\\b"),
+            '\u{c}' => out.push_str("\\f"),
+            '\n' => out.push_str("\\n"),
+            '\r' => out.push_str("\\r"),
+            '\t' => out.push_str("\\t"),
+            c if c < ' ' => write!(out, "\\u{:04x}", u32::from(c)).expect("strings take any text"),
+            c => out.push(c),
+        }
+    }
+    out.push('"');
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_become_canonical() {
+        for (text, expected) in [
+            (r#" {"b":1, "aa":[1e2,1.50 ], "b":"\u00e9"} "#, r#"{"b": "é", "aa": [100, 1.50]}"#),
+            ("[ ]", "[]"),
+            ("{ }", "{}"),
+            ("-0", "0"),
+            ("1E-5", "0.00001"),
+            (r#""\ud83d\ude04\/\u0001\n""#, r#""😄/\u0001\n""#),
+        ] {
+            assert_eq!(canonical(text).unwrap(), expected);
+            assert_eq!(canonical(expected).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn depth_and_size_are_bounded() {
+        let nested = |levels: usize| format!("{}{}", "[".repeat(levels), "]".repeat(levels));
+        assert!(check(&nested(JSON_DEPTH_MAX)).is_ok());
+        assert_eq!(check(&nested(JSON_DEPTH_MAX + 1)).unwrap_err().state.code(), "54001");
+        let wide = |parts: usize| format!("[{}1]", "1,".repeat(parts - 2));
+        assert!(parse(&wide(JSON_NODES_MAX)).is_ok());
+        assert_eq!(parse(&wide(JSON_NODES_MAX + 1)).unwrap_err().state.code(), "54000");
+    }
+}

@@ -1,0 +1,167 @@
+//! Keys of `jsonb`, in PostgreSQL's order of its values.
+//!
+//! | value | bytes |
+//! |---|---|
+//! | `[]`, not within another value | `00`: it comes first, for historical reasons |
+//! | null | `01` |
+//! | string | `02`, its bytes as those of text |
+//! | number | `03`, its bytes as those of numeric |
+//! | false, true | `04 00`, `04 01` |
+//! | array | `05`, elements as 4 bytes, the elements |
+//! | object | `06`, fields as 4 bytes, then key and value of each |
+//!
+//! So a longer array is above a shorter one, whatever is in it.
+
+use basalt_base::{SqlError, SqlResult};
+
+use super::{Input, corrupt, decode_numeric, encode_bytes, encode_numeric};
+use crate::json::{self, Json};
+use crate::{Datum, Numeric, binary_format};
+
+const EMPTY_ARRAY: u8 = 0;
+const NULL: u8 = 1;
+const STRING: u8 = 2;
+const NUMBER: u8 = 3;
+const BOOL: u8 = 4;
+const ARRAY: u8 = 5;
+const OBJECT: u8 = 6;
+
+/// Appends the body of a value, given as its text.
+pub(crate) fn encode(text: &str, out: &mut Vec<u8>) -> SqlResult<()> {
+    match json::parse_canonical(text)? {
+        Json::Array(elements) if elements.is_empty() => {
+            out.push(EMPTY_ARRAY);
+            Ok(())
+        }
+        value => encode_value(&value, out),
+    }
+}
+
+fn encode_value(value: &Json, out: &mut Vec<u8>) -> SqlResult<()> {
+    match value {
+        Json::Null => out.push(NULL),
+        Json::Bool(value) => out.extend([BOOL, u8::from(*value)]),
+        Json::Number(digits) => {
+            out.push(NUMBER);
+            encode_numeric(&Numeric::parse(digits)?, out);
+        }
+        Json::String(text) => {
+            out.push(STRING);
+            encode_bytes(text.as_bytes(), out);
+        }
+        Json::Array(elements) => {
+            out.push(ARRAY);
+            out.extend(count(elements.len())?);
+            for element in elements {
+                encode_value(element, out)?;
+            }
+        }
+        Json::Object(fields) => {
+            out.push(OBJECT);
+            out.extend(count(fields.len())?);
+            for (key, value) in fields {
+                encode_bytes(key.as_bytes(), out);
+                encode_value(value, out)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn count(parts: usize) -> SqlResult<[u8; 4]> {
+    match u32::try_from(parts) {
+        Ok(parts) => Ok(parts.to_be_bytes()),
+        Err(_) => Err(SqlError::internal("a JSON value has too many parts")),
+    }
+}
+
+pub(super) fn decode(input: &mut Input) -> SqlResult<Datum> {
+    let value = match input.byte()? {
+        EMPTY_ARRAY => Json::Array(Vec::new()),
+        tag => decode_value(tag, 0, input)?,
+    };
+    Ok(Datum::text(value.to_string()))
+}
+
+fn decode_value(tag: u8, depth: usize, input: &mut Input) -> SqlResult<Json> {
+    if depth > json::JSON_DEPTH_MAX {
+        return Err(corrupt("a key holds a JSON value of too many levels"));
+    }
+    let text = |input: &mut Input| {
+        let bytes = input.bytes()?;
+        binary_format::decode_text(&bytes).map(str::to_owned)
+    };
+    Ok(match tag {
+        NULL => Json::Null,
+        BOOL => Json::Bool(input.byte()? != 0),
+        NUMBER => Json::Number(decode_numeric(input)?.to_string()),
+        STRING => Json::String(text(input)?),
+        ARRAY => {
+            let mut elements = Vec::new();
+            for _ in 0..u32::from_be_bytes(input.take()?) {
+                let tag = input.byte()?;
+                elements.push(decode_value(tag, depth + 1, input)?);
+            }
+            Json::Array(elements)
+        }
+        OBJECT => {
+            let mut fields = Vec::new();
+            for _ in 0..u32::from_be_bytes(input.take()?) {
+                let key = text(input)?;
+                let tag = input.byte()?;
+                fields.push((key, decode_value(tag, depth + 1, input)?));
+            }
+            Json::Object(fields)
+        }
+        _ => return Err(corrupt("a key holds a JSON value of an unknown kind")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{KeyOrder, decode as decode_column, encode as encode_column};
+    use crate::{Datum, SqlType};
+
+    /// As PostgreSQL 15 sorts them.
+    #[test]
+    fn keys_are_in_order() {
+        let values = [
+            "[]",
+            "null",
+            r#""""#,
+            r#""a""#,
+            r#""b""#,
+            "-1",
+            "0",
+            "1.5",
+            "10",
+            "false",
+            "true",
+            "[null]",
+            "[[]]",
+            "[{}]",
+            "[1, 2]",
+            "{}",
+            r#"{"a": 1}"#,
+            r#"{"a": 2}"#,
+            r#"{"aa": 1}"#,
+            r#"{"b": 1}"#,
+            r#"{"a": 1, "b": 1}"#,
+        ];
+        let key = |text: &str| {
+            let mut key = Vec::new();
+            encode_column(SqlType::Jsonb, &Datum::text(text), KeyOrder::DESCENDING, &mut key)
+                .unwrap();
+            key
+        };
+        for pair in values.windows(2) {
+            assert!(key(pair[0]) > key(pair[1]), "{} is below {}", pair[0], pair[1]);
+        }
+        for text in values {
+            let decoded =
+                decode_column(SqlType::Jsonb, KeyOrder::DESCENDING, &mut key(text).as_slice());
+            assert_eq!(decoded.unwrap(), Datum::text(text));
+        }
+        assert_eq!(key("[1.0]"), key("[1.00]"));
+    }
+}

@@ -1,0 +1,359 @@
+//! `exp`, `ln`, `log` and powers of `numeric`, to as many digits as PostgreSQL gives.
+//!
+//! The answer's scale comes from an estimate of its size, as PostgreSQL's `numeric.c` makes it: at least 16
+//! significant digits, and never less than the arguments have. The value is then computed in binary fixed point
+//! with guard digits and rounded once:
+//!
+//! | function | reduction | series |
+//! |---|---|---|
+//! | `exp x` | `x = n ln 2 + r`, then `r / 2^k`, squared `k` times | Taylor |
+//! | `ln y` | `y = m 2^e` with `m` near 1, then the root of `m` taken `k` times | `2 atanh((m-1)/(m+1))` |
+//!
+//! The last digit is the nearest one; PostgreSQL's own is off by one in rare cases. Precision is at most some
+//! thousand digits, because a result beyond `e^6000` is refused.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use bigdecimal::num_bigint::BigInt;
+use bigdecimal::num_traits::{One, Signed, ToPrimitive, Zero};
+
+use super::{
+    Decimal, GROUP_DIGITS, RESULT_SCALE_MAX, SCALE_MAX, SIGNIFICANT_DIGITS_MIN, digit_count,
+    divide_rounded, division_by_zero, overflow, quotient, ten_to,
+};
+use crate::Numeric;
+
+/// `exp` of more than this overflows, of less than its negative is zero.
+const EXPONENT_MAX: f64 = 6_000.0;
+/// Digits computed beyond those an answer keeps.
+const GUARD_DIGITS: i64 = 10;
+
+/// 2201E.
+fn no_logarithm(of: &str) -> SqlError {
+    let message = format!("cannot take logarithm of {of}");
+    SqlError::new(SqlState::InvalidArgumentForLogarithm, message)
+}
+
+impl Numeric {
+    /// `e ^ self`. 22003 where that is too large.
+    pub fn exp(&self) -> SqlResult<Numeric> {
+        let Some(value) = self.decimal() else {
+            return Ok(match self {
+                Numeric::NegInfinity => Numeric::from(0),
+                other => other.clone(),
+            });
+        };
+        let scale = result_scale(value.approximate() * std::f64::consts::LOG10_E, &[&value]);
+        exp(&value, scale)?.finish()
+    }
+
+    /// The natural logarithm. 2201E for what has none.
+    pub fn ln(&self) -> SqlResult<Numeric> {
+        self.check_logarithm()?;
+        let Some(value) = self.decimal() else { return Ok(self.clone()) };
+        let scale = result_scale(f64::from(ln_weight(&value)), &[&value]);
+        ln(&value, scale).rounded(scale).finish()
+    }
+
+    /// The logarithm to a base. 2201E for what has none; 22012 for base 1.
+    pub fn log(base: &Numeric, value: &Numeric) -> SqlResult<Numeric> {
+        if matches!(base, Numeric::NaN) || matches!(value, Numeric::NaN) {
+            return Ok(Numeric::NaN);
+        }
+        base.check_logarithm()?;
+        value.check_logarithm()?;
+        let (Some(b), Some(v)) = (base.decimal(), value.decimal()) else {
+            return Ok(match (base, value) {
+                (Numeric::Infinity, Numeric::Infinity) => Numeric::NaN,
+                (Numeric::Infinity, _) => Numeric::from(0),
+                _ => Numeric::Infinity,
+            });
+        };
+        let (base_weight, value_weight) = (ln_weight(&b), ln_weight(&v));
+        let weight = value_weight - base_weight;
+        let scale = result_scale(f64::from(weight), &[&b, &v]);
+        // Both logarithms get as many significant digits as the quotient has.
+        let digits = scale + i64::from(weight.max(0)) + GUARD_DIGITS;
+        let scale_of = |weight: i32| (digits - i64::from(weight)).max(0);
+        let divisor = ln(&b, scale_of(base_weight));
+        if divisor.digits.is_zero() {
+            return Err(division_by_zero());
+        }
+        quotient(&ln(&v, scale_of(value_weight)), &divisor, scale).finish()
+    }
+
+    fn check_logarithm(&self) -> SqlResult<()> {
+        match self.signum() {
+            0 => Err(no_logarithm("zero")),
+            sign if sign < 0 => Err(no_logarithm("a negative number")),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// `base ^ exponent` for an exponent that no 32-bit integer holds; the base is not zero. A negative base wants an
+/// integral exponent (2201F).
+pub(super) fn general_power(base: &Decimal, exponent: &Decimal) -> SqlResult<Decimal> {
+    let mut negative = false;
+    if base.digits.is_negative() {
+        let whole = exponent.truncated(0);
+        if whole.digits_at(exponent.scale) != exponent.digits {
+            return Err(SqlError::new(SqlState::InvalidArgumentForPower, super::COMPLEX_POWER));
+        }
+        negative = whole.digits.bit(0);
+    }
+    let magnitude = Decimal { digits: base.digits.abs(), scale: base.scale };
+    let rough_scale = i64::from((8 - ln_weight(&magnitude)).max(0));
+    let rough = times(&ln(&magnitude, rough_scale), exponent).approximate();
+    if rough.abs() > EXPONENT_MAX * 1.003_3 {
+        if rough > 0.0 {
+            return Err(overflow());
+        }
+        return Ok(Decimal { digits: BigInt::zero(), scale: RESULT_SCALE_MAX });
+    }
+    let weight = rough * std::f64::consts::LOG10_E;
+    let scale = result_scale(weight, &[base, exponent]);
+    // An error of the logarithm grows by the exponent and by the size of the answer.
+    let digits = scale + (weight as i64).max(0) + exponent.integer_digits().max(0) + GUARD_DIGITS;
+    let mut power = exp(&times(&ln(&magnitude, digits), exponent), scale)?;
+    if negative {
+        power.digits = -power.digits;
+    }
+    Ok(power)
+}
+
+fn times(a: &Decimal, b: &Decimal) -> Decimal {
+    Decimal { digits: &a.digits * &b.digits, scale: a.scale + b.scale }
+}
+
+/// Scale for an answer of about `10^weight`.
+fn result_scale(weight: f64, arguments: &[&Decimal]) -> i64 {
+    let limit = 2 * RESULT_SCALE_MAX as i32;
+    let weight = weight.clamp(f64::from(-limit), f64::from(limit)) as i64;
+    let shown = arguments.iter().map(|argument| argument.scale).max().unwrap_or(0);
+    (SIGNIFICANT_DIGITS_MIN - weight).max(shown).clamp(0, RESULT_SCALE_MAX)
+}
+
+/// Decimal weight of `ln value`, roughly, as PostgreSQL estimates it from the first digits.
+fn ln_weight(value: &Decimal) -> i32 {
+    let tenths = |tenths: i64| Decimal { digits: BigInt::from(tenths), scale: 1 };
+    let scale = value.scale.max(1);
+    let digits = value.digits_at(scale);
+    if digits >= tenths(9).digits_at(scale) && digits <= tenths(11).digits_at(scale) {
+        let rest = Decimal { digits: digits - ten_to(scale), scale };
+        let (weight, first) = rest.leading_group();
+        if first == 0 {
+            return 0;
+        }
+        return (weight * GROUP_DIGITS) as i32 + first.ilog10() as i32;
+    }
+    let (weight, _) = value.leading_group();
+    // Two groups of four digits, as a whole number.
+    let places = (weight - 1) * GROUP_DIGITS;
+    let first = Decimal { digits: value.digits.clone(), scale: value.scale + places };
+    let first = if first.scale >= 0 { first.truncated(0) } else { first.shown() };
+    let first = first.digits.to_f64().unwrap_or(1.0);
+    (first.ln() + places as f64 * std::f64::consts::LN_10).abs().log10() as i32
+}
+
+impl Decimal {
+    /// The nearest double, infinite where there is none.
+    fn approximate(&self) -> f64 {
+        let count = digit_count(&self.digits);
+        let dropped = (count - 20).max(0);
+        let kept = (&self.digits / ten_to(dropped)).to_f64().unwrap_or(0.0);
+        let power = (dropped - self.scale).clamp(-100_000, 1_000_000);
+        kept * 10f64.powi(power as i32)
+    }
+}
+
+/// Bits that hold so many digits.
+fn bits_for(digits: i64) -> u64 {
+    // log2(10), a little more.
+    (digits.max(1) as u64) * 3_322 / 1_000 + 1
+}
+
+/// `digits × 10^-scale` as a multiple of `2^-bits`.
+fn to_fixed(value: &Decimal, bits: u64) -> BigInt {
+    (&value.digits << bits) / ten_to(value.scale)
+}
+
+fn from_fixed(value: &BigInt, bits: u64, scale: i64) -> Decimal {
+    Decimal { digits: divide_rounded(&(value * ten_to(scale)), &(BigInt::one() << bits)), scale }
+}
+
+/// `e ^ value`, rounded to `scale`.
+fn exp(value: &Decimal, scale: i64) -> SqlResult<Decimal> {
+    let rough = value.approximate();
+    if rough.abs() >= EXPONENT_MAX {
+        if rough > 0.0 {
+            return Err(overflow());
+        }
+        return Ok(Decimal { digits: BigInt::zero(), scale });
+    }
+    let weight = (rough * std::f64::consts::LOG10_E) as i64;
+    let needed = bits_for(scale + weight.max(0) + GUARD_DIGITS);
+    // Each squaring doubles the error; so does the rest of the reduction, once.
+    let squarings = needed.isqrt() / 2 + 1;
+    let bits = needed + 2 * squarings + 32;
+    let ln2 = ln2(bits);
+    let fixed = to_fixed(value, bits);
+    let mut twos = &fixed / &ln2;
+    if fixed.is_negative() {
+        twos -= 1;
+    }
+    let rest: BigInt = (fixed - &twos * ln2) >> squarings;
+    let one = BigInt::one() << bits;
+    let (mut sum, mut term, mut at) = (one.clone(), one, 1u32);
+    loop {
+        term = ((term * &rest) >> bits) / at;
+        if term.is_zero() {
+            break;
+        }
+        sum += &term;
+        at += 1;
+    }
+    for _ in 0..squarings {
+        sum = (&sum * &sum) >> bits;
+    }
+    let twos = twos.to_i64().expect("an exponent below 6000 has few twos");
+    let power = if twos >= 0 { sum << twos } else { sum >> -twos };
+    Ok(from_fixed(&power, bits, scale))
+}
+
+/// `ln value`, correct to `scale` digits after the point and some more, which it has.
+fn ln(value: &Decimal, scale: i64) -> Decimal {
+    let needed = bits_for(scale + GUARD_DIGITS) + 32;
+    let roots = needed.isqrt() / 6 + 1;
+    let bits = needed + 2 * roots;
+    let unit = ten_to(value.scale);
+    let mut twos = value.digits.bits() as i64 - unit.bits() as i64;
+    let mantissa = |twos: i64| {
+        let shift = bits as i64 - twos;
+        if shift >= 0 {
+            (&value.digits << shift) / &unit
+        } else {
+            &value.digits / (&unit << -shift)
+        }
+    };
+    // Between 3/4 and 3/2, so that 1 and its neighbours have no twos.
+    let mut near_one = mantissa(twos);
+    if near_one >= BigInt::from(3) << (bits - 1) {
+        twos += 1;
+        near_one = mantissa(twos);
+    } else if near_one < BigInt::from(3) << (bits - 2) {
+        twos -= 1;
+        near_one = mantissa(twos);
+    }
+    let one = BigInt::one() << bits;
+    let mut taken = 0;
+    // A value that is near 1 already needs no roots, and its series is short.
+    while taken < roots && (&near_one - &one).bits() + roots > bits {
+        near_one = (near_one << bits).sqrt();
+        taken += 1;
+    }
+    let argument = ((&near_one - &one) << bits) / (&near_one + &one);
+    let logarithm = (atanh(&argument, bits) << (taken + 1)) + ln2(bits) * twos;
+    from_fixed(&logarithm, bits, scale + GUARD_DIGITS)
+}
+
+/// The series `x + x³/3 + x⁵/5 + …` in fixed point.
+fn atanh(x: &BigInt, bits: u64) -> BigInt {
+    let square: BigInt = (x * x) >> bits;
+    let (mut sum, mut power, mut at) = (x.clone(), x.clone(), 3u32);
+    loop {
+        power = (power * &square) >> bits;
+        // Shifting rounds down, so that a negative one ends at -1.
+        if power.bits() <= 1 {
+            return sum;
+        }
+        sum += &power / at;
+        at += 2;
+    }
+}
+
+/// `ln 2 = 18 atanh(1/26) - 2 atanh(1/4801) + 8 atanh(1/8749)`.
+fn ln2(bits: u64) -> BigInt {
+    let guarded = bits + 16;
+    let atanh_inverse = |n: u32| {
+        let mut power = (BigInt::one() << guarded) / n;
+        let (mut sum, mut at) = (power.clone(), 3u32);
+        let square = u64::from(n) * u64::from(n);
+        while !power.is_zero() {
+            power /= square;
+            sum += &power / at;
+            at += 2;
+        }
+        sum
+    };
+    let sum = atanh_inverse(26) * 18 - atanh_inverse(4_801) * 2 + atanh_inverse(8_749) * 8;
+    sum >> 16
+}
+
+const _: () = assert!(SCALE_MAX < 1 << 14, "the scale of a product fits what ten_to takes");
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn n(text: &str) -> Numeric {
+        Numeric::parse(text).unwrap()
+    }
+
+    fn shown(result: SqlResult<Numeric>) -> String {
+        result.map_or_else(|error| error.message, |value| value.to_string())
+    }
+
+    /// As PostgreSQL 15 answers.
+    #[test]
+    fn values_have_the_digits_of_postgresql() {
+        for (input, exp, ln) in [
+            ("1.0", "2.7182818284590452", "0.0000000000000000"),
+            ("2", "7.3890560989306502", "0.6931471805599453"),
+            ("0", "1.0000000000000000", "cannot take logarithm of zero"),
+            ("-10.5", "0.00002753644934974716", "cannot take logarithm of a negative number"),
+            ("100.0", "26881171418161354484126255515800135873611118.8", "4.6051701859880914"),
+            ("1.00001", "2.7183090114132444", "0.000009999950000333331"),
+            ("6000", "value overflows numeric format", "8.6995147482101921"),
+            ("NaN", "NaN", "NaN"),
+            ("Infinity", "Infinity", "Infinity"),
+            ("-Infinity", "0", "cannot take logarithm of a negative number"),
+        ] {
+            assert_eq!(shown(n(input).exp()), exp, "exp({input})");
+            assert_eq!(shown(n(input).ln()), ln, "ln({input})");
+        }
+    }
+
+    #[test]
+    fn logarithms_have_a_base() {
+        for (base, value, expected) in [
+            ("2.0", "64.0", "6.0000000000000000"),
+            ("10", "2.0", "0.3010299956639812"),
+            ("1.0", "5.0", "division by zero"),
+            ("0.5", "0", "cannot take logarithm of zero"),
+            ("-1", "0", "cannot take logarithm of a negative number"),
+            ("Infinity", "5", "0"),
+            ("5", "Infinity", "Infinity"),
+            ("Infinity", "Infinity", "NaN"),
+        ] {
+            assert_eq!(shown(Numeric::log(&n(base), &n(value))), expected, "log({base}, {value})");
+        }
+    }
+
+    #[test]
+    fn powers_are_not_only_integers() {
+        for (base, exponent, expected) in [
+            ("2.0", "0.5", "1.4142135623730950"),
+            ("0.5", "100.5", "0.0000000000000000000000000000005578088954947358"),
+            ("0", "0.5", "0.0000000000000000"),
+            ("-1.0", "7000000001", "-1.0000000000000000"),
+            (
+                "-2",
+                "0.5",
+                "a negative number raised to a non-integer power yields a complex result",
+            ),
+            ("-2.0", "7000000001", "value overflows numeric format"),
+        ] {
+            assert_eq!(shown(n(base).power(&n(exponent))), expected, "{base} ^ {exponent}");
+        }
+    }
+}

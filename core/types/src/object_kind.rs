@@ -1,0 +1,54 @@
+//! Kinds of schema objects, shared by the parser and the catalog.
+
+use basalt_base::{SqlState, wire_tags};
+
+/// What can be dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ObjectKind {
+    Table,
+    Index,
+    Schema,
+    Sequence,
+    View,
+    Type,
+    MaterializedView,
+}
+
+impl ObjectKind {
+    /// As messages call it.
+    pub fn word(self) -> &'static str {
+        match self {
+            ObjectKind::Table => "table",
+            ObjectKind::Index => "index",
+            ObjectKind::Schema => "schema",
+            ObjectKind::Sequence => "sequence",
+            ObjectKind::View => "view",
+            ObjectKind::Type => "type",
+            ObjectKind::MaterializedView => "materialized view",
+        }
+    }
+
+    /// The SQLSTATE where there is none of the name.
+    pub fn undefined(self) -> SqlState {
+        match self {
+            ObjectKind::Table
+            | ObjectKind::Sequence
+            | ObjectKind::View
+            | ObjectKind::MaterializedView => SqlState::UndefinedTable,
+            ObjectKind::Index | ObjectKind::Type => SqlState::UndefinedObject,
+            ObjectKind::Schema => SqlState::InvalidSchemaName,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DefaultAclKind {
+    /// Tables and views.
+    Tables,
+    Sequences,
+    Schemas,
+}
+
+wire_tags!(ObjectKind { Table = 0, Index = 1, Schema = 2, Sequence = 3, View = 4, Type = 5, MaterializedView = 6 });
+
+wire_tags!(DefaultAclKind { Tables = 0, Sequences = 1, Schemas = 2 });

@@ -1,0 +1,409 @@
+//! Ranges of values that have an order: `int4range`, `numrange`, `tsrange`, ….
+//!
+//! A value is kept as its canonical text in the default style. Ranges of integers and dates include their lower bound and
+//! exclude the upper one:
+//!
+//! ```text
+//!   '[1,5]'::int4range     [1,6)          '(,5)'::numrange     (,5)          '[3,3)'::numrange     empty
+//! ```
+//! Left out: multiranges.
+
+use std::cmp::Ordering;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+
+use super::{
+    Datum, SqlType, TextContext, TextStyle, binary_format, compare as order, composite, datetime,
+    text_format,
+};
+
+/// `None` is the empty range.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Range(pub Option<Bounds>);
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Bounds {
+    pub lower: Bound,
+    pub upper: Bound,
+}
+
+/// An end of a range.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Bound {
+    /// `None` for an end that there is not.
+    pub value: Option<Datum>,
+    /// Whether the value is in the range.
+    pub is_inclusive: bool,
+}
+
+/// A place among the values of a type, just before one, at it or just behind it.
+struct Place<'b> {
+    /// `Err` beyond all values.
+    value: Result<&'b Datum, Ordering>,
+    shift: Ordering,
+}
+
+impl Place<'_> {
+    fn compare(&self, other: &Place<'_>, subtype: SqlType) -> Ordering {
+        match (&self.value, &other.value) {
+            (Ok(a), Ok(b)) => order::compare(subtype, a, b).then(self.shift.cmp(&other.shift)),
+            (Err(a), Err(b)) => a.cmp(b),
+            (Err(a), Ok(_)) => *a,
+            (Ok(_), Err(b)) => b.reverse(),
+        }
+    }
+}
+
+fn invalid_data(message: &str) -> SqlError {
+    SqlError::new(SqlState::DataException, message)
+}
+
+impl Bounds {
+    /// Where the first value is.
+    fn first(&self) -> Place<'_> {
+        let shift = if self.lower.is_inclusive { Ordering::Equal } else { Ordering::Greater };
+        Place { value: self.lower.value.as_ref().ok_or(Ordering::Less), shift }
+    }
+
+    /// Where the last value is.
+    fn last(&self) -> Place<'_> {
+        let shift = if self.upper.is_inclusive { Ordering::Equal } else { Ordering::Less };
+        Place { value: self.upper.value.as_ref().ok_or(Ordering::Greater), shift }
+    }
+
+    /// Whether `upper` ends right where this begins.
+    fn follows(&self, upper: &Bound, subtype: SqlType) -> bool {
+        match (&upper.value, &self.lower.value) {
+            (Some(a), Some(b)) => {
+                order::equal(subtype, a, b) && upper.is_inclusive != self.lower.is_inclusive
+            }
+            _ => false,
+        }
+    }
+}
+
+/// The next value of a type that has one.
+fn next(value: Datum) -> SqlResult<Datum> {
+    match value {
+        Datum::Int4(value) => value.checked_add(1).map(Datum::Int4),
+        Datum::Int8(value) => value.checked_add(1).map(Datum::Int8),
+        Datum::Date(i32::MAX | i32::MIN) => return Ok(value),
+        Datum::Date(days) if !datetime::date_is_valid(days + 1) => {
+            return Err(datetime::out_of_range("date"));
+        }
+        Datum::Date(days) => Some(Datum::Date(days + 1)),
+        other => return Ok(other),
+    }
+    .ok_or_else(|| match value {
+        Datum::Int4(_) => super::numeric::out_of_range("integer"),
+        _ => super::numeric::out_of_range("bigint"),
+    })
+}
+
+impl Range {
+    /// A range in its canonical form.
+    ///
+    /// Errors: 22000 for a lower bound above the upper one; 22003.
+    pub fn new(subtype: SqlType, mut lower: Bound, mut upper: Bound) -> SqlResult<Range> {
+        if let (Some(a), Some(b)) = (&lower.value, &upper.value) {
+            match order::compare(subtype, a, b) {
+                Ordering::Greater => {
+                    let message =
+                        "range lower bound must be less than or equal to range upper bound";
+                    return Err(invalid_data(message));
+                }
+                Ordering::Equal if !lower.is_inclusive || !upper.is_inclusive => {
+                    return Ok(Range(None));
+                }
+                _ => {}
+            }
+        }
+        if matches!(subtype, SqlType::Int4 | SqlType::Int8 | SqlType::Date) {
+            for (bound, wants) in [(&mut lower, true), (&mut upper, false)] {
+                let is_finite =
+                    !matches!(bound.value, None | Some(Datum::Date(i32::MAX | i32::MIN)));
+                if is_finite && bound.is_inclusive != wants {
+                    bound.value = bound.value.take().map(next).transpose()?;
+                    bound.is_inclusive = wants;
+                }
+            }
+        }
+        let bounds = Bounds { lower, upper };
+        let is_empty = match (&bounds.lower.value, &bounds.upper.value) {
+            (Some(_), Some(_)) => bounds.first().compare(&bounds.last(), subtype).is_gt(),
+            _ => false,
+        };
+        Ok(Range((!is_empty).then_some(bounds)))
+    }
+
+    /// Errors: 22P02, and those of the bounds.
+    pub fn parse(subtype: SqlType, text: &str, context: &TextContext<'_>) -> SqlResult<Range> {
+        let malformed = |detail: &str| {
+            let message = format!("malformed range literal: \"{text}\"");
+            SqlError::new(SqlState::InvalidTextRepresentation, message).with_detail(detail)
+        };
+        let body = text.trim_matches(|c: char| c.is_ascii_whitespace());
+        if body.get(..5).is_some_and(|word| word.eq_ignore_ascii_case("empty")) {
+            let is_alone = body.len() == 5;
+            let junk = || malformed("Junk after \"empty\" key word.");
+            return is_alone.then_some(Range(None)).ok_or_else(junk);
+        }
+        let is_lower_inclusive = match body.chars().next() {
+            Some('[') => true,
+            Some('(') => false,
+            _ => return Err(malformed("Missing left parenthesis or bracket.")),
+        };
+        let too_short = || malformed("Unexpected end of input.");
+        let (lower, rest) = part(&body[1..]).ok_or_else(too_short)?;
+        let rest =
+            rest.strip_prefix(',').ok_or_else(|| malformed("Missing comma after lower bound."))?;
+        let (upper, rest) = part(rest).ok_or_else(too_short)?;
+        let is_upper_inclusive = match rest.chars().next() {
+            Some(']') => true,
+            Some(')') => false,
+            _ => return Err(malformed("Too many commas.")),
+        };
+        if rest.len() > 1 {
+            return Err(malformed("Junk after right parenthesis or bracket."));
+        }
+        let bound = |text: Option<String>, is_inclusive: bool| -> SqlResult<Bound> {
+            let value = text.map(|text| text_format::parse_in(subtype, -1, &text, context));
+            let value = value.transpose()?;
+            Ok(Bound { is_inclusive: is_inclusive && value.is_some(), value })
+        };
+        Range::new(subtype, bound(lower, is_lower_inclusive)?, bound(upper, is_upper_inclusive)?)
+    }
+
+    /// The range that is kept as `text`.
+    pub fn from_canonical(subtype: SqlType, text: &str) -> SqlResult<Range> {
+        Range::parse(subtype, text, &TextContext::new(TextStyle::plain(), 0))
+    }
+
+    pub fn to_text(&self, subtype: SqlType, style: &TextStyle) -> String {
+        let Some(bounds) = &self.0 else { return "empty".to_owned() };
+        let shown = |bound: &Bound| {
+            let value = bound.value.as_ref();
+            value.map_or_else(String::new, |value| {
+                quoted(&text_format::to_string_in(subtype, value, style))
+            })
+        };
+        let open = if bounds.lower.is_inclusive { '[' } else { '(' };
+        let close = if bounds.upper.is_inclusive { ']' } else { ')' };
+        format!("{open}{},{}{close}", shown(&bounds.lower), shown(&bounds.upper))
+    }
+
+    /// Order: the empty one first, then by the lower bounds, then by the upper ones.
+    pub fn compare(&self, other: &Range, subtype: SqlType) -> Ordering {
+        match (&self.0, &other.0) {
+            (Some(a), Some(b)) => a
+                .first()
+                .compare(&b.first(), subtype)
+                .then_with(|| a.last().compare(&b.last(), subtype)),
+            (a, b) => a.is_some().cmp(&b.is_some()),
+        }
+    }
+
+    pub fn contains_value(&self, value: &Datum, subtype: SqlType) -> bool {
+        let place = Place { value: Ok(value), shift: Ordering::Equal };
+        self.0.as_ref().is_some_and(|bounds| {
+            bounds.first().compare(&place, subtype).is_le()
+                && bounds.last().compare(&place, subtype).is_ge()
+        })
+    }
+
+    pub fn contains(&self, other: &Range, subtype: SqlType) -> bool {
+        match (&self.0, &other.0) {
+            (_, None) => true,
+            (None, _) => false,
+            (Some(a), Some(b)) => {
+                a.first().compare(&b.first(), subtype).is_le()
+                    && a.last().compare(&b.last(), subtype).is_ge()
+            }
+        }
+    }
+
+    /// Whether a relation holds between the bounds of two ranges, of which none is empty.
+    pub fn relates(&self, other: &Range, relation: Relation, subtype: SqlType) -> bool {
+        let (Some(a), Some(b)) = (&self.0, &other.0) else { return false };
+        let order = |a: Place<'_>, b: Place<'_>| a.compare(&b, subtype);
+        match relation {
+            Relation::Overlaps => {
+                order(a.first(), b.last()).is_le() && order(b.first(), a.last()).is_le()
+            }
+            Relation::Before => order(a.last(), b.first()).is_lt(),
+            Relation::After => order(a.first(), b.last()).is_gt(),
+            Relation::EndsNoLater => order(a.last(), b.last()).is_le(),
+            Relation::BeginsNoEarlier => order(a.first(), b.first()).is_ge(),
+            Relation::Adjacent => b.follows(&a.upper, subtype) || a.follows(&b.upper, subtype),
+        }
+    }
+
+    /// The smallest range that has both in it.
+    pub fn span(&self, other: &Range, subtype: SqlType) -> Range {
+        let (Some(a), Some(b)) = (&self.0, &other.0) else {
+            return if self.0.is_some() { self } else { other }.clone();
+        };
+        let lower = if a.first().compare(&b.first(), subtype).is_le() { a } else { b };
+        let upper = if a.last().compare(&b.last(), subtype).is_ge() { a } else { b };
+        Range(Some(Bounds { lower: lower.lower.clone(), upper: upper.upper.clone() }))
+    }
+
+    /// Errors: 22000 where there is a gap.
+    pub fn union(&self, other: &Range, subtype: SqlType) -> SqlResult<Range> {
+        let is_one = self.0.is_none()
+            || other.0.is_none()
+            || self.relates(other, Relation::Overlaps, subtype)
+            || self.relates(other, Relation::Adjacent, subtype);
+        if is_one {
+            return Ok(self.span(other, subtype));
+        }
+        Err(invalid_data("result of range union would not be contiguous"))
+    }
+
+    pub fn intersection(&self, other: &Range, subtype: SqlType) -> Range {
+        let (Some(a), Some(b)) = (&self.0, &other.0) else { return Range(None) };
+        if !self.relates(other, Relation::Overlaps, subtype) {
+            return Range(None);
+        }
+        let lower = if a.first().compare(&b.first(), subtype).is_ge() { a } else { b };
+        let upper = if a.last().compare(&b.last(), subtype).is_le() { a } else { b };
+        Range(Some(Bounds { lower: lower.lower.clone(), upper: upper.upper.clone() }))
+    }
+
+    /// What is in this range alone. Errors: 22000 where that is in two parts.
+    pub fn difference(&self, other: &Range, subtype: SqlType) -> SqlResult<Range> {
+        let (Some(a), Some(b)) = (&self.0, &other.0) else { return Ok(self.clone()) };
+        if !self.relates(other, Relation::Overlaps, subtype) {
+            return Ok(self.clone());
+        }
+        let begins_before = a.first().compare(&b.first(), subtype).is_lt();
+        let ends_behind = a.last().compare(&b.last(), subtype).is_gt();
+        let beside = |bound: &Bound| Bound {
+            is_inclusive: !bound.is_inclusive && bound.value.is_some(),
+            value: bound.value.clone(),
+        };
+        match (begins_before, ends_behind) {
+            (true, true) => Err(invalid_data("result of range difference would not be contiguous")),
+            (true, false) => Range::new(subtype, a.lower.clone(), beside(&b.lower)),
+            (false, true) => Range::new(subtype, beside(&b.upper), a.upper.clone()),
+            (false, false) => Ok(Range(None)),
+        }
+    }
+
+    /// The binary form: flags, then the bounds that there are with their lengths.
+    pub fn encode(&self, subtype: SqlType, out: &mut Vec<u8>) -> SqlResult<()> {
+        let Some(bounds) = &self.0 else {
+            out.push(EMPTY);
+            return Ok(());
+        };
+        let flags = [
+            (LOWER_INCLUSIVE, bounds.lower.is_inclusive),
+            (UPPER_INCLUSIVE, bounds.upper.is_inclusive),
+            (NO_LOWER, bounds.lower.value.is_none()),
+            (NO_UPPER, bounds.upper.value.is_none()),
+        ];
+        out.push(flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum());
+        for value in [&bounds.lower.value, &bounds.upper.value].into_iter().flatten() {
+            let start = out.len();
+            out.extend([0; 4]);
+            binary_format::encode(subtype, value, out)?;
+            let length = (out.len() - start - 4) as u32;
+            out[start..start + 4].copy_from_slice(&length.to_be_bytes());
+        }
+        Ok(())
+    }
+
+    /// Errors: 08P01, 22P03, and those of the bounds.
+    pub fn decode(subtype: SqlType, bytes: &[u8]) -> SqlResult<Range> {
+        let invalid = || {
+            let message = "incorrect binary data format";
+            SqlError::new(SqlState::InvalidBinaryRepresentation, message)
+        };
+        let (flags, mut rest) = bytes.split_first().ok_or_else(invalid)?;
+        if flags & EMPTY != 0 {
+            return Ok(Range(None));
+        }
+        let mut bound = |absent: u8, inclusive: u8| -> SqlResult<Bound> {
+            if flags & absent != 0 {
+                return Ok(Bound { value: None, is_inclusive: false });
+            }
+            let (length, behind) = rest.split_first_chunk::<4>().ok_or_else(invalid)?;
+            let length = u32::from_be_bytes(*length) as usize;
+            let (value, behind) = behind.split_at_checked(length).ok_or_else(invalid)?;
+            rest = behind;
+            let value = Some(binary_format::decode(subtype, value)?);
+            Ok(Bound { value, is_inclusive: flags & inclusive != 0 })
+        };
+        let lower = bound(NO_LOWER, LOWER_INCLUSIVE)?;
+        let upper = bound(NO_UPPER, UPPER_INCLUSIVE)?;
+        if rest.is_empty() { Range::new(subtype, lower, upper) } else { Err(invalid()) }
+    }
+}
+
+const EMPTY: u8 = 1;
+const LOWER_INCLUSIVE: u8 = 2;
+const UPPER_INCLUSIVE: u8 = 4;
+const NO_LOWER: u8 = 8;
+const NO_UPPER: u8 = 16;
+
+/// How two ranges may lie to each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Relation {
+    Overlaps,
+    Before,
+    After,
+    /// It ends no later than the other.
+    EndsNoLater,
+    /// It begins no earlier.
+    BeginsNoEarlier,
+    Adjacent,
+}
+
+/// The text of a value in a session's style.
+pub fn shown(ty: SqlType, value: &str, style: &TextStyle) -> String {
+    let subtype = ty.subtype().unwrap_or(ty);
+    if style == TextStyle::plain() || !composite::depends_on_style(subtype) {
+        return value.to_owned();
+    }
+    Range::from_canonical(subtype, value)
+        .map_or_else(|_| value.to_owned(), |range| range.to_text(subtype, style))
+}
+
+/// Order of two values of a range type.
+pub fn compare(ty: SqlType, a: &str, b: &str) -> Ordering {
+    let subtype = ty.subtype().unwrap_or(ty);
+    match (Range::from_canonical(subtype, a), Range::from_canonical(subtype, b)) {
+        (Ok(a), Ok(b)) => a.compare(&b, subtype),
+        // No value of the type: it was checked when it was made.
+        _ => a.cmp(b),
+    }
+}
+
+/// A bound and what is behind it; `None` for an end that there is not. Nothing if the text ends before.
+fn part(text: &str) -> Option<(Option<String>, &str)> {
+    if text.starts_with([',', ')', ']']) {
+        return Some((None, text));
+    }
+    let (mut value, mut is_quoted) = (String::new(), false);
+    let mut chars = text.char_indices().peekable();
+    while let Some((at, c)) = chars.next() {
+        match c {
+            ',' | ')' | ']' if !is_quoted => return Some((Some(value), &text[at..])),
+            '\\' => value.push(chars.next()?.1),
+            '"' if is_quoted && chars.next_if(|(_, next)| *next == '"').is_some() => {
+                value.push('"')
+            }
+            '"' => is_quoted = !is_quoted,
+            c => value.push(c),
+        }
+    }
+    None
+}
+
+fn quoted(text: &str) -> String {
+    let is_plain = |c: char| !"\"\\()[],".contains(c) && !c.is_ascii_whitespace();
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.to_owned();
+    }
+    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\"\""))
+}

@@ -1,0 +1,265 @@
+//! Byte form of [`TableDef`] and its parts, for the catalog's log, snapshots and shards' logs.
+//!
+//! Fields in the order of the lists below; counts and ids are varints, `typmod` four bytes.
+
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::encode::Wire;
+use basalt_base::{wire_struct, wire_tags};
+
+use super::schema::{
+    CheckDef, ColumnDef, Constraints, Deferral, Distribution, Engine, ForeignKeyDef, Identity,
+    IndexColumn, IndexDef, IndexMethod, ReferentialAction, RelationKind, TableDef, ViewDef,
+};
+use crate::format_settings::DateOrder;
+
+wire_tags!(Engine { Memtx = 0, Vinyl = 1 });
+wire_tags!(Identity { Always = 0, ByDefault = 1 });
+
+/// The column is hidden.
+const HIDDEN: u8 = 1;
+/// A domain follows.
+const OF_DOMAIN: u8 = 2;
+/// A comment follows, behind the domain.
+const COMMENTED: u8 = 4;
+/// The expression that generates it follows, behind the comment.
+const GENERATED: u8 = 8;
+/// The functions that this was made from follow, behind it.
+const CALLS: u8 = 16;
+/// The value in rows written before the column was added follows, after those.
+const MISSING_VALUE: u8 = 32;
+
+/// The fields in their order; of the last six a byte with the flags above, and what it announces.
+impl Wire for ColumnDef {
+    fn write(&self, w: &mut Writer) {
+        self.name.write(w);
+        self.ty.write(w);
+        self.typmod.write(w);
+        self.nullable.write(w);
+        self.default.write(w);
+        self.identity.write(w);
+        let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+        let of_domain = flag(self.domain.is_some(), OF_DOMAIN);
+        let commented = flag(self.comment.is_some(), COMMENTED);
+        let generated = flag(self.generated.is_some(), GENERATED);
+        let calls = flag(!self.calls.is_empty(), CALLS);
+        let missing = flag(self.missing.is_some(), MISSING_VALUE);
+        w.u8(flag(self.hidden, HIDDEN) | of_domain | commented | generated | calls | missing);
+        if let Some(domain) = &self.domain {
+            domain.write(w);
+        }
+        if let Some(comment) = &self.comment {
+            comment.write(w);
+        }
+        if let Some(expression) = &self.generated {
+            expression.write(w);
+        }
+        if !self.calls.is_empty() {
+            self.calls.write(w);
+        }
+        if let Some(value) = &self.missing {
+            value.write(w);
+        }
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        let (name, ty, typmod) = (Wire::read(r)?, Wire::read(r)?, Wire::read(r)?);
+        let (nullable, default, identity) = (Wire::read(r)?, Wire::read(r)?, Wire::read(r)?);
+        let flags = r.u8()?;
+        if flags > HIDDEN | OF_DOMAIN | COMMENTED | GENERATED | CALLS | MISSING_VALUE {
+            return r.unknown_tag(flags);
+        }
+        let hidden = flags & HIDDEN != 0;
+        let domain = if flags & OF_DOMAIN == 0 { None } else { Some(Wire::read(r)?) };
+        let comment = if flags & COMMENTED == 0 { None } else { Some(Wire::read(r)?) };
+        let generated = if flags & GENERATED == 0 { None } else { Some(Wire::read(r)?) };
+        let calls = if flags & CALLS == 0 { Vec::new() } else { Wire::read(r)? };
+        let missing = if flags & MISSING_VALUE == 0 { None } else { Some(Wire::read(r)?) };
+        Ok(ColumnDef {
+            name,
+            ty,
+            typmod,
+            nullable,
+            default,
+            identity,
+            generated,
+            calls,
+            hidden,
+            domain,
+            comment,
+            missing,
+        })
+    }
+}
+
+wire_struct!(IndexColumn { column, descending, nulls_first });
+wire_struct!(IndexDef { id, name, columns, unique, is_constraint, is_partial, include, method });
+wire_tags!(IndexMethod { Tree = 0, Gin = 1, GinPaths = 2 });
+wire_struct!(CheckDef { id, name, condition, calls, is_validated });
+wire_struct!(Constraints { checks, foreign_keys, referenced_by, deferrable });
+wire_tags!(ReferentialAction { NoAction = 0, Restrict = 1, Cascade = 2, SetNull = 3, SetDefault = 4 });
+wire_struct!(ForeignKeyDef {
+    id,
+    name,
+    columns,
+    references,
+    referenced,
+    index,
+    on_delete,
+    on_update,
+    match_full,
+    deferral,
+    is_validated,
+});
+wire_tags!(DateOrder { Mdy = 0, Dmy = 1, Ymd = 2 });
+wire_tags!(Deferral { NotDeferrable = 0, InitiallyImmediate = 1, InitiallyDeferred = 2 });
+
+impl Wire for Distribution {
+    fn write(&self, w: &mut Writer) {
+        match self {
+            Distribution::Global => w.u8(0),
+            Distribution::Sharded { columns, tier } => {
+                w.u8(1);
+                columns.write(w);
+                tier.write(w);
+            }
+        }
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        match r.u8()? {
+            0 => Ok(Distribution::Global),
+            1 => Ok(Distribution::Sharded { columns: Wire::read(r)?, tier: Wire::read(r)? }),
+            tag => r.unknown_tag(tag),
+        }
+    }
+}
+
+impl Wire for RelationKind {
+    fn write(&self, w: &mut Writer) {
+        match self {
+            RelationKind::Table => w.u8(0),
+            RelationKind::Sequence(sequence) => {
+                w.u8(1);
+                sequence.write(w);
+            }
+            RelationKind::View(view) => {
+                w.u8(2);
+                view.write(w);
+            }
+            RelationKind::MaterializedView { view, is_populated } => {
+                w.u8(if *is_populated { 3 } else { 4 });
+                view.write(w);
+            }
+        }
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        Ok(match r.u8()? {
+            0 => RelationKind::Table,
+            1 => RelationKind::Sequence(Wire::read(r)?),
+            2 => RelationKind::View(Wire::read(r)?),
+            tag @ (3 | 4) => {
+                RelationKind::MaterializedView { view: Wire::read(r)?, is_populated: tag == 3 }
+            }
+            tag => return r.unknown_tag(tag),
+        })
+    }
+}
+
+wire_struct!(ViewDef { query, sources, zone, date_order, base });
+wire_struct!(TableDef {
+    id,
+    schema,
+    name,
+    owner,
+    kind,
+    columns,
+    primary_key,
+    primary_key_name,
+    primary_key_id,
+    distribution,
+    engine,
+    unlogged,
+    indexes,
+    constraints,
+    version,
+    operable,
+});
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+
+    use crate::SqlType;
+    use basalt_base::{CatalogVersion, ConstraintId, IndexId, TableId, UserId};
+
+    #[test]
+    fn a_table_survives_the_trip() {
+        let table = TableDef {
+            id: TableId(16_384),
+            schema: "public".into(),
+            name: "t".into(),
+            owner: UserId(10),
+            kind: RelationKind::Table,
+            columns: vec![ColumnDef {
+                name: "a".into(),
+                ty: SqlType::Int4,
+                typmod: -1,
+                nullable: false,
+                default: Some("1".into()),
+                identity: Some(Identity::Always),
+                generated: Some(Bytes::from_static(b"?")),
+                calls: vec![16_389],
+                hidden: false,
+                domain: None,
+                comment: Some("a".into()),
+                missing: None,
+            }],
+            primary_key: vec![0],
+            primary_key_name: "t_pkey".into(),
+            primary_key_id: IndexId(16_385),
+            distribution: Distribution::Sharded { columns: vec![0], tier: "default".into() },
+            engine: Engine::Memtx,
+            unlogged: false,
+            indexes: vec![IndexDef {
+                id: IndexId(16_386),
+                name: "t_a_idx".into(),
+                columns: vec![IndexColumn { column: 0, descending: true, nulls_first: true }],
+                unique: true,
+                is_constraint: true,
+                is_partial: true,
+                include: vec![0],
+                method: IndexMethod::GinPaths,
+            }],
+            constraints: Constraints {
+                checks: vec![CheckDef {
+                    id: ConstraintId(16_387),
+                    name: "t_a_check".into(),
+                    condition: Bytes::from_static(b"?"),
+                    calls: vec![16_389],
+                    is_validated: false,
+                }],
+                foreign_keys: vec![ForeignKeyDef {
+                    id: ConstraintId(16_388),
+                    name: "t_a_fkey".into(),
+                    columns: vec![0],
+                    references: TableId(16_384),
+                    referenced: vec![0],
+                    index: IndexId(16_385),
+                    on_delete: ReferentialAction::Cascade,
+                    on_update: ReferentialAction::SetNull,
+                    match_full: true,
+                    deferral: Deferral::InitiallyDeferred,
+                    is_validated: true,
+                }],
+                referenced_by: vec![TableId(16_384)],
+                deferrable: vec![IndexId(16_386)],
+            },
+            version: CatalogVersion(7),
+            operable: true,
+        };
+        let mut w = Writer::new();
+        table.write(&mut w);
+        let mut r = Reader::new(w.into_bytes(), "table");
+        assert_eq!(TableDef::read(&mut r).unwrap(), table);
+        r.finish().unwrap();
+    }
+}

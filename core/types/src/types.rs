@@ -1,0 +1,314 @@
+//! SQL types: one row of the table per type, after PostgreSQL's `pg_type`.
+//!
+//! Everything that asks "what is the oid, the length, the category, the name" of a type reads
+//! [`SqlType::info`]. A new type is a row of the table. Those that users make are [`EnumType`]s
+//! and [`CompositeType`]s.
+
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::encode::Wire;
+
+use super::composite::CompositeType;
+use super::enum_type::EnumType;
+
+/// What PostgreSQL's `pg_type` says about a type.
+#[derive(Debug, PartialEq, Eq)]
+pub struct TypeInfo {
+    pub oid: u32,
+    /// `typname`: the internal name, as `int4`.
+    pub name: &'static str,
+    /// What `format_type` prints, as `integer`.
+    pub sql_name: &'static str,
+    /// Bytes of the binary form; -1 for variable length, -2 for a C string.
+    pub len: i16,
+    /// `typcategory`: N numeric, S string, D date/time, T interval, B boolean, U user-defined, A array, X unknown.
+    pub category: char,
+    /// `typispreferred`: wins among the candidates of its category.
+    pub preferred: bool,
+    /// Oid of the array type over this one; 0 where there is none.
+    pub array_oid: u32,
+}
+
+const fn row(
+    oid: u32,
+    name: &'static str,
+    sql_name: &'static str,
+    len: i16,
+    category: char,
+    preferred: bool,
+    array_oid: u32,
+) -> TypeInfo {
+    TypeInfo { oid, name, sql_name, len, category, preferred, array_oid }
+}
+
+/// Makes the type of types from a table with a line each: name, tag in logs and messages, `pg_type` row.
+macro_rules! sql_types {
+    ($($(#[$doc:meta])* $name:ident = $tag:literal: $info:expr,)*) => {
+        /// A type of a column, parameter or expression.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+        pub enum SqlType {
+            $($(#[$doc])* $name,)*
+            /// An enum type that a user made.
+            Enum(EnumType),
+            EnumArray(EnumType),
+            /// A composite type that a user made.
+            Composite(CompositeType),
+        }
+
+        static TYPES: [TypeInfo; [$($tag),*].len()] = [$($info),*];
+
+        impl SqlType {
+            /// Every type that is there from the start, in the order of the tags.
+            pub const ALL: [SqlType; TYPES.len()] = [$(SqlType::$name),*];
+
+            /// What it is called in logs and messages.
+            fn tag(self) -> u8 {
+                match self {
+                    $(SqlType::$name => $tag,)*
+                    SqlType::Enum(_) => ENUM_TAG,
+                    SqlType::EnumArray(_) => ENUM_ARRAY_TAG,
+                    SqlType::Composite(_) => COMPOSITE_TAG,
+                }
+            }
+        }
+    };
+}
+
+const COMPOSITE_TAG: u8 = 253;
+const ENUM_TAG: u8 = 254;
+const ENUM_ARRAY_TAG: u8 = 255;
+
+sql_types! {
+    /// A literal or parameter whose type is not yet known (PostgreSQL's `unknown`).
+    Unknown = 0: row(705, "unknown", "unknown", -2, 'X', false, 0),
+    Bool = 1: row(16, "bool", "boolean", 1, 'B', true, 1000),
+    Int2 = 2: row(21, "int2", "smallint", 2, 'N', false, 1005),
+    Int4 = 3: row(23, "int4", "integer", 4, 'N', false, 1007),
+    Int8 = 4: row(20, "int8", "bigint", 8, 'N', false, 1016),
+    Float4 = 5: row(700, "float4", "real", 4, 'N', false, 1021),
+    Float8 = 6: row(701, "float8", "double precision", 8, 'N', true, 1022),
+    Numeric = 7: row(1700, "numeric", "numeric", -1, 'N', false, 1231),
+    Text = 8: row(25, "text", "text", -1, 'S', true, 1009),
+    Varchar = 9: row(1043, "varchar", "character varying", -1, 'S', false, 1015),
+    /// `char(n)`: blank-padded.
+    Bpchar = 10: row(1042, "bpchar", "character", -1, 'S', false, 1014),
+    /// `name`: an identifier of the catalog.
+    Name = 11: row(19, "name", "name", 64, 'S', false, 1003),
+    Bytea = 12: row(17, "bytea", "bytea", -1, 'U', false, 1001),
+    Date = 13: row(1082, "date", "date", 4, 'D', false, 1182),
+    Timestamp = 14: row(1114, "timestamp", "timestamp without time zone", 8, 'D', false, 1115),
+    TimestampTz = 15: row(1184, "timestamptz", "timestamp with time zone", 8, 'D', true, 1185),
+    Uuid = 16: row(2950, "uuid", "uuid", 16, 'U', false, 2951),
+    Json = 17: row(114, "json", "json", -1, 'U', false, 199),
+    Oid = 18: row(26, "oid", "oid", 4, 'N', true, 1028),
+    /// `"char"`: one byte, used by the catalog.
+    Char = 19: row(18, "char", "\"char\"", 1, 'Z', false, 1002),
+    /// `text[]`, used by the catalog and by `= ANY($1)`.
+    TextArray = 20: row(1009, "_text", "text[]", -1, 'A', false, 0),
+    Int4Array = 21: row(1007, "_int4", "integer[]", -1, 'A', false, 0),
+    Int8Array = 22: row(1016, "_int8", "bigint[]", -1, 'A', false, 0),
+    Void = 23: row(2278, "void", "void", 4, 'P', false, 0),
+    BoolArray = 24: row(1000, "_bool", "boolean[]", -1, 'A', false, 0),
+    Int2Array = 25: row(1005, "_int2", "smallint[]", -1, 'A', false, 0),
+    Float4Array = 26: row(1021, "_float4", "real[]", -1, 'A', false, 0),
+    Float8Array = 27: row(1022, "_float8", "double precision[]", -1, 'A', false, 0),
+    NumericArray = 28: row(1231, "_numeric", "numeric[]", -1, 'A', false, 0),
+    VarcharArray = 29: row(1015, "_varchar", "character varying[]", -1, 'A', false, 0),
+    BpcharArray = 30: row(1014, "_bpchar", "character[]", -1, 'A', false, 0),
+    NameArray = 31: row(1003, "_name", "name[]", -1, 'A', false, 0),
+    OidArray = 32: row(1028, "_oid", "oid[]", -1, 'A', false, 0),
+    ByteaArray = 33: row(1001, "_bytea", "bytea[]", -1, 'A', false, 0),
+    DateArray = 34: row(1182, "_date", "date[]", -1, 'A', false, 0),
+    TimestampArray = 35: row(1115, "_timestamp", "timestamp without time zone[]", -1, 'A', false, 0),
+    TimestampTzArray = 36: row(1185, "_timestamptz", "timestamp with time zone[]", -1, 'A', false, 0),
+    UuidArray = 37: row(2951, "_uuid", "uuid[]", -1, 'A', false, 0),
+    Time = 38: row(1083, "time", "time without time zone", 8, 'D', false, 1183),
+    TimeTz = 39: row(1266, "timetz", "time with time zone", 12, 'D', false, 1270),
+    Interval = 40: row(1186, "interval", "interval", 16, 'T', true, 1187),
+    TimeArray = 41: row(1183, "_time", "time without time zone[]", -1, 'A', false, 0),
+    TimeTzArray = 42: row(1270, "_timetz", "time with time zone[]", -1, 'A', false, 0),
+    IntervalArray = 43: row(1187, "_interval", "interval[]", -1, 'A', false, 0),
+    /// `"char"[]`
+    CharArray = 44: row(1002, "_char", "\"char\"[]", -1, 'A', false, 0),
+    /// A relation of the catalog, shown by its name: [`super::Datum::Object`], as the `reg` types below.
+    Regclass = 45: row(2205, "regclass", "regclass", 4, 'N', false, 2210),
+    Regtype = 46: row(2206, "regtype", "regtype", 4, 'N', false, 2211),
+    Regproc = 47: row(24, "regproc", "regproc", 4, 'N', false, 1008),
+    /// A function with the types of its arguments.
+    Regprocedure = 48: row(2202, "regprocedure", "regprocedure", 4, 'N', false, 2207),
+    Regnamespace = 49: row(4089, "regnamespace", "regnamespace", 4, 'N', false, 4090),
+    Regrole = 50: row(4096, "regrole", "regrole", 4, 'N', false, 4097),
+    /// `int2vector`: an array of the catalog that counts from 0 and is shown without braces.
+    Int2Vector = 51: row(22, "int2vector", "int2vector", -1, 'A', false, 1006),
+    OidVector = 52: row(30, "oidvector", "oidvector", -1, 'A', false, 1013),
+    Jsonb = 53: row(3802, "jsonb", "jsonb", -1, 'U', false, 3807),
+    JsonArray = 54: row(199, "_json", "json[]", -1, 'A', false, 0),
+    JsonbArray = 55: row(3807, "_jsonb", "jsonb[]", -1, 'A', false, 0),
+    /// An address of the Internet: [`super::inet`].
+    Inet = 56: row(869, "inet", "inet", -1, 'I', true, 1041),
+    Cidr = 57: row(650, "cidr", "cidr", -1, 'I', false, 651),
+    InetArray = 58: row(1041, "_inet", "inet[]", -1, 'A', false, 0),
+    CidrArray = 59: row(651, "_cidr", "cidr[]", -1, 'A', false, 0),
+    /// A row as a value, which is the text that PostgreSQL shows for it.
+    Record = 60: row(2249, "record", "record", -1, 'P', false, 0),
+    /// An operator with the types of its operands.
+    Regoperator = 61: row(2204, "regoperator", "regoperator", 4, 'N', false, 2209),
+    /// The transaction that has written a row of the catalog.
+    Xid = 62: row(28, "xid", "xid", 4, 'U', false, 1011),
+    /// A path of SQL/JSON, as its canonical text: [`super::json::path`].
+    Jsonpath = 63: row(4072, "jsonpath", "jsonpath", -1, 'U', false, 4073),
+    /// Two values and what is between them: [`super::range`].
+    Int4Range = 64: row(3904, "int4range", "int4range", -1, 'R', false, 3905),
+    Int8Range = 65: row(3926, "int8range", "int8range", -1, 'R', false, 3927),
+    NumRange = 66: row(3906, "numrange", "numrange", -1, 'R', false, 3907),
+    DateRange = 67: row(3912, "daterange", "daterange", -1, 'R', false, 3913),
+    TsRange = 68: row(3908, "tsrange", "tsrange", -1, 'R', false, 3909),
+    TstzRange = 69: row(3910, "tstzrange", "tstzrange", -1, 'R', false, 3911),
+    Int4RangeArray = 70: row(3905, "_int4range", "int4range[]", -1, 'A', false, 0),
+    Int8RangeArray = 71: row(3927, "_int8range", "int8range[]", -1, 'A', false, 0),
+    NumRangeArray = 72: row(3907, "_numrange", "numrange[]", -1, 'A', false, 0),
+    DateRangeArray = 73: row(3913, "_daterange", "daterange[]", -1, 'A', false, 0),
+    TsRangeArray = 74: row(3909, "_tsrange", "tsrange[]", -1, 'A', false, 0),
+    TstzRangeArray = 75: row(3911, "_tstzrange", "tstzrange[]", -1, 'A', false, 0),
+}
+
+impl SqlType {
+    /// The `pg_type` row of this type.
+    pub fn info(self) -> &'static TypeInfo {
+        match self {
+            SqlType::Enum(ty) => ty.info(),
+            SqlType::EnumArray(ty) => ty.array_info(),
+            SqlType::Composite(ty) => ty.info(),
+            known => &TYPES[usize::from(known.tag())],
+        }
+    }
+
+    /// The type with this oid, or `None` if it is none of those that are there from the start.
+    pub fn from_oid(oid: u32) -> Option<SqlType> {
+        Self::ALL.into_iter().find(|t| t.info().oid == oid)
+    }
+
+    /// The type of an array type's elements; `None` for a type that is no array.
+    pub fn element(self) -> Option<SqlType> {
+        match self {
+            SqlType::TextArray => Some(SqlType::Text),
+            SqlType::Int4Array => Some(SqlType::Int4),
+            SqlType::Int8Array => Some(SqlType::Int8),
+            SqlType::BoolArray => Some(SqlType::Bool),
+            SqlType::Int2Array => Some(SqlType::Int2),
+            SqlType::Float4Array => Some(SqlType::Float4),
+            SqlType::Float8Array => Some(SqlType::Float8),
+            SqlType::NumericArray => Some(SqlType::Numeric),
+            SqlType::VarcharArray => Some(SqlType::Varchar),
+            SqlType::BpcharArray => Some(SqlType::Bpchar),
+            SqlType::NameArray => Some(SqlType::Name),
+            SqlType::OidArray => Some(SqlType::Oid),
+            SqlType::ByteaArray => Some(SqlType::Bytea),
+            SqlType::DateArray => Some(SqlType::Date),
+            SqlType::TimestampArray => Some(SqlType::Timestamp),
+            SqlType::TimestampTzArray => Some(SqlType::TimestampTz),
+            SqlType::UuidArray => Some(SqlType::Uuid),
+            SqlType::TimeArray => Some(SqlType::Time),
+            SqlType::TimeTzArray => Some(SqlType::TimeTz),
+            SqlType::IntervalArray => Some(SqlType::Interval),
+            SqlType::CharArray => Some(SqlType::Char),
+            SqlType::Int2Vector => Some(SqlType::Int2),
+            SqlType::OidVector => Some(SqlType::Oid),
+            SqlType::JsonArray => Some(SqlType::Json),
+            SqlType::JsonbArray => Some(SqlType::Jsonb),
+            SqlType::InetArray => Some(SqlType::Inet),
+            SqlType::CidrArray => Some(SqlType::Cidr),
+            SqlType::Int4RangeArray => Some(SqlType::Int4Range),
+            SqlType::Int8RangeArray => Some(SqlType::Int8Range),
+            SqlType::NumRangeArray => Some(SqlType::NumRange),
+            SqlType::DateRangeArray => Some(SqlType::DateRange),
+            SqlType::TsRangeArray => Some(SqlType::TsRange),
+            SqlType::TstzRangeArray => Some(SqlType::TstzRange),
+            SqlType::EnumArray(ty) => Some(SqlType::Enum(ty)),
+            _ => None,
+        }
+    }
+
+    /// The array type over this one, if Basalt has it.
+    pub fn array(self) -> Option<SqlType> {
+        if let SqlType::Enum(ty) = self {
+            return Some(SqlType::EnumArray(ty));
+        }
+        Self::ALL.into_iter().find(|t| t.element() == Some(self) && !t.is_vector())
+    }
+
+    /// The type of the values between which a range is; `None` for a type that is no range.
+    pub fn subtype(self) -> Option<SqlType> {
+        match self {
+            SqlType::Int4Range => Some(SqlType::Int4),
+            SqlType::Int8Range => Some(SqlType::Int8),
+            SqlType::NumRange => Some(SqlType::Numeric),
+            SqlType::DateRange => Some(SqlType::Date),
+            SqlType::TsRange => Some(SqlType::Timestamp),
+            SqlType::TstzRange => Some(SqlType::TimestampTz),
+            _ => None,
+        }
+    }
+
+    /// Whether this is one of the arrays that count from 0.
+    pub fn is_vector(self) -> bool {
+        matches!(self, SqlType::Int2Vector | SqlType::OidVector)
+    }
+
+    /// Whether its values are names of the catalog.
+    pub fn is_object(self) -> bool {
+        use SqlType::{
+            Regclass, Regnamespace, Regoperator, Regproc, Regprocedure, Regrole, Regtype,
+        };
+        matches!(
+            self,
+            Regclass | Regtype | Regproc | Regprocedure | Regoperator | Regnamespace | Regrole
+        )
+    }
+
+    /// Whether its values are rows.
+    pub fn is_row(self) -> bool {
+        matches!(self, SqlType::Record | SqlType::Composite(_))
+    }
+
+    /// Whether its values, or those in its arrays, are of a type that a user made.
+    pub fn is_enum(self) -> bool {
+        matches!(self, SqlType::Enum(_) | SqlType::EnumArray(_))
+    }
+}
+
+/// A tag, and the definition of a user's type.
+impl Wire for SqlType {
+    fn write(&self, w: &mut Writer) {
+        w.u8(self.tag());
+        if let SqlType::Enum(ty) | SqlType::EnumArray(ty) = self {
+            ty.write(w);
+        }
+        if let SqlType::Composite(ty) = self {
+            ty.write(w);
+        }
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        Ok(match r.u8()? {
+            ENUM_TAG => SqlType::Enum(Wire::read(r)?),
+            ENUM_ARRAY_TAG => SqlType::EnumArray(Wire::read(r)?),
+            COMPOSITE_TAG => SqlType::Composite(Wire::read(r)?),
+            tag => match SqlType::ALL.get(usize::from(tag)) {
+                Some(ty) => *ty,
+                None => return r.unknown_tag(tag),
+            },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tags_count_the_rows() {
+        for (k, t) in SqlType::ALL.into_iter().enumerate() {
+            assert_eq!(usize::from(t.tag()), k);
+            assert_eq!(SqlType::from_oid(t.info().oid), Some(t));
+        }
+    }
+}

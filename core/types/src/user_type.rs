@@ -1,0 +1,134 @@
+//! Types that users make, as the catalog keeps them.
+
+use std::sync::Arc;
+
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::encode::Wire;
+use basalt_base::ids::{CatalogVersion, UserId};
+use basalt_base::wire_struct;
+
+use super::composite::{CompositeDef, CompositeType};
+use super::enum_type::{EnumDef, EnumType};
+use super::schema::CheckDef;
+use super::types::SqlType;
+
+/// A type of a user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TypeDef {
+    pub schema: String,
+    pub owner: UserId,
+    /// The catalog version that last changed it.
+    pub version: CatalogVersion,
+    pub kind: TypeKind,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TypeKind {
+    Enum(EnumDef),
+    Domain(Arc<DomainDef>),
+    Composite(CompositeDef),
+}
+
+/// A domain: another type, with constraints.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DomainDef {
+    pub oid: u32,
+    pub array_oid: u32,
+    pub name: String,
+    pub ty: SqlType,
+    pub typmod: i32,
+    pub nullable: bool,
+    /// SQL text, as that of a column.
+    pub default: Option<String>,
+    /// In the order of their names. Their conditions are about column 0, the value.
+    pub checks: Vec<CheckDef>,
+}
+
+impl TypeDef {
+    pub fn oid(&self) -> u32 {
+        match &self.kind {
+            TypeKind::Enum(def) => def.oid,
+            TypeKind::Domain(def) => def.oid,
+            TypeKind::Composite(def) => def.oid,
+        }
+    }
+
+    /// The OID of the type of arrays of this one.
+    pub fn array_oid(&self) -> u32 {
+        match &self.kind {
+            TypeKind::Enum(def) => def.array_oid,
+            TypeKind::Domain(def) => def.array_oid,
+            TypeKind::Composite(def) => def.array_oid,
+        }
+    }
+
+    pub fn name(&self) -> &str {
+        match &self.kind {
+            TypeKind::Enum(def) => &def.name,
+            TypeKind::Domain(def) => &def.name,
+            TypeKind::Composite(def) => &def.name,
+        }
+    }
+
+    pub fn rename(&mut self, to: &str) {
+        match &mut self.kind {
+            TypeKind::Enum(def) => to.clone_into(&mut def.name),
+            TypeKind::Domain(def) => to.clone_into(&mut Arc::make_mut(def).name),
+            TypeKind::Composite(def) => to.clone_into(&mut def.name),
+        }
+    }
+
+    /// The type of its values.
+    pub fn ty(&self) -> SqlType {
+        match &self.kind {
+            TypeKind::Enum(def) => SqlType::Enum(EnumType::of(def.clone())),
+            TypeKind::Domain(def) => def.ty,
+            TypeKind::Composite(def) => SqlType::Composite(CompositeType::of(def.clone())),
+        }
+    }
+
+    /// The OID of the relation that has the fields of a composite type in the catalog. `None` for other types.
+    pub fn relation_oid(&self) -> Option<u32> {
+        match &self.kind {
+            TypeKind::Composite(def) => Some(def.relation_oid),
+            TypeKind::Enum(_) | TypeKind::Domain(_) => None,
+        }
+    }
+
+    pub fn domain(&self) -> Option<&Arc<DomainDef>> {
+        match &self.kind {
+            TypeKind::Enum(_) | TypeKind::Composite(_) => None,
+            TypeKind::Domain(def) => Some(def),
+        }
+    }
+}
+
+impl Wire for TypeKind {
+    fn write(&self, w: &mut Writer) {
+        match self {
+            TypeKind::Enum(def) => {
+                w.u8(0);
+                def.write(w);
+            }
+            TypeKind::Domain(def) => {
+                w.u8(1);
+                def.write(w);
+            }
+            TypeKind::Composite(def) => {
+                w.u8(2);
+                def.write(w);
+            }
+        }
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        Ok(match r.u8()? {
+            0 => TypeKind::Enum(Wire::read(r)?),
+            1 => TypeKind::Domain(Wire::read(r)?),
+            2 => TypeKind::Composite(Wire::read(r)?),
+            tag => return r.unknown_tag(tag),
+        })
+    }
+}
+
+wire_struct!(TypeDef { schema, owner, version, kind });
+wire_struct!(DomainDef { oid, array_oid, name, ty, typmod, nullable, default, checks });

@@ -1,0 +1,132 @@
+//! The threads that work on a disk: one, and another one once statements write temporary files.
+//!
+//! To write more than the disk takes, and to close a large file, lasts long. Whoever waits for the log does not wait for
+//! that, too.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use basalt_core::base::OpId;
+use basalt_core::runtime::{DiskOp, DiskResult, FileId};
+use basalt_core::storage::spill::TEMPORARY_DIR;
+
+use super::thread::DiskThread;
+use crate::affinity::Cores;
+use crate::doorbell::Doorbell;
+use crate::platform::Disk;
+
+/// Works on the directory of an instance.
+#[derive(Debug)]
+pub struct DiskThreads {
+    root: PathBuf,
+    doorbell: Arc<Doorbell>,
+    cores: Option<Cores>,
+    main: DiskThread,
+    temporary: Option<DiskThread>,
+    /// The open files of the latter.
+    files: BTreeSet<FileId>,
+}
+
+impl DiskThreads {
+    /// As [`DiskThread::start`].
+    pub fn start(
+        root: &Path,
+        doorbell: Arc<Doorbell>,
+        cores: Option<Cores>,
+    ) -> io::Result<DiskThreads> {
+        let main = DiskThread::start(root, doorbell.clone(), cores)?;
+        let (temporary, files) = (None, BTreeSet::new());
+        Ok(DiskThreads { root: root.to_owned(), doorbell, cores, main, temporary, files })
+    }
+
+    /// The thread for an operation: all those on one file have the same.
+    fn thread_for(&mut self, what: &DiskOp) -> &mut DiskThread {
+        let is_temporary = |path: &str| path.split('/').next() == Some(TEMPORARY_DIR);
+        let is_there = match what {
+            DiskOp::Open { file, path, .. } if is_temporary(path) => {
+                if self.temporary.is_none() {
+                    self.start_temporary();
+                }
+                self.temporary.is_some() && self.files.insert(*file)
+            }
+            DiskOp::Remove { path } => is_temporary(path),
+            DiskOp::Close { file } => self.files.remove(file),
+            DiskOp::ReadAt { file, .. }
+            | DiskOp::WriteAt { file, .. }
+            | DiskOp::Sync { file }
+            | DiskOp::Allocate { file, .. } => self.files.contains(file),
+            _ => false,
+        };
+        match &mut self.temporary {
+            Some(temporary) if is_there => temporary,
+            _ => &mut self.main,
+        }
+    }
+
+    /// Without it, all is left to one thread.
+    fn start_temporary(&mut self) {
+        match DiskThread::start(&self.root, self.doorbell.clone(), self.cores) {
+            Ok(thread) => self.temporary = Some(thread),
+            Err(error) => tracing::warn!(%error, "temporary files have no thread of their own"),
+        }
+    }
+}
+
+impl Disk for DiskThreads {
+    fn submit(&mut self, op: OpId, what: DiskOp) {
+        self.thread_for(&what).submit(op, what);
+    }
+
+    fn has_done(&self) -> bool {
+        self.main.has_done() || self.temporary.as_ref().is_some_and(Disk::has_done)
+    }
+
+    fn take_done(&mut self, done: &mut Vec<(OpId, DiskResult)>) {
+        self.main.take_done(done);
+        self.temporary.iter_mut().for_each(|thread| thread.take_done(done));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use basalt_core::runtime::{DiskOk, OpenMode, Sync};
+    use bytes::Bytes;
+
+    #[test]
+    fn temporary_files_have_a_thread_of_their_own_once_there_are_any() {
+        let root = tempfile::tempdir().unwrap();
+        let mut disk = DiskThreads::start(root.path(), Arc::default(), None).unwrap();
+        let mut ops = 0;
+        let mut run = |disk: &mut DiskThreads, what| {
+            ops += 1;
+            disk.submit(OpId(ops), what);
+            let mut done = Vec::new();
+            while done.is_empty() {
+                disk.take_done(&mut done);
+                std::thread::yield_now();
+            }
+            assert_eq!((done.len(), done[0].0), (1, OpId(ops)));
+            done.remove(0).1
+        };
+        run(&mut disk, DiskOp::MakeDir { dir: TEMPORARY_DIR.into() }).unwrap();
+        for (number, path) in ["log", "temporary/1"].into_iter().enumerate() {
+            assert!(disk.temporary.is_none());
+            let (file, path, mode) = (FileId(number as u32), path.into(), OpenMode::Create);
+            run(&mut disk, DiskOp::Open { file, path, mode }).unwrap();
+        }
+        assert!(disk.temporary.is_some());
+        run(&mut disk, DiskOp::Remove { path: "temporary/1".into() }).unwrap();
+        for file in [FileId(0), FileId(1)] {
+            let data = Bytes::from(vec![file.0 as u8; 10]);
+            let write = DiskOp::WriteAt { file, offset: 0, data: data.clone(), then: Sync::No };
+            assert_eq!(run(&mut disk, write), Ok(DiskOk::Done));
+            let read = run(&mut disk, DiskOp::ReadAt { file, offset: 0, len: 10 });
+            assert_eq!(read, Ok(DiskOk::Read(data)), "without a name, too");
+            assert_eq!(run(&mut disk, DiskOp::Close { file }), Ok(DiskOk::Done));
+        }
+        assert!(disk.files.is_empty());
+    }
+}

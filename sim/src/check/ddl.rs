@@ -1,0 +1,336 @@
+//! The table that comes and goes, and indexes that do, while others use them.
+//!
+//! One client changes the schema, so what is there is known as [`Possible`] states over time.
+//! Statements of others may find the table missing (42P01) only where it can have been. A row that
+//! was added and confirmed is in every later read until the table is dropped or emptied; then it,
+//! and every other row confirmed before, is gone for good.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::possible_states::{Possible, Timeline};
+use crate::workload::{History, Op, Operation, Outcome, Rows, SchemaChange};
+
+/// What is there: the table, and two indexes of another.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Schema {
+    table: bool,
+    index: bool,
+    unique: bool,
+    /// No two rows of `items` may have the same `g`.
+    pub once: bool,
+}
+
+const START: Schema = Schema { table: false, index: true, unique: false, once: false };
+
+pub fn judge(history: &History) -> Result<(), String> {
+    let operations = history.operations();
+    let timeline = timeline(&operations)?;
+    let is_statement =
+        |op| matches!(op, Op::ScratchInsert { .. } | Op::ScratchRead | Op::ScratchBlock { .. });
+    statements_fit(&operations, &timeline, is_statement)?;
+    Contents::gather(&operations).judge(&operations)?;
+    catalogs_agree(&operations)
+}
+
+/// Whether the catalog lists the table while it is there. Of a run without faults: an instance that is cut off from the
+/// others lists what it knows.
+pub fn judge_catalog(history: &History) -> Result<(), String> {
+    let operations = history.operations();
+    statements_fit(&operations, &timeline(&operations)?, |op| op == Op::ScratchListed)
+}
+
+/// What was there, and when. `Err`: a change ended as it cannot.
+pub fn timeline(operations: &[Operation<'_>]) -> Result<Timeline<Schema>, String> {
+    let mut possible = Possible::new(START, |schema, change| next(schema, *change));
+    let mut timeline = Timeline::new(START);
+    for operation in operations {
+        let Op::Schema { change } = operation.begun.op else { continue };
+        let fits = match operation.outcome() {
+            Some(Outcome::Ok(_)) => possible.go(|schema| next(schema, change)),
+            Some(Outcome::Fail(why)) if why.starts_with(change.refusal()) => {
+                possible.go(|schema| next(schema, change).is_none().then_some(*schema))
+            }
+            Some(Outcome::Fail(_)) => Ok(()),
+            _ => {
+                possible.may(change);
+                Ok(())
+            }
+        };
+        let outcome = operation.outcome();
+        fits.map_err(|before| {
+            format!("{change:?} ended as {outcome:?}, the model allows {before:?} before")
+        })?;
+        timeline.then(operation.begun_at, ended_at(operation), possible.states());
+    }
+    Ok(timeline)
+}
+
+/// What is there after a change; `None` if it must be refused.
+fn next(schema: &Schema, change: SchemaChange) -> Option<Schema> {
+    let now = *schema;
+    match change {
+        SchemaChange::CreateScratch if !now.table => Some(Schema { table: true, ..now }),
+        SchemaChange::DropScratch if now.table => Some(Schema { table: false, ..now }),
+        SchemaChange::TruncateScratch | SchemaChange::AddColumn if now.table => Some(now),
+        SchemaChange::CreateIndex if !now.index => Some(Schema { index: true, ..now }),
+        SchemaChange::DropIndex if now.index => Some(Schema { index: false, ..now }),
+        SchemaChange::CreateUnique if !now.unique => Some(Schema { unique: true, ..now }),
+        SchemaChange::DropUnique if now.unique => Some(Schema { unique: false, ..now }),
+        SchemaChange::CreateOnce if !now.once => Some(Schema { once: true, ..now }),
+        SchemaChange::DropOnce if now.once => Some(Schema { once: false, ..now }),
+        SchemaChange::AlterLists | SchemaChange::AlterListsBack | SchemaChange::KeyInserted => {
+            Some(now)
+        }
+        _ => None,
+    }
+}
+
+fn ended_at(operation: &Operation<'_>) -> u64 {
+    operation.ended.map_or(u64::MAX, |(_, at)| at)
+}
+
+fn statements_fit(
+    operations: &[Operation<'_>],
+    timeline: &Timeline<Schema>,
+    is_judged: impl Fn(Op) -> bool,
+) -> Result<(), String> {
+    for operation in operations.iter().filter(|operation| is_judged(operation.begun.op)) {
+        let op = operation.begun.op;
+        let was_there = match operation.outcome() {
+            Some(Outcome::Ok(rows)) if op == Op::ScratchListed => *rows == [(1, None)],
+            Some(Outcome::Ok(_)) => true,
+            Some(Outcome::Fail(why)) if why.starts_with("42P01") => false,
+            _ => continue,
+        };
+        let (from, until) = (operation.begun_at, ended_at(operation));
+        if !timeline.had(from, until, |schema| schema.table == was_there) {
+            let client = operation.begun.client;
+            let found = if was_there { "was done" } else { "found no table" };
+            return Err(format!("c{client} {op:?} {found}, which cannot be at that time"));
+        }
+    }
+    Ok(())
+}
+
+/// Which rows can have been in the table.
+#[derive(Default)]
+struct Contents {
+    /// Rows not refused: from when to when their insert was under way; for ever if it was not
+    /// confirmed.
+    added: BTreeMap<i64, (u64, u64)>,
+    /// Drops and truncates not refused.
+    emptied: Vec<Emptied>,
+}
+
+struct Emptied {
+    from: u64,
+    /// For ever if it was not confirmed.
+    until: u64,
+}
+
+impl Contents {
+    fn gather(operations: &[Operation<'_>]) -> Contents {
+        let mut contents = Contents::default();
+        for operation in operations {
+            let until = match operation.outcome() {
+                Some(Outcome::Fail(_)) => continue,
+                Some(Outcome::Ok(_)) => ended_at(operation),
+                _ => u64::MAX,
+            };
+            let from = operation.begun_at;
+            match operation.begun.op {
+                Op::ScratchInsert { id } | Op::ScratchBlock { id, .. } => {
+                    contents.added.insert(id, (from, until));
+                }
+                Op::Schema {
+                    change: SchemaChange::DropScratch | SchemaChange::TruncateScratch,
+                } => {
+                    contents.emptied.push(Emptied { from, until });
+                }
+                _ => {}
+            }
+        }
+        contents
+    }
+
+    fn judge(&self, operations: &[Operation<'_>]) -> Result<(), String> {
+        let mut gone: BTreeMap<i64, u64> = BTreeMap::new();
+        // What was there when a transaction added a row.
+        let mut beside: BTreeMap<i64, BTreeSet<i64>> = BTreeMap::new();
+        for read in operations {
+            let (Op::ScratchRead | Op::ScratchBlock { .. }, Some(Outcome::Ok(rows))) =
+                (read.begun.op, read.outcome())
+            else {
+                continue;
+            };
+            let ids: BTreeSet<i64> = rows.iter().map(|(id, _)| *id).collect();
+            for id in &ids {
+                let lost = beside.get(id).and_then(|others| others.difference(&ids).next());
+                if let Some(lost) = lost {
+                    return Err(format!("row {id} was added beside {lost}, which alone is gone"));
+                }
+            }
+            if let Op::ScratchBlock { id, .. } = read.begun.op {
+                beside.insert(id, ids.clone());
+            }
+            self.seen_fit(read, rows, &gone)?;
+            // A table was not emptied after any row that is there was confirmed.
+            let confirmed = |id| self.added.get(id).map_or(u64::MAX, |(_, until)| *until);
+            let earliest = ids.iter().map(confirmed).min().unwrap_or(u64::MAX).min(ended_at(read));
+            let may_be: Vec<&Emptied> = self.emptied.iter().filter(|e| e.from < earliest).collect();
+            let missing = self.added.iter().filter(|(id, _)| !ids.contains(id));
+            for (id, (from, until)) in missing.filter(|(_, (_, until))| *until < read.begun_at) {
+                let after = |emptied: &&Emptied| *from < emptied.until.min(earliest);
+                if !may_be.iter().any(after) {
+                    return Err(format!("row {id} was confirmed at {until}, and it is gone"));
+                }
+                let since = gone.entry(*id).or_insert(u64::MAX);
+                *since = ended_at(read).min(*since);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether rows that were read can have been there.
+    fn seen_fit(
+        &self,
+        read: &Operation<'_>,
+        rows: &Rows,
+        gone: &BTreeMap<i64, u64>,
+    ) -> Result<(), String> {
+        for (id, _) in rows {
+            let Some((from, until)) = self.added.get(id).filter(|a| a.0 < ended_at(read)) else {
+                return Err(format!("row {id} is there, and nobody added it"));
+            };
+            let emptied = |e: &Emptied| *until < e.from && e.until < read.begun_at;
+            if self.emptied.iter().any(emptied) {
+                return Err(format!(
+                    "row {id}, added at {from}, is there after the table was emptied"
+                ));
+            }
+            if gone.get(id).is_some_and(|since| *since < read.begun_at) {
+                return Err(format!("row {id} was gone, and is there again"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether all instances know the same tables at the end, when no change can be under way.
+fn catalogs_agree(operations: &[Operation<'_>]) -> Result<(), String> {
+    let is_change = |o: &&Operation<'_>| matches!(o.begun.op, Op::Schema { .. });
+    let is_known =
+        |o: Operation<'_>| matches!(o.outcome(), Some(Outcome::Ok(_) | Outcome::Fail(_)));
+    if !operations.iter().filter(is_change).copied().all(is_known) {
+        return Ok(());
+    }
+    let reads = operations.iter().filter(|o| o.begun.op == Op::CatalogRead);
+    let mut seen = reads.filter_map(|o| match o.outcome() {
+        Some(Outcome::Ok(rows)) => Some(rows),
+        _ => None,
+    });
+    let Some(first) = seen.next() else { return Ok(()) };
+    match seen.find(|rows| *rows != first) {
+        Some(other) => Err(format!("two instances know other tables: {first:?} and {other:?}")),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(operations: &[(Op, Outcome)]) -> Result<(), String> {
+        let of_one = operations.iter().cloned().map(|(op, outcome)| (0, op, outcome));
+        judge(&History::one_by_one(of_one))
+    }
+
+    fn schema(change: SchemaChange) -> (Op, Outcome) {
+        (Op::Schema { change }, Outcome::Ok(vec![]))
+    }
+
+    fn add(id: i64) -> (Op, Outcome) {
+        (Op::ScratchInsert { id }, Outcome::Ok(vec![]))
+    }
+
+    fn read(ids: &[i64]) -> (Op, Outcome) {
+        (Op::ScratchRead, Outcome::Ok(ids.iter().map(|id| (*id, None)).collect()))
+    }
+
+    fn failed((op, _): (Op, Outcome), code: &str) -> (Op, Outcome) {
+        (op, Outcome::Fail(code.to_owned()))
+    }
+
+    fn unknown((op, _): (Op, Outcome)) -> (Op, Outcome) {
+        (op, Outcome::Info(String::new()))
+    }
+
+    use SchemaChange::{CreateIndex, CreateScratch, DropIndex, DropScratch, TruncateScratch};
+
+    #[test]
+    fn the_table_is_missing_only_when_it_can_be() {
+        let made = schema(CreateScratch);
+        assert!(run(&[failed(add(1), "42P01"), made.clone(), add(1)]).is_ok());
+        assert!(run(&[made.clone(), failed(add(1), "42P01")]).is_err());
+        assert!(run(&[add(1)]).is_err(), "not made yet");
+        assert!(run(&[made.clone(), schema(DropScratch), read(&[])]).is_err());
+        assert!(run(&[unknown(made.clone()), failed(add(1), "42P01"), add(1)]).is_ok());
+        assert!(run(&[made.clone(), failed(made, "42P07")]).is_ok());
+        assert!(run(&[schema(DropIndex), schema(CreateIndex)]).is_ok());
+        assert!(run(&[schema(CreateIndex)]).is_err(), "it was there");
+    }
+
+    #[test]
+    fn rows_stay_until_the_table_is_emptied_and_then_never_come_back() {
+        let (made, emptied) = (schema(CreateScratch), schema(TruncateScratch));
+        assert!(run(&[made.clone(), add(1), read(&[1])]).is_ok());
+        assert!(run(&[made.clone(), add(1), read(&[])]).is_err(), "lost");
+        assert!(run(&[made.clone(), add(1), emptied.clone(), read(&[])]).is_ok());
+        assert!(run(&[made.clone(), add(1), emptied.clone(), read(&[1])]).is_err(), "kept");
+        let maybe = unknown(emptied);
+        assert!(run(&[made.clone(), add(1), maybe.clone(), read(&[1]), read(&[])]).is_ok());
+        assert!(
+            run(&[made.clone(), add(1), maybe.clone(), read(&[]), read(&[1])]).is_err(),
+            "back"
+        );
+        let both = [made.clone(), add(1), add(2), maybe.clone()];
+        assert!(run(&[&both[..], &[read(&[1])]].concat()).is_err(), "emptied by half");
+        let later = [made.clone(), maybe, add(1), add(2)];
+        assert!(run(&[&later[..], &[read(&[1])]].concat()).is_err(), "emptied before either");
+        assert!(run(&[&later[..], &[read(&[2])]].concat()).is_ok(), "emptied between them");
+        assert!(run(&[made, read(&[3])]).is_err(), "nobody added it");
+    }
+
+    #[test]
+    fn rows_that_were_there_together_go_together() {
+        let (made, emptied) = (schema(CreateScratch), schema(TruncateScratch));
+        let block = |id, seen: &[i64]| {
+            let rows = seen.iter().map(|id| (*id, None)).collect();
+            (Op::ScratchBlock { id, pause_us: 0 }, Outcome::Ok(rows))
+        };
+        let begun = [made, add(1), block(2, &[1])];
+        let then = |more: &[(Op, Outcome)]| run(&[&begun, more].concat());
+        assert_eq!(then(&[read(&[1, 2])]), Ok(()));
+        assert_eq!(then(&[emptied.clone(), read(&[])]), Ok(()));
+        assert!(then(&[unknown(emptied), read(&[2])]).is_err(), "the other one is gone");
+    }
+
+    #[test]
+    fn the_catalog_lists_the_table_while_it_is_there() {
+        let listed = |count| (Op::ScratchListed, Outcome::Ok(vec![(count, None)]));
+        let run = |operations: &[(Op, Outcome)]| {
+            let of_one = operations.iter().cloned().map(|(op, outcome)| (0, op, outcome));
+            judge_catalog(&History::one_by_one(of_one))
+        };
+        assert_eq!(run(&[listed(0), schema(CreateScratch), listed(1)]), Ok(()));
+        assert!(run(&[schema(CreateScratch), listed(0)]).is_err());
+        assert!(run(&[schema(CreateScratch), schema(DropScratch), listed(1)]).is_err());
+    }
+
+    #[test]
+    fn instances_agree_on_the_tables() {
+        let catalog = |id| (Op::CatalogRead, Outcome::Ok(vec![(id, Some(1))]));
+        assert!(run(&[catalog(1), catalog(1)]).is_ok());
+        assert!(run(&[catalog(1), catalog(2)]).is_err());
+    }
+}

@@ -1,0 +1,73 @@
+//! A transaction on the table that comes and goes: it reads it, adds a row and reads it again, while others may empty,
+//! change or drop it.
+
+use basalt_core::pgwire::client::Reply;
+
+use super::history::Rows;
+use super::multi_statement::{Script, Statement};
+
+/// `id` is what it adds.
+#[derive(Debug)]
+pub struct ScratchBlock {
+    id: i64,
+    pause_us: u32,
+    /// What the first read gave.
+    seen: Vec<i64>,
+}
+
+const READ: &str = "SELECT id FROM scratch ORDER BY id";
+
+impl ScratchBlock {
+    pub fn new(id: i64, pause_us: u32) -> ScratchBlock {
+        ScratchBlock { id, pause_us, seen: Vec::new() }
+    }
+}
+
+impl Script for ScratchBlock {
+    fn statement(&self, at: usize) -> Option<Statement> {
+        let read = Statement { is_read: true, ..Statement::plain(READ) };
+        let insert = Statement {
+            parameters: vec![self.id.into()],
+            ..Statement::plain("INSERT INTO scratch (id) VALUES ($1)")
+        };
+        let all = [Statement::plain("BEGIN"), read, insert];
+        let again = Statement { is_read: true, ..Statement::plain(READ) };
+        all.into_iter().chain([again, Statement::plain("COMMIT")]).nth(at)
+    }
+
+    fn done(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
+        match at {
+            1 => self.seen = ids(reply)?,
+            3 => {
+                let (again, mut expected) = (ids(reply)?, self.seen.clone());
+                expected.push(self.id);
+                expected.sort_unstable();
+                if again != expected {
+                    return Err(format!("the table held {expected:?}, and then {again:?}"));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn may_be_refused(&self, code: &str) -> bool {
+        code == "42P01"
+    }
+
+    fn seen(&mut self) -> Rows {
+        std::mem::take(&mut self.seen).into_iter().map(|id| (id, None)).collect()
+    }
+
+    fn pause_us(&self) -> u32 {
+        self.pause_us
+    }
+}
+
+fn ids(reply: &Reply) -> Result<Vec<i64>, String> {
+    let id = |row: &Vec<Option<bytes::Bytes>>| {
+        let text = std::str::from_utf8(row.first()?.as_ref()?).ok()?;
+        text.parse().ok()
+    };
+    reply.rows().map(|row| id(row).ok_or_else(|| format!("row {row:?}"))).collect()
+}

@@ -1,0 +1,236 @@
+//! Drawing the transactions of a seed.
+
+use basalt_core::runtime::Rng;
+
+use super::{
+    ATTEMPTS_MAX, Ending, LIST_GROUPS, LISTS, LISTS_OF_SETUP, STEPS_MAX, Step, Transaction,
+};
+use crate::plan::{ClientPlan, Topology};
+use crate::workload::op::Op;
+
+/// Transactions of a run, at most, however many clients share them.
+const TRANSACTIONS_MAX: u64 = 160;
+/// Clients, where there are many.
+const MANY: u64 = 12;
+/// Elements of one transaction, of all its attempts.
+const ELEMENTS: u32 = ATTEMPTS_MAX * STEPS_MAX as u32;
+/// What a transaction reads and writes, besides savepoints.
+const ACCESSES_MAX: u64 = 5;
+/// Pauses between statements are this long on average, at most: others wait for what is locked meanwhile.
+const PAUSE_US_MAX: u64 = 40_000;
+/// The average pause of a slow transaction.
+const SLOW_PAUSE_US: u32 = 70_000;
+
+/// Clients that share few keys: two to five, or many.
+pub fn draw_transactions(
+    has_many: bool,
+    chaos_ms: u64,
+    topology: &Topology,
+    rng: &mut Rng,
+) -> Vec<ClientPlan> {
+    let few = rng.range(2, 5);
+    let clients = if has_many { MANY } else { few };
+    let each = rng.range(8, TRANSACTIONS_MAX / clients);
+    let hot = rng.range(2, u64::from(LISTS_OF_SETUP)) as u8;
+    let think_us = chaos_ms * 1_000 / each;
+    let mut draw = |client: u64| ClientPlan {
+        dc: rng.below(u64::from(topology.dcs())) as u8,
+        think_us,
+        ops: (0..each)
+            .map(|k| {
+                let first = (client * each + k + 1) as u32 * ELEMENTS;
+                let keys = Keys { hot, next: next_key(k, each) };
+                Op::Transaction(transaction(first, keys, think_us, rng))
+            })
+            .collect(),
+        followers: 0,
+        stays_on: None,
+    };
+    (0..clients).map(&mut draw).collect()
+}
+
+/// Makes every third transaction a slow one, which reads a list and then reads or changes another: leaders change and buckets
+/// move between its statements, while it has hardly anything locked.
+pub fn draw_slow_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
+    for op in clients.iter_mut().flat_map(|client| &mut client.ops) {
+        let Op::Transaction(transaction) = op else { continue };
+        if rng.below(3) != 0 {
+            continue;
+        }
+        let [read, other] = [(); 2].map(|()| rng.below(u64::from(LISTS_OF_SETUP)) as u8);
+        let then = if rng.below(3) == 0 { Step::Read(other) } else { Step::Append(other) };
+        let mut steps = [None; STEPS_MAX];
+        (steps[0], steps[1]) = (Some(Step::Read(read)), Some(then));
+        let (ending, pause_us) = (Ending::Commit, SLOW_PAUSE_US);
+        *transaction = Transaction { first: transaction.first, steps, ending, pause_us };
+    }
+}
+
+/// The keys that are in use at one time.
+#[derive(Clone, Copy)]
+struct Keys {
+    /// Below this they always are.
+    hot: u8,
+    /// This one and some after it get their rows now.
+    next: u8,
+}
+
+/// A client that has done `k` of so many transactions is at this key: all of them go through the keys
+/// together, so that there are always some that one is about to add while another looks for it.
+fn next_key(k: u64, of: u64) -> u8 {
+    let fresh = u64::from(LISTS - LISTS_OF_SETUP - (NEXT_KEYS - 1));
+    LISTS_OF_SETUP + (k * fresh / of) as u8
+}
+
+/// Clients that are not at the same place still meet on one of these.
+const NEXT_KEYS: u8 = 3;
+
+impl Keys {
+    fn draw(self, rng: &mut Rng) -> u8 {
+        match rng.below(3) {
+            0 => self.next + rng.below(u64::from(NEXT_KEYS)) as u8,
+            _ => rng.below(u64::from(self.hot)) as u8,
+        }
+    }
+}
+
+fn transaction(first: u32, keys: Keys, think_us: u64, rng: &mut Rng) -> Transaction {
+    if rng.below(5) == 0 {
+        let step = match access(keys, rng) {
+            // That takes several statements.
+            Step::Renew(key) => Step::Append(key),
+            step => step,
+        };
+        return Transaction::alone(first, step);
+    }
+    let mut accesses: Vec<Step> =
+        (0..rng.range(1, ACCESSES_MAX)).map(|_| access(keys, rng)).collect();
+    if rng.below(5) == 0 {
+        // It locks the only row that it is about.
+        let key = rng.below(u64::from(keys.hot)) as u8;
+        accesses.iter_mut().for_each(|step| *step = *rng.choose(&within(key)).expect("some"));
+        accesses[0] = Step::Lock(key);
+    }
+    let with_savepoint = match rng.below(8) {
+        0 | 1 => save(&accesses, keys, rng),
+        2 => save_twice(&accesses, rng),
+        _ => accesses,
+    };
+    let mut steps = [None; STEPS_MAX];
+    steps.iter_mut().zip(with_savepoint).for_each(|(to, step)| *to = Some(step));
+    let ending = if rng.below(12) == 0 { Ending::RollBack } else { Ending::Commit };
+    // Some say everything at once, some dawdle.
+    let pause_us = *rng.choose(&[0, think_us / 16, think_us / 4]).expect("three to choose from");
+    let pause_us = pause_us.min(PAUSE_US_MAX) as u32;
+    Transaction { first, steps, ending, pause_us }
+}
+
+/// What may be done with one row.
+fn within(key: u8) -> [Step; 3] {
+    [Step::Append(key), Step::Append(key), Step::Read(key)]
+}
+
+fn access(keys: Keys, rng: &mut Rng) -> Step {
+    match rng.below(12) {
+        0..5 => Step::Append(keys.draw(rng)),
+        5 | 6 => Step::Read(keys.draw(rng)),
+        7 => {
+            let from = keys.draw(rng);
+            Step::ReadRange(from, from + rng.range(1, u64::from(LISTS - from)) as u8)
+        }
+        8 => Step::ReadGroup(rng.below(u64::from(LIST_GROUPS)) as u8),
+        9 => Step::Lock(keys.draw(rng)),
+        10 => Step::Renew(keys.draw(rng)),
+        _ => Step::ReadAll,
+    }
+}
+
+/// Puts a savepoint somewhere between the steps, and mostly a roll back to it somewhere behind.
+fn save(steps: &[Step], keys: Keys, rng: &mut Rng) -> Vec<Step> {
+    let from = rng.below(steps.len() as u64 + 1) as usize;
+    let to = rng.range(from as u64, steps.len() as u64) as usize;
+    let over = [Step::StumbleOver(keys.draw(rng)), Step::RollBack];
+    let back: &[Step] = match rng.below(6) {
+        0 => &[],
+        1 => &[Step::Stumble, Step::RollBack],
+        2 | 3 => &over,
+        _ => &[Step::RollBack],
+    };
+    [&steps[..from], &[Step::Savepoint], &steps[from..to], back, &steps[to..]].concat()
+}
+
+/// Puts two savepoints before two of the steps, and goes back to one of them or to both.
+fn save_twice(steps: &[Step], rng: &mut Rng) -> Vec<Step> {
+    let (first, rest) = steps.split_at(steps.len().min(1));
+    let (second, rest) = rest.split_at(rest.len().min(1));
+    let back: &[Step] = match rng.below(3) {
+        0 => &[Step::RollBack],
+        1 => &[Step::Release, Step::RollBack],
+        _ => &[Step::RollBack, Step::Release, Step::RollBack],
+    };
+    let all = [&[Step::Savepoint], first, &[Step::Savepoint], second, back, rest].concat();
+    all.into_iter().take(STEPS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn drawn(seed: u64) -> Vec<Transaction> {
+        let topology =
+            Topology { nodes: vec![0], replication_factor: 1, latency_us: vec![vec![100]] };
+        let clients =
+            draw_transactions(seed.is_multiple_of(4), 10_000, &topology, &mut Rng::from_u64(seed));
+        let ops = clients.into_iter().flat_map(|client| client.ops);
+        ops.map(|op| match op {
+            Op::Transaction(transaction) => transaction,
+            other => panic!("{other:?}"),
+        })
+        .collect()
+    }
+
+    #[test]
+    fn elements_are_unique_over_all_attempts_and_the_steps_fit() {
+        for seed in 0..50 {
+            let transactions = drawn(seed);
+            assert!(transactions.len() as u64 <= TRANSACTIONS_MAX);
+            let mut elements = BTreeSet::new();
+            for transaction in &transactions {
+                let places = transaction.steps().count();
+                assert_eq!(places, transaction.steps.iter().flatten().count(), "no gaps");
+                for attempt in [0, 1, 6] {
+                    let again = transaction.attempt(attempt);
+                    assert!((0..places).all(|place| elements.insert(again.element(place))));
+                }
+                for (_, step) in transaction.steps() {
+                    if let Step::Append(key)
+                    | Step::Renew(key)
+                    | Step::Read(key)
+                    | Step::Lock(key)
+                    | Step::ReadRange(key, _) = step
+                    {
+                        assert!(key < LISTS, "{step:?}");
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn all_kinds_of_steps_and_endings_are_drawn() {
+        let transactions: Vec<Transaction> = (0..50).flat_map(drawn).collect();
+        let share = |fits: &dyn Fn(&Transaction) -> bool| {
+            transactions.iter().filter(|t| fits(t)).count() * 100 / transactions.len()
+        };
+        let has = |step: Step| share(&|t: &Transaction| t.steps.contains(&Some(step)));
+        assert!(has(Step::Savepoint) > 10 && has(Step::RollBack) > 10 && has(Step::Stumble) > 2);
+        assert!(has(Step::ReadAll) > 10 && share(&Transaction::appends) > 50);
+        assert!(has(Step::Release) > 2 && share(&Transaction::is_guarded) > 5);
+        let renews = |t: &Transaction| t.steps().any(|(_, step)| matches!(step, Step::Renew(_)));
+        assert!(share(&renews) > 5);
+        assert!(share(&|t| t.ending == Ending::Alone) > 10);
+        assert!(share(&|t| t.ending == Ending::RollBack) > 3);
+    }
+}
