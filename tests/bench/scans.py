@@ -46,7 +46,7 @@ def bytes_a_row(basalt, postgres, rows):
 
     def sizes():
         in_files = int(re.search(r"\d+", postgres.psql("SELECT pg_total_relation_size('kv');").stdout).group())
-        counted = metric(basalt.http_port, "basalt_memory_counted_bytes")
+        counted = metric(basalt.http_port, "basalt_memory_tracked_bytes")
         return {"basalt": held_bytes(basalt), "counted": counted, "postgres": in_files}
 
     for server in (basalt, postgres):

@@ -1,7 +1,7 @@
-//! The catalog as sessions and the binder read it: tables by name, and who may do what.
+//! The catalog as sessions and the binder read it: name lookup and privilege checks.
 //!
-//! A [`Catalog`] is shared by `Arc`; the ring makes a new one with each change, so a session that
-//! holds one sees one version from begin to end.
+//! A [`Catalog`] is an immutable snapshot shared through an `Arc`. The ring creates a new one for
+//! each change, so a session sees a single version for as long as it holds the `Arc`.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, IndexId, SqlError, SqlResult, SqlState, TableId, UserId, Wire};
@@ -19,13 +19,14 @@ use crate::roles::{
     DefaultAcl, Object, PUBLIC, Privilege, User, UserKind, Users, Verifier, role_denied,
 };
 
-/// Schemas, tables, users and rights at one catalog version.
+/// All schemas, tables, types, functions, roles and privileges at one catalog version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Catalog {
     pub version: CatalogVersion,
-    /// The schema version every shard moves to; it trails while a change is in progress.
+    /// The schema version that every shard must reach. It lags `version` while a schema change is
+    /// in progress.
     pub schema_version: CatalogVersion,
-    /// The next free oid of a schema, table, index or user.
+    /// The next unused OID, shared by schemas, tables, indexes, roles and all other objects.
     pub next_oid: u32,
     pub namespaces: Namespaces,
     pub tables: Tables,
@@ -51,16 +52,16 @@ impl Default for Catalog {
     }
 }
 
-/// What a user wants to do, and to what.
+/// An operation that requires a privilege, together with the object that it applies to.
 #[derive(Clone, Copy, Debug)]
 pub enum Access<'a> {
     Read(&'a TableDef),
     Write(&'a TableDef),
     /// `CREATE SCHEMA`.
     CreateNamespace,
-    /// To find what is in a schema.
+    /// Looking up objects in a schema.
     Use(&'a Namespace),
-    /// To create something in a schema.
+    /// Creating an object in a schema.
     CreateIn(&'a Namespace),
     /// `ALTER SCHEMA`, `DROP SCHEMA`, `GRANT … ON SCHEMA`.
     Own(&'a Namespace),
@@ -68,7 +69,7 @@ pub enum Access<'a> {
     OwnType(&'a TypeDef),
     /// `DROP FUNCTION`, `CREATE OR REPLACE FUNCTION`.
     OwnFunction(&'a FunctionDef),
-    /// To take values from a sequence.
+    /// Taking values from a sequence.
     UseSequence(&'a TableDef),
     /// `ALTER TABLE`, `CREATE INDEX`, `DROP INDEX`, `TRUNCATE`.
     AlterTable(&'a TableDef),
@@ -79,17 +80,20 @@ pub enum Access<'a> {
     CreateRole,
     AlterUser(&'a User),
     DropUser(&'a User),
-    /// `ALTER SYSTEM`, `GRANT CREATE TABLE`, expel and the like.
+    /// Superuser-only operations, such as `ALTER SYSTEM`, `GRANT CREATE TABLE` and expelling an
+    /// instance.
     Administer,
 }
 
 impl Catalog {
-    /// The operable table of this name; no schema means `public`.
+    /// Returns the table with this name if it is operable, that is, usable by statements. The
+    /// schema defaults to `public`.
     pub fn lookup(&self, schema: Option<&str>, name: &str) -> Option<&TableRef> {
         self.tables.by_name(schema.unwrap_or(PUBLIC_SCHEMA), name).filter(|t| t.operable)
     }
 
-    /// The operable table of this name, or 42P01 as PostgreSQL words it.
+    /// Returns the operable table with this name. Fails with 42P01 if there is none, and with 42809
+    /// if the name refers to an index.
     pub fn table(&self, schema: Option<&str>, name: &str) -> SqlResult<&TableRef> {
         if let Some(table) = self.lookup(schema, name) {
             return Ok(table);
@@ -104,7 +108,8 @@ impl Catalog {
         Err(SqlError::new(SqlState::UndefinedTable, format!("relation \"{full}\" does not exist")))
     }
 
-    /// The index of this name, a primary key's too, and its operable table.
+    /// Looks up a secondary or primary key index by name. Returns its table, which must be
+    /// operable, and its ID.
     pub fn index(&self, schema: Option<&str>, name: &str) -> Option<(&TableRef, IndexId)> {
         match self.tables.relation(schema.unwrap_or(PUBLIC_SCHEMA), name)? {
             Relation::Index(table, index) => Some((self.by_id(table)?, index)),
@@ -112,7 +117,8 @@ impl Catalog {
         }
     }
 
-    /// Takes over a change that is in force. Rows are the shards' business.
+    /// Applies a committed schema change to the catalog. Shards apply its effects on rows
+    /// separately.
     pub fn apply(&mut self, op: &SchemaOp) {
         for op in op.each() {
             match op {
@@ -186,13 +192,13 @@ impl Catalog {
         self.users.apply_default_acls(like, Object::Table(Some(table.id)), self.version.0);
     }
 
-    /// The operable table with this id.
+    /// Returns the table with this ID if it exists and is operable.
     pub fn by_id(&self, id: TableId) -> Option<&TableRef> {
         self.tables.get(id).filter(|t| t.operable)
     }
 
-    /// The user called `name` if it may log in; the caller checks the password against
-    /// [`User::verifier`]. 28000 otherwise.
+    /// Returns the role `name` if it may log in, and fails with 28000 otherwise. The caller checks
+    /// the password against [`User::verifier`].
     pub fn login(&self, name: &str) -> SqlResult<&User> {
         let refuse =
             |message| Err(SqlError::new(SqlState::InvalidAuthorizationSpecification, message));
@@ -203,7 +209,8 @@ impl Catalog {
         }
     }
 
-    /// The role that `member` takes by `SET ROLE name`. 22023 where there is none, 42501 where it may not.
+    /// Returns the role that `member` assumes with `SET ROLE name`. Fails with 22023 if the role
+    /// does not exist, and with 42501 if `member` is neither a member of it nor a superuser.
     pub fn role_for(&self, member: UserId, name: &str) -> SqlResult<&User> {
         let Some(role) = self.users.by_name(name).filter(|role| role.id != PUBLIC) else {
             let message = format!("role \"{name}\" does not exist");
@@ -215,7 +222,8 @@ impl Catalog {
         Err(role_denied(name))
     }
 
-    /// What the password of `name` is checked against; `None` if it has none or does not exist.
+    /// Returns the password verifier of role `name`, or `None` if the role does not exist or has no
+    /// password.
     pub fn verifier(&self, name: &str) -> Option<&Verifier> {
         self.users.by_name(name)?.verifier.as_ref()
     }
@@ -224,9 +232,10 @@ impl Catalog {
         self.users.get(user).is_some_and(|u| u.superuser)
     }
 
-    /// Allows `access` to `user`, or refuses with 42501.
+    /// Checks that `user` has the privileges for `access`, and fails with 42501 otherwise.
     ///
-    /// System tables are readable by anyone and written by no one; they are not asked about here.
+    /// System tables do not go through this check, because they are read-only and readable by all
+    /// roles.
     pub fn check(&self, user: UserId, access: Access<'_>) -> SqlResult<()> {
         if self.is_superuser(user) || self.allows(user, access) {
             return Ok(());
@@ -262,7 +271,7 @@ impl Catalog {
             Access::OwnFunction(def) => self.users.is_member(user, def.owner),
             Access::CreateUser => holds(Privilege::Create, Object::User(None)),
             Access::CreateRole => holds(Privilege::Create, Object::Role(None)),
-            // Otherwise the right to alter users would be the right to become the superuser.
+            // Otherwise, a role that may alter other roles could escalate to superuser.
             Access::AlterUser(other) | Access::DropUser(other)
                 if self.users.has_rights_of_superuser(other.id) =>
             {
@@ -286,7 +295,7 @@ fn object_of(user: &User) -> Object {
     }
 }
 
-/// What messages call a relation of this kind.
+/// Returns the noun that error messages use for this kind of relation, such as "table" or "view".
 pub fn kind_word(table: &TableDef) -> &'static str {
     match table.kind {
         RelationKind::Table => "table",
@@ -296,7 +305,7 @@ pub fn kind_word(table: &TableDef) -> &'static str {
     }
 }
 
-/// PostgreSQL's words for "no".
+/// Returns the error message for a denied access, in PostgreSQL's wording where PostgreSQL has one.
 fn refusal(access: Access<'_>) -> String {
     match access {
         Access::Read(table) | Access::Write(table) | Access::UseSequence(table) => {
@@ -319,11 +328,12 @@ fn refusal(access: Access<'_>) -> String {
         Access::AlterUser(_) => "permission denied".into(),
         Access::DropUser(other) if other.superuser => "must be superuser to drop superusers".into(),
         Access::DropUser(_) => "permission denied to drop role".into(),
-        Access::Administer => "permission denied: only a superuser may do that".into(),
+        Access::Administer => "permission denied: this operation requires a superuser".into(),
     }
 }
 
-/// Without the types, functions and comments: the ring's snapshot has them at its end, if there are any.
+/// The encoding omits types, functions and comments. The ring's snapshot appends them at its end if
+/// any exist.
 impl Wire for Catalog {
     fn write(&self, w: &mut Writer) {
         self.version.write(w);

@@ -1,4 +1,5 @@
-//! What an index is on, as definitions, plans and errors say it: a column, or the expression that a hidden column is for.
+//! Deparses index keys and generated columns to SQL text for definitions, plans and error messages.
+//! An expression key is stored as a hidden column and is shown as its expression.
 
 use basalt_expr::Expr;
 use basalt_expr::deparse::{Deparser, Style};
@@ -7,7 +8,7 @@ use basalt_types::schema::{ColumnIndex, TableDef};
 
 use crate::ddl::generation_of;
 
-/// An expression over the columns of a table, by the names that they have now.
+/// Deparses an expression over a table's columns, using their current names.
 pub fn over_columns(table: &TableDef, expr: &Expr, style: Style) -> String {
     let column = |at: usize| match table.columns.get(at) {
         Some(column) => quote_identifier(&column.name),
@@ -16,7 +17,7 @@ pub fn over_columns(table: &TableDef, expr: &Expr, style: Style) -> String {
     Deparser { column: &column, style }.text(expr)
 }
 
-/// What generates a column; `None` if it is not generated.
+/// Deparses a column's generation expression. Returns `None` if the column is not generated.
 pub fn generation(table: &TableDef, column: ColumnIndex, style: Style) -> Option<String> {
     match generation_of(&table.columns[usize::from(column)]) {
         Ok(value) => value.map(|value| over_columns(table, &value, style)),
@@ -24,7 +25,7 @@ pub fn generation(table: &TableDef, column: ColumnIndex, style: Style) -> Option
     }
 }
 
-/// A key of an index: `a`, `lower(a)` or `((a + b))`.
+/// Deparses an index key, such as `a`, `lower(a)` or `((a + b))`.
 pub fn key(table: &TableDef, column: ColumnIndex, style: Style) -> String {
     let shown = generation(table, column, style).filter(|_| table.is_expression(column));
     match shown {
@@ -34,7 +35,8 @@ pub fn key(table: &TableDef, column: ColumnIndex, style: Style) -> String {
     }
 }
 
-/// The names of the columns that an index itself has: those of the functions it is on, others are `expr`.
+/// Returns the names of an index's own columns in `pg_attribute`. A function call is named after
+/// the function, and any other expression is named `expr`.
 pub fn names(table: &TableDef, columns: impl Iterator<Item = ColumnIndex>) -> Vec<String> {
     numbered(columns.map(|column| match table.is_expression(column) {
         false => table.columns[usize::from(column)].name.clone(),
@@ -42,7 +44,7 @@ pub fn names(table: &TableDef, columns: impl Iterator<Item = ColumnIndex>) -> Ve
     }))
 }
 
-/// Names that differ: of those that are equal the later ones get a number.
+/// Makes names unique by appending a number to each repeated one.
 pub fn numbered(all: impl Iterator<Item = String>) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
     for name in all {
@@ -53,7 +55,7 @@ pub fn numbered(all: impl Iterator<Item = String>) -> Vec<String> {
     names
 }
 
-/// The function that an expression is a call of, if it looks like one.
+/// Returns the function name if a column's generation expression deparses to a function call.
 fn called(table: &TableDef, column: ColumnIndex) -> Option<String> {
     let text = generation(table, column, Style::Definition)?;
     let (name, _) = text.split_once('(')?;

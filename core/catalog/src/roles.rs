@@ -1,11 +1,12 @@
-//! Users, roles and what they may do.
+//! Users, roles and privileges.
 //!
-//! A privilege is a row: *grantor* gave *grantee* the right to *privilege* on *object*. Roles are
-//! grantees too; being a member of one is the privilege `execute` on it. Everyone is a member of
-//! `public`. A superuser may do everything; an owner may do everything with what it owns.
+//! A grant records that a *grantor* gave a *grantee* a *privilege* on an *object*. Roles can be
+//! grantees too, and membership in a role is stored as the `execute` privilege on it. Every role is
+//! a member of `public`. Superusers have all privileges, and an owner has all privileges on its
+//! objects.
 //!
-//! PostgreSQL's words map onto Picodata's: `SELECT` is `read`; `INSERT`, `UPDATE`, `DELETE` and
-//! `TRUNCATE` are `write`.
+//! PostgreSQL's privileges map onto Picodata's: `SELECT` is `read`, and `INSERT`, `UPDATE`,
+//! `DELETE` and `TRUNCATE` are `write`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,17 +19,17 @@ use basalt_types::object_kind::DefaultAclKind;
 
 use super::ddl::namespaces::PUBLIC_NAMESPACE;
 
-/// The superuser every cluster starts with.
+/// The ID of the bootstrap superuser.
 pub const ADMIN: UserId = UserId(10);
 pub const ADMIN_NAME: &str = "admin";
-/// The role everyone is a member of.
+/// The ID of the `public` role, of which every role is a member.
 pub const PUBLIC: UserId = UserId(2);
 pub const PUBLIC_NAME: &str = "public";
 
-/// How many users and roles a cluster may have.
+/// The maximum number of users and roles in a cluster.
 pub const MAX_USERS: usize = 10_000;
 
-/// Whether somebody can log in as it.
+/// Distinguishes users, which can log in, from roles, which cannot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UserKind {
     User,
@@ -44,8 +45,8 @@ impl UserKind {
     }
 }
 
-/// What the server keeps instead of a password: `SCRAM-SHA-256$<iterations>:<salt>$<stored>:<server>`.
-/// Not shown by `Debug`, so that it reaches no log or trace.
+/// A stored password verifier: `SCRAM-SHA-256$<iterations>:<salt>$<stored>:<server>`. `Debug`
+/// redacts it, so that it never appears in a log or trace.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Verifier(pub String);
 
@@ -55,7 +56,8 @@ impl fmt::Debug for Verifier {
     }
 }
 
-/// Bytes nobody outside the cluster knows. Shown nowhere, not by `Debug` either.
+/// A random value that is known only to the cluster's instances. It is never displayed, and `Debug`
+/// redacts it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(pub [u8; 32]);
 
@@ -73,7 +75,7 @@ impl Wire for Secret {
     fn read(r: &mut Reader) -> CodecResult<Secret> {
         match r.bytes()?.as_ref().try_into() {
             Ok(bytes) => Ok(Secret(bytes)),
-            Err(_) => r.invalid("a secret that has not 32 bytes"),
+            Err(_) => r.invalid("secret is not 32 bytes long"),
         }
     }
 }
@@ -85,18 +87,19 @@ pub struct User {
     pub name: String,
     pub kind: UserKind,
     pub superuser: bool,
-    /// `NOLOGIN` keeps the user and its rights but refuses connections.
+    /// Whether the user may connect. `NOLOGIN` rejects connections but keeps the user's privileges.
     pub login: bool,
-    /// `None`: no password, so no login over the network.
+    /// The password verifier, or `None` if the user has no password and so cannot log in over the
+    /// network.
     pub verifier: Option<Verifier>,
     pub owner: UserId,
-    /// What its sessions begin with, as `SET` takes it.
+    /// The parameter values that the user's sessions start with, in the syntax of `SET`.
     pub settings: BTreeMap<String, String>,
-    /// The catalog version that last changed it.
+    /// The catalog version at which the user was last changed.
     pub schema_version: u64,
 }
 
-/// What a privilege allows.
+/// A kind of operation that can be granted on an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Privilege {
     Read,
@@ -104,9 +107,9 @@ pub enum Privilege {
     Create,
     Alter,
     Drop,
-    /// On a role: to be a member of it.
+    /// On a role, membership in that role.
     Execute,
-    /// On a schema: to find what is in it. On a sequence: to take its values.
+    /// On a schema, looking up its objects. On a sequence, taking its values.
     Usage,
 }
 
@@ -123,7 +126,8 @@ impl Privilege {
         }
     }
 
-    /// The privilege named in a `GRANT`, in Picodata's or PostgreSQL's words.
+    /// Parses a privilege keyword of a `GRANT`, in Picodata's or PostgreSQL's vocabulary. Returns
+    /// `None` if it is unknown.
     pub fn parse(word: &str) -> Option<Privilege> {
         match word.to_ascii_lowercase().as_str() {
             "read" | "select" => Some(Privilege::Read),
@@ -138,22 +142,24 @@ impl Privilege {
     }
 }
 
-/// What a privilege is about; `None` stands for all objects of the kind, as in `GRANT CREATE TABLE`.
+/// The object that a privilege applies to. `None` means all objects of that kind, as in
+/// `GRANT CREATE TABLE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Object {
     Table(Option<TableId>),
     User(Option<UserId>),
     Role(Option<UserId>),
     Schema(Option<NamespaceId>),
-    /// What is not there yet: it gets these rights when it is made.
+    /// Objects that will be created in the future, and that receive the privilege at creation.
     DefaultAcl(DefaultAcl),
 }
 
-/// What a user will make (`ALTER DEFAULT PRIVILEGES`).
+/// The scope of an `ALTER DEFAULT PRIVILEGES` entry: the objects of one kind that a role will
+/// create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DefaultAcl {
     pub maker: UserId,
-    /// `None`: in any schema.
+    /// The schema that the entry is limited to, or `None` for all schemas.
     pub schema: Option<NamespaceId>,
     pub kind: DefaultAclKind,
 }
@@ -173,7 +179,7 @@ impl Object {
         }
     }
 
-    /// The object's id, or -1 for all of its kind.
+    /// Returns the object's ID, or -1 if it does not denote one particular object.
     pub fn id(self) -> i64 {
         let id = match self {
             Object::Table(id) => id.map(|t| t.0),
@@ -184,7 +190,7 @@ impl Object {
         id.map_or(-1, i64::from)
     }
 
-    /// The same kind without a particular object.
+    /// Returns the wildcard for all objects of the same kind.
     pub fn all(self) -> Object {
         match self {
             Object::Table(_) => Object::Table(None),
@@ -195,7 +201,7 @@ impl Object {
         }
     }
 
-    /// Whether `GRANT privilege ON self` means anything.
+    /// Returns whether `privilege` can be granted on this object.
     fn accepts(self, privilege: Privilege) -> bool {
         use Privilege::{Alter, Create, Drop, Execute, Read, Usage, Write};
         let allowed: &[Privilege] = match self {
@@ -217,7 +223,7 @@ impl Object {
     }
 }
 
-/// A right given to somebody.
+/// A privilege on an object, held by a user or role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Grant {
     pub grantee: UserId,
@@ -225,36 +231,37 @@ pub struct Grant {
     pub privilege: Privilege,
 }
 
-/// Who gave a right, and when.
+/// The grantor of a privilege and the catalog version at which it was granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GrantedBy {
     pub grantor: UserId,
     pub schema_version: u64,
 }
 
-/// A change of one user.
+/// An `ALTER USER` or `ALTER ROLE` action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserChange {
     Rename(String),
     Password(Option<Verifier>),
     Login(bool),
     Superuser(bool),
-    /// A role that can log in, or have a password, from now on.
+    /// Converts a role into a user, so that it can log in and have a password.
     IntoUser,
-    /// What its new sessions begin with; no value takes the setting away.
+    /// Sets a parameter's initial value for the user's new sessions. A `value` of `None` removes
+    /// the setting.
     Setting {
         name: String,
         value: Option<String>,
     },
 }
 
-/// 42501 for `SET ROLE`.
+/// Returns the 42501 error for a denied `SET ROLE`.
 pub fn role_denied(name: &str) -> SqlError {
     let message = format!("permission denied to set role \"{name}\"");
     SqlError::new(SqlState::InsufficientPrivilege, message)
 }
 
-/// All users, roles and rights.
+/// All users, roles and grants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Users {
     by_id: BTreeMap<UserId, User>,
@@ -262,7 +269,8 @@ pub struct Users {
 }
 
 impl Default for Users {
-    /// `admin` and `public`, as every cluster starts; everyone may use the schema `public`.
+    /// Returns the initial state of a cluster: the roles `admin` and `public`, and `USAGE` on the
+    /// `public` schema for all roles.
     fn default() -> Users {
         let user = |id, name: &str, kind, superuser| User {
             id,
@@ -304,13 +312,13 @@ impl Users {
         self.grants.iter()
     }
 
-    /// The user called `name`, or 42704.
+    /// Returns the user or role `name`, or fails with 42704 if it does not exist.
     pub fn require(&self, name: &str) -> SqlResult<&User> {
         self.by_name(name).ok_or_else(|| undefined(name))
     }
 
-    /// Whether `user` holds `privilege` on `object`, itself or through its roles, or is a superuser.
-    /// Ownership is the caller's to know.
+    /// Returns whether `user` holds `privilege` on `object` directly, through a role or as a
+    /// superuser. The caller must check ownership separately.
     pub fn holds(&self, user: UserId, privilege: Privilege, object: Object) -> bool {
         self.has_rights_of_superuser(user)
             || self.with_roles(user).iter().any(|&grantee| {
@@ -320,17 +328,17 @@ impl Users {
             })
     }
 
-    /// Whether `user` is a superuser or a member of one.
+    /// Returns whether `user` is a superuser or a member of a superuser role.
     pub fn has_rights_of_superuser(&self, user: UserId) -> bool {
         self.with_roles(user).iter().any(|id| self.get(*id).is_some_and(|u| u.superuser))
     }
 
-    /// Whether `user` is `role` or a member of it, directly or through others.
+    /// Returns whether `user` is `role` or a direct or indirect member of it.
     pub fn is_member(&self, user: UserId, role: UserId) -> bool {
         self.with_roles(user).contains(&role)
     }
 
-    /// `user`, `public`, and every role reached from `user`.
+    /// Returns `user`, `public`, and all roles of which `user` is a direct or indirect member.
     fn with_roles(&self, user: UserId) -> BTreeSet<UserId> {
         let mut found = BTreeSet::from([user, PUBLIC]);
         let mut open = vec![user];
@@ -360,12 +368,13 @@ impl Users {
             })
     }
 
-    /// Adds a user. 42710 if the name is taken.
+    /// Adds a user or role. Fails with 42710 if the name is taken, and with 53400 if there are too
+    /// many.
     pub fn create(&mut self, user: User) -> SqlResult<()> {
         if self.by_id.len() >= MAX_USERS {
             return Err(SqlError::new(
                 SqlState::ConfigurationLimitExceeded,
-                format!("a cluster has at most {MAX_USERS} users and roles"),
+                format!("a cluster can have at most {MAX_USERS} users and roles"),
             ));
         }
         self.check_new_name(&user.name)?;
@@ -393,20 +402,21 @@ impl Users {
         }
         let is_built_in = id == ADMIN || id == PUBLIC;
         if is_built_in && matches!(change, UserChange::Superuser(_) | UserChange::IntoUser) {
-            return Err(SqlError::unsupported("such a change of a built-in role"));
+            return Err(SqlError::unsupported("changing this attribute of a built-in role"));
         }
         let user = self.by_id.get_mut(&id).ok_or_else(|| undefined_id(id))?;
         match change {
             UserChange::Rename(name) => user.name.clone_from(name),
             UserChange::Password(_) if user.kind == UserKind::Role => {
-                return Err(SqlError::unsupported("a password of a role"));
+                return Err(SqlError::unsupported("setting a password on a role"));
             }
             UserChange::Password(verifier) => user.verifier.clone_from(verifier),
             UserChange::Login(login) => user.login = *login,
             UserChange::Superuser(superuser) => user.superuser = *superuser,
             UserChange::IntoUser => {
                 user.kind = UserKind::User;
-                // To be a member of it stays a right on a role.
+                // Grants on the role now apply to a user, except for membership, which remains a
+                // privilege on a role.
                 let given = self.grants.iter().map(|(g, by)| (*g, *by));
                 let is_moved = |g: &Grant| {
                     g.object == Object::Role(Some(id)) && g.privilege != Privilege::Execute
@@ -427,7 +437,8 @@ impl Users {
         Ok(())
     }
 
-    /// Removes a user with every right given to it. The caller has checked that it owns no table.
+    /// Removes a user or role together with all grants to it and on it. The caller must have
+    /// checked that it owns no objects.
     pub fn drop(&mut self, id: UserId) -> SqlResult<()> {
         let user = self.get(id).ok_or_else(|| undefined_id(id))?;
         if id == ADMIN || id == PUBLIC {
@@ -452,7 +463,7 @@ impl Users {
         Ok(())
     }
 
-    /// Adds a right. False if it was there already.
+    /// Validates and adds a grant. Returns `false` if the grant already existed.
     pub fn grant(&mut self, grant: Grant, by: GrantedBy) -> SqlResult<bool> {
         if self.get(grant.grantee).is_none() {
             return Err(undefined_id(grant.grantee));
@@ -493,12 +504,12 @@ impl Users {
         }
     }
 
-    /// Takes a right away. False if nobody had given it.
+    /// Removes a grant. Returns `false` if the grant did not exist.
     pub fn revoke(&mut self, grant: &Grant) -> bool {
         self.grants.remove(grant).is_some()
     }
 
-    /// Forgets every right on something that was dropped, or within it.
+    /// Removes all grants on a dropped object, and, for a schema, its default privileges.
     pub(super) fn forget(&mut self, object: Object) {
         let is_within = |default_acl: DefaultAcl| {
             default_acl.schema.is_some_and(|schema| object == Object::Schema(Some(schema)))
@@ -508,7 +519,7 @@ impl Users {
         });
     }
 
-    /// Gives the default privileges on an object that was just made.
+    /// Grants the default privileges that match `scope` on a newly created object.
     pub(super) fn apply_default_acls(
         &mut self,
         like: DefaultAcl,
@@ -524,7 +535,7 @@ impl Users {
     }
 }
 
-/// `42704`: nobody is called that.
+/// Returns the 42704 error for a role that does not exist.
 pub fn undefined(name: &str) -> SqlError {
     SqlError::new(SqlState::UndefinedObject, format!("role \"{name}\" does not exist"))
 }

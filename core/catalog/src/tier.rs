@@ -2,28 +2,28 @@
 
 use basalt_base::wire_struct;
 
-/// Buckets of a tier when its configuration names no count.
+/// The number of buckets in a tier whose configuration does not specify one.
 pub const DEFAULT_BUCKET_COUNT: u16 = 3_000;
 
-/// The tier of an instance that names none.
+/// The tier of an instance that does not specify one.
 pub const DEFAULT_TIER: &str = "default";
 
-/// A class of instances with one replication factor and its own buckets.
+/// A class of instances that share a replication factor and a set of buckets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tier {
     pub name: String,
-    /// Instances a replica set is filled up to; at least 1.
+    /// The number of instances in each complete replica set. At least 1.
     pub replication_factor: u8,
-    /// Whether its instances may vote in the ring.
+    /// Whether the tier's instances may be voters in the ring.
     pub can_vote: bool,
-    /// 0 for a tier that stores no sharded rows.
+    /// The number of buckets, or 0 if the tier stores no sharded tables.
     pub bucket_count: u16,
-    /// Where a table goes that names no tier; true for exactly one tier.
+    /// Whether tables that specify no tier are stored in this one. True for exactly one tier.
     pub is_default: bool,
 }
 
 impl Tier {
-    /// The tier a cluster gets when nobody describes one.
+    /// Returns the tier of a cluster whose configuration defines no tiers.
     pub fn default_with_factor(replication_factor: u8) -> Tier {
         Tier {
             name: DEFAULT_TIER.into(),

@@ -1,12 +1,14 @@
-//! Who is connected and who waits for whom: what an instance tells of itself when a statement asks.
+//! Session and lock activity, the data source of `pg_stat_activity`, `pg_locks` and
+//! `pg_blocking_pids`.
 //!
-//! Each instance knows its own clients and the locks of the rows it leads. The [`Activity`] of a cluster is the
-//! sum of what its instances tell; only together do they say whose session blocks whose:
+//! Each instance knows only its own client sessions and the row locks of the shard that it leads.
+//! The cluster's [`Activity`] merges the reports of all instances, because only the merged data
+//! shows which session blocks which:
 //!
 //! ```text
-//!   instance 1   backend 262145: transaction 1/70, idle        leader of the rows   1/70 holds a row of t
-//!   instance 2   backend 524289: active                                             524289 waits for 1/70
-//!   together     pg_blocking_pids(524289) = {262145}
+//!   instance 1   backend 262145: transaction 1/70, idle   shard leader   1/70 locks a row of t
+//!   instance 2   backend 524289: active                                  524289 waits for 1/70
+//!   merged       pg_blocking_pids(524289) = {262145}
 //! ```
 
 use std::collections::BTreeMap;
@@ -15,24 +17,25 @@ use std::time::Duration;
 use basalt_base::{InstanceId, TableId, TransactionId, UserId, wire_struct, wire_tags};
 use basalt_types::lock_tag::AdvisoryLock;
 
-/// What one instance tells, or several together.
+/// The activity report of one instance, or the merged reports of several.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Activity {
-    /// Sessions that are logged in.
+    /// The authenticated sessions.
     pub backends: Vec<Backend>,
     pub waits: Vec<Wait>,
-    /// Transactions that hold locks.
+    /// The transactions that hold row locks.
     pub holders: Vec<LockHolder>,
-    /// Advisory locks, held and waited for. The leader of the ring tells.
+    /// The advisory locks that are held or awaited. Only the ring leader reports them.
     pub advisory: Vec<AdvisoryClaim>,
-    /// The number of rows of each table that is led there, deleted ones that are not collected yet included.
+    /// The row count of each table on the shards that the reporting instances lead, including
+    /// deleted rows that are not yet garbage collected.
     pub rows: BTreeMap<TableId, u64>,
     pub counts: Counts,
-    /// What each instance did in its last [`LOADS_MAX`] periods, the last one last.
+    /// The last [`LOAD_SAMPLES_MAX`] load samples of each instance, oldest first.
     pub loads: BTreeMap<InstanceId, Vec<Load>>,
 }
 
-/// Statements that an instance ran in a [`LOAD_PERIOD`], and how long they took.
+/// The statement count and latency of one instance over one [`LOAD_PERIOD`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
     pub statements: u64,
@@ -40,22 +43,23 @@ pub struct Load {
     pub p99_us: u64,
 }
 
+/// The interval that one [`LoadSample`] covers.
 pub const LOAD_PERIOD: Duration = Duration::from_secs(5);
-/// Five minutes.
+/// The number of load samples retained per instance, which covers five minutes.
 pub const LOADS_MAX: usize = 60;
 
-/// What happened since the instance started.
+/// Cumulative transaction and session counters since the instance started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub commits: u64,
     pub rollbacks: u64,
     pub deadlocks: u64,
     pub sessions: u64,
-    /// Sessions that `pg_terminate_backend` ended.
+    /// The number of sessions terminated by `pg_terminate_backend`.
     pub sessions_terminated: u64,
 }
 
-/// No activity, for statements that do not ask for any.
+/// An empty report, for statements that do not read session activity.
 pub static NONE: Activity = Activity {
     backends: Vec::new(),
     waits: Vec::new(),
@@ -66,21 +70,23 @@ pub static NONE: Activity = Activity {
     loads: BTreeMap::new(),
 };
 
-/// A session of a client. Times are microseconds since 2000-01-01 UTC.
+/// A client session, as shown in `pg_stat_activity`. Times are in microseconds since 2000-01-01
+/// UTC.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backend {
-    /// Unique in the cluster.
+    /// The backend process ID, which is unique across the cluster.
     pub pid: i32,
     pub user: UserId,
     pub application_name: String,
-    /// Address and port; `None` over a unix socket.
+    /// The client's address and port, or `None` for a Unix-domain socket.
     pub client: Option<(String, u16)>,
     pub started: i64,
     pub state: BackendState,
     pub state_changed: i64,
-    /// What it does not do, but waits for; more may be known of it as a [`Wait`].
+    /// The event that the session is waiting for, if any. A [`StatementWait`] with the same `pid` may
+    /// give more detail.
     pub waits_for: Option<WaitEvent>,
-    /// The last text the client sent, cut at [`QUERY_BYTES_MAX`].
+    /// The most recent query text, truncated to [`QUERY_BYTES_MAX`].
     pub query: String,
     pub query_started: Option<i64>,
     pub transaction: Option<TransactionId>,
@@ -88,33 +94,35 @@ pub struct Backend {
     pub copy: Option<CopyProgress>,
 }
 
-/// How far a `COPY` under way has come.
+/// The progress of a running `COPY`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CopyProgress {
-    /// `None` for a query.
+    /// The table being copied, or `None` for `COPY (query) TO`.
     pub table: Option<TableId>,
-    /// It is a `COPY FROM`.
+    /// True for `COPY FROM`, false for `COPY TO`.
     pub is_from: bool,
     pub bytes: u64,
     pub rows: u64,
-    /// Rows that the WHERE clause has left out.
+    /// The number of rows excluded by the `WHERE` clause.
     pub rows_excluded: u64,
 }
 
-/// Bytes of a text that are shown at most: `track_activity_query_size`, without the byte that ends it.
+/// The maximum length of a reported query text in bytes: PostgreSQL's default
+/// `track_activity_query_size` minus the terminating zero byte.
 pub const QUERY_BYTES_MAX: usize = 1_023;
 
+/// The state of a session, as in `pg_stat_activity.state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackendState {
     Active,
     Idle,
     IdleInTransaction,
-    /// Its transaction has failed and waits for `ROLLBACK`.
+    /// The session's transaction has failed and must be rolled back.
     IdleInFailedTransaction,
 }
 
 impl BackendState {
-    /// As `pg_stat_activity.state` says it.
+    /// Returns the text shown in `pg_stat_activity.state`.
     pub fn name(self) -> &'static str {
         match self {
             BackendState::Active => "active",
@@ -125,21 +133,21 @@ impl BackendState {
     }
 }
 
-/// What a session waits for, as PostgreSQL calls it.
+/// A wait event, modeled on those of PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitEvent {
-    /// The next message of the client.
+    /// Waiting for the client's next message.
     ClientRead,
-    /// That the client reads.
+    /// Waiting for the client to read pending output.
     ClientWrite,
-    /// The end of a transaction that has locked a row.
+    /// Waiting for a transaction that holds a row lock to finish.
     TransactionEnd,
     AdvisoryLock,
     Sleep,
 }
 
 impl WaitEvent {
-    /// `wait_event_type` and `wait_event`.
+    /// Returns the values of `wait_event_type` and `wait_event` in `pg_stat_activity`.
     pub fn names(self) -> (&'static str, &'static str) {
         match self {
             WaitEvent::ClientRead => ("Client", "ClientRead"),
@@ -151,46 +159,50 @@ impl WaitEvent {
     }
 }
 
-/// A statement that waits at the instance that tells of it; its session may be at another.
+/// A statement that is waiting on the reporting instance. Its session may be connected to another
+/// instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wait {
     pub pid: i32,
     pub event: WaitEvent,
     pub since: i64,
-    /// For [`WaitEvent::TransactionEnd`].
+    /// The requested row lock, if the event is [`WaitEvent::TransactionEnd`].
     pub lock: Option<WantedLock>,
 }
 
+/// A row lock that a transaction is waiting to acquire.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedLock {
-    /// Who waits. A statement outside of a transaction block has an id of its own for it.
+    /// The waiting transaction. A statement outside a transaction block gets its own ID for the
+    /// wait.
     pub transaction: TransactionId,
     pub table: TableId,
-    /// Who holds the row, then the last one that came for it before.
+    /// The transaction that holds the row lock, followed by the waiter directly ahead in the queue.
     pub blockers: Vec<TransactionId>,
 }
 
-/// A transaction that has locked rows.
+/// A transaction that holds row locks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockHolder {
     pub transaction: TransactionId,
-    /// The tables it has changed.
+    /// The tables that the transaction has modified.
     pub tables: Vec<TableId>,
 }
 
-/// An advisory lock of a session.
+/// An advisory lock that a session holds or is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdvisoryClaim {
     pub pid: i32,
     pub lock: AdvisoryLock,
-    /// Microseconds since 2000. `None`: the session has it.
+    /// The start of the wait in microseconds since 2000-01-01 UTC, or `None` if the lock is
+    /// granted.
     pub waits_since: Option<i64>,
-    /// Sessions that have it, or are given it before.
+    /// The sessions that hold the lock or are ahead in its wait queue.
     pub blockers: Vec<i32>,
 }
 
 impl AdvisoryClaim {
-    /// Whether `pid` waits for it.
+    /// Returns whether this entry belongs to session `pid` and is not yet granted.
     pub fn waits(&self, pid: i32) -> bool {
         self.pid == pid && self.waits_since.is_some()
     }
@@ -228,7 +240,7 @@ wire_struct!(WantedLock { transaction, table, blockers });
 wire_struct!(LockHolder { transaction, tables });
 
 impl Activity {
-    /// Adds what another instance tells.
+    /// Merges another instance's report into this one.
     pub fn add(&mut self, other: Activity) {
         self.backends.extend(other.backends);
         self.waits.extend(other.waits);
@@ -246,7 +258,7 @@ impl Activity {
         sum.sessions_terminated += more.sessions_terminated;
     }
 
-    /// The session that each transaction belongs to.
+    /// Maps each known transaction to the process ID of its session.
     pub fn owners(&self) -> BTreeMap<TransactionId, i32> {
         let of_blocks = self.backends.iter().filter_map(|b| Some((b.transaction?, b.pid)));
         let of_statements =
@@ -254,7 +266,8 @@ impl Activity {
         of_blocks.chain(of_statements).collect()
     }
 
-    /// For each session that waits for a lock, those that keep it from it: `pg_blocking_pids`.
+    /// Maps each session that waits for a lock to the sessions that block it, as `pg_blocking_pids`
+    /// does.
     pub fn blocking_pids(&self) -> BTreeMap<i32, Vec<i32>> {
         let owners = self.owners();
         let blockers = |wait: &Wait| {
@@ -268,10 +281,11 @@ impl Activity {
     }
 }
 
-/// A transaction's id as PostgreSQL's 32-bit `xid`. Of the transactions open at one time no two are likely to
-/// share it: it is 8 bits of the instance's id and 24 of a number that grows.
+/// Converts a transaction ID to a PostgreSQL 32-bit `xid`: the low 8 bits of the instance ID
+/// followed by the low 24 bits of the transaction number. Collisions between concurrent
+/// transactions are possible but unlikely.
 pub fn xid(transaction: TransactionId) -> u32 {
-    /// Lower ids have a meaning of their own.
+    /// PostgreSQL's `FirstNormalTransactionId`. Lower values are reserved.
     const FIRST_NORMAL: u32 = 3;
     let [.., instance] = transaction.instance.0.to_be_bytes();
     let [.., a, b, c] = transaction.number.to_be_bytes();
@@ -310,7 +324,7 @@ mod tests {
             copy: None,
         };
         let mut all = Activity { backends: vec![backend], ..Activity::default() };
-        // 20 is in no transaction block: the id it waits with is all that is known of it.
+        // Session 20 is not in a transaction block, so only its wait links it to a transaction ID.
         let waits = vec![wait(20, 2, &[1]), wait(30, 3, &[1, 2])];
         all.add(Activity { waits, ..Activity::default() });
         assert_eq!(all.blocking_pids(), [(20, vec![10]), (30, vec![10, 20])].into());

@@ -1,14 +1,14 @@
-//! The entries of the ring's log and their byte form.
+//! The entries of the ring's log and their encoding.
 //!
 //! | offset | field |
 //! |---|---|
 //! | 0 | format version, 1 |
-//! | 1 | tag of the variant |
-//! | 2… | the variant's fields, in the order of its declaration |
+//! | 1 | variant tag |
+//! | 2… | the variant's fields, in declaration order |
 //!
-//! Tags and fields are append-only: a new field means a new tag, so that a log written by any
-//! release can be read by every later one. An entry whose format or tag is unknown stops the
-//! replica; `cluster_version` keeps a leader from writing what a member cannot read.
+//! The format is append-only: adding a field requires a new tag, so that every release can read the
+//! logs of all earlier ones. An entry with an unknown format or tag stops the replica. The cluster
+//! version prevents a leader from writing entries that a member cannot read.
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, InstanceId, SqlError, UserId, Wire, wire_struct};
@@ -24,7 +24,8 @@ use crate::topology::{
     ReplicasetState,
 };
 
-/// The first entry of every cluster.
+/// The first entry in the ring's log, which creates the cluster with its first replica set and
+/// instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bootstrap {
     pub cluster_uuid: Uuid,
@@ -33,12 +34,12 @@ pub struct Bootstrap {
     pub tiers: Vec<Tier>,
     pub replicaset: ReplicasetSeed,
     pub instance: InstanceSeed,
-    /// The superuser's password, if it was given one at the start.
+    /// The superuser's password verifier, if a password was supplied at bootstrap.
     pub admin: Option<Verifier>,
     pub at: Wall,
 }
 
-/// A new user or role.
+/// A request to create a user or role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreateUser {
     pub name: String,
@@ -49,18 +50,19 @@ pub struct CreateUser {
     pub owner: UserId,
 }
 
-/// One committed decision about the cluster.
+/// An entry in the ring's log: one change to the topology, catalog, roles or configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RingEntry {
-    /// The first entry. Clusters of format 1 have no secret.
+    /// Creates the cluster. Clusters created with format version 1 have no secret.
     Bootstrap(Box<Bootstrap>, Option<Secret>),
     AddReplicaset(ReplicasetSeed),
-    /// The replica set exists; placement chose it.
+    /// Adds an instance to the existing replica set that placement chose for it.
     AddInstance {
         seed: Box<InstanceSeed>,
         at: Wall,
     },
-    /// An instance came back, perhaps elsewhere and with a new build.
+    /// Updates the record of a restarted instance, whose addresses, failure domain or version may
+    /// have changed.
     UpdateInstance {
         id: InstanceId,
         endpoints: Endpoints,
@@ -68,7 +70,7 @@ pub enum RingEntry {
         version: String,
         format_version: FormatVersion,
     },
-    /// `None` leaves that half as it is.
+    /// Sets an instance's current and target states. `None` leaves the respective state unchanged.
     SetInstanceState {
         id: InstanceId,
         current: Option<Presence>,
@@ -76,13 +78,15 @@ pub enum RingEntry {
         reason: String,
         at: Wall,
     },
-    /// Somebody asked to remove the instance for ever. Without `force` it must not be Online.
+    /// Requests the permanent removal of an instance. Unless `force` is set, the instance must not
+    /// be Online.
     Expel {
         id: InstanceId,
         force: bool,
         at: Wall,
     },
-    /// Somebody asked to remove the replica set for ever. It keeps all its instances until others have its buckets.
+    /// Requests the permanent removal of a replica set. It keeps all its instances until its
+    /// buckets have moved to other replica sets.
     ExpelReplicaset {
         id: GroupId,
     },
@@ -100,17 +104,19 @@ pub enum RingEntry {
         by: UserId,
         request: Box<DdlRequest>,
     },
-    /// Every shard has the change of this version.
+    /// Commits the pending schema change with this version, after every shard that owns buckets has
+    /// applied it.
     DdlCommit {
         version: CatalogVersion,
     },
-    /// A shard refused the change of this version, or its session gave up.
+    /// Aborts the pending schema change with this version, because a shard rejected it or its
+    /// session canceled it.
     DdlAbort {
         version: CatalogVersion,
         error: SqlError,
     },
     CreateUser(CreateUser),
-    /// The same, with rights from the start.
+    /// Creates a user or role with initial privileges and, optionally, superuser status.
     CreateUserWith {
         create: CreateUser,
         superuser: bool,
@@ -130,7 +136,8 @@ pub enum RingEntry {
     Revoke {
         grant: Grant,
     },
-    /// `tier` is empty for the whole cluster; no value resets to the default.
+    /// Sets a configuration parameter. An empty `tier` means the whole cluster, and a `value` of
+    /// `None` resets the parameter.
     SetConfig {
         key: String,
         tier: String,
@@ -139,14 +146,16 @@ pub enum RingEntry {
     SetClusterVersion {
         version: FormatVersion,
     },
-    /// Buckets of the default tier have moved, as their logs say.
+    /// Records that the buckets `first..=last` of the default tier have moved to `owner`, after the
+    /// move committed in the replica sets' own logs.
     SetBucketOwner {
         first: u16,
         last: u16,
         owner: GroupId,
     },
-    /// Sets the replica sets to which `giver` may be moving buckets. They may hold the only copy of rows, and are not
-    /// expelled. Ignored unless `order` is higher than that of the giver's last such entry.
+    /// Records the destination replica sets to which a source replica set may be migrating buckets.
+    /// The destinations may hold the only copy of some rows, so they cannot be expelled. The entry
+    /// is ignored unless `order` is higher than in the source's previous such entry.
     SetTakers {
         giver: GroupId,
         order: u64,
@@ -156,7 +165,7 @@ pub enum RingEntry {
 
 const FORMAT: u8 = 1;
 
-/// The tags, in one place.
+/// The encoding tags of the [`RingEntry`] variants.
 mod tag {
     pub const BOOTSTRAP: u8 = 1;
     pub const ADD_REPLICASET: u8 = 2;
@@ -203,7 +212,7 @@ impl RingEntry {
     }
 }
 
-/// Writes a tag and then fields.
+/// Writes a variant's tag followed by its fields.
 macro_rules! put {
     ($w:ident, $tag:expr $(, $field:expr)* $(,)?) => {{
         $w.u8($tag);

@@ -1,25 +1,28 @@
-//! What the cluster is and should become: the catalog and the topology, and who decides about them.
+//! Cluster metadata: the topology, the catalog, and the governor that reconciles them with the
+//! running cluster.
 //!
-//! The *ring* is the one Raft group every instance follows. Its log holds [`RingEntry`]s; applying
-//! them gives the [`RingState`], the same on every instance:
+//! The *ring* is the cluster-wide Raft group that every instance belongs to. Its log holds
+//! [`RingEntry`] values, and applying them yields the same [`RingState`] on every instance:
 //!
 //! ```text
-//!   join, DDL, GRANT …          plan(view) on the ring's leader
-//!          │                            │ steps: propose, change members, push schema
+//!   join, DDL, GRANT …          plan(view) on the ring leader
+//!          │                            │ steps: propose, change membership, push schema
 //!          ▼                            ▼
 //!   RingEntry ──── ring log ───► RingState::apply ───► catalog, placement, system tables
 //! ```
 //!
-//! - [`model`] the rows: cluster, tiers, replica sets, instances, buckets
-//! - [`entry`], [`ring`] the log entries and the state machine
-//! - [`ddl`] schema changes in two phases, and what the shards are told
-//! - [`users`], [`password`], [`config`], [`catalog`] rights, parameters and look-ups
-//! - [`placement`] where a joining instance goes and who votes in the ring
-//! - [`governor`] the loop that moves the actual state towards the desired one
-//! - [`activity`] who is connected to the cluster and who waits for whom
-//! - [`virtual_table`], [`system_tables`], [`pg_catalog`] the same state as SQL tables
+//! - [`model`]: the topology records for the cluster, tiers, replica sets, instances and buckets
+//! - [`entry`], [`ring`]: the log entries and the replicated state machine
+//! - [`ddl`]: two-phase schema changes and the entries that shards receive
+//! - [`users`], [`password`], [`config`], [`catalog`]: roles and privileges, the password policy,
+//!   configuration parameters and name lookup
+//! - [`placement`]: assigning joining instances to replica sets, and choosing the ring's voters
+//! - [`governor`]: the loop that moves the actual state toward the desired state
+//! - [`activity`]: sessions and lock waits across the cluster
+//! - [`virtual_table`], [`system_tables`], [`pg_catalog`]: all of this state as SQL tables
 //!
-//! Nothing here does I/O, reads a clock or draws a random number: times and uuids come with entries.
+//! This module is deterministic. It does no I/O and uses no clock or randomness: timestamps and
+//! UUIDs are carried in log entries.
 
 pub mod activity;
 pub mod admin;

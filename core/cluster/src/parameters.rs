@@ -1,19 +1,19 @@
-//! Parameters of the cluster, set by `ALTER SYSTEM` and shown by `_pico_db_config`.
+//! Cluster-wide configuration parameters, set with `ALTER SYSTEM` and shown in `_pico_db_config`.
 //!
-//! One row a parameter in [`PARAMETERS`]. A value is kept as text and checked when it is set, so
-//! that reading one cannot fail.
+//! [`PARAMETERS`] has one entry per parameter. Values are stored as text and validated when they
+//! are set, so reading a value cannot fail.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
-/// What text a parameter accepts.
+/// The type of a parameter's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueKind {
     Bool,
-    /// A whole number from .0 to .1.
+    /// An integer within the given inclusive bounds.
     Number(u64, u64),
 }
 
-/// A parameter.
+/// The definition of a configuration parameter.
 #[derive(Debug)]
 pub struct Parameter {
     pub name: &'static str,
@@ -22,15 +22,16 @@ pub struct Parameter {
     pub about: &'static str,
 }
 
-/// Seconds without a sign of life after which an instance is marked Offline.
+/// The number of seconds for which an instance must be unreachable before it is marked Offline.
 pub const AUTO_OFFLINE_TIMEOUT: &str = "governor_auto_offline_timeout";
-/// Seconds between two transfers of leadership that even out the leaders of failure domains; 0 for none.
+/// The interval in seconds between leadership transfers that balance leaders across failure
+/// domains. 0 disables leader balancing.
 pub const BALANCE_LEADERS_PERIOD: &str = "governor_balance_leaders_period";
-/// Buckets that move to another replica set in one step, at most.
+/// The maximum number of buckets that one rebalancing step moves to another replica set.
 pub const BUCKETS_AT_ONCE: &str = "governor_buckets_at_once";
-/// Log entries a learner may be behind and still be made a voter.
+/// The maximum lag, in log entries, at which a learner can be promoted to voter.
 pub const CATCH_UP_LAG_MAX: &str = "governor_catch_up_lag_max";
-/// Whether buckets move to replica sets that have too few.
+/// Whether buckets are rebalanced automatically to replica sets that own less than their share.
 pub const MOVE_BUCKETS: &str = "governor_move_buckets";
 pub const PASSWORD_LENGTH_MIN: &str = "auth_password_length_min";
 pub const PASSWORD_UPPERCASE: &str = "auth_password_enforce_uppercase";
@@ -47,56 +48,71 @@ const fn parameter(
     Parameter { name, kind, default, about }
 }
 
-/// Every parameter, by name.
+/// All parameters, sorted by name.
 pub static PARAMETERS: [Parameter; 10] = [
-    parameter(PASSWORD_DIGITS, ValueKind::Bool, "true", "A new password needs a digit."),
-    parameter(PASSWORD_LOWERCASE, ValueKind::Bool, "true", "A new password needs a small letter."),
+    parameter(
+        PASSWORD_DIGITS,
+        ValueKind::Bool,
+        "true",
+        "Requires new passwords to contain a digit.",
+    ),
+    parameter(
+        PASSWORD_LOWERCASE,
+        ValueKind::Bool,
+        "true",
+        "Requires new passwords to contain a lowercase letter.",
+    ),
     parameter(
         PASSWORD_SPECIALCHARS,
         ValueKind::Bool,
         "false",
-        "A new password needs one of &, |, ?, !, $, @.",
+        "Requires new passwords to contain one of &, |, ?, !, $, @.",
     ),
-    parameter(PASSWORD_UPPERCASE, ValueKind::Bool, "true", "A new password needs a capital."),
+    parameter(
+        PASSWORD_UPPERCASE,
+        ValueKind::Bool,
+        "true",
+        "Requires new passwords to contain an uppercase letter.",
+    ),
     parameter(
         PASSWORD_LENGTH_MIN,
         ValueKind::Number(0, 1_000),
         "8",
-        "Characters a new password has at least.",
+        "Minimum length of a new password, in characters.",
     ),
     parameter(
         AUTO_OFFLINE_TIMEOUT,
         ValueKind::Number(1, 86_400),
         "5",
-        "Seconds of silence after which an instance is marked Offline.",
+        "Seconds after which an unreachable instance is marked Offline.",
     ),
     parameter(
         BALANCE_LEADERS_PERIOD,
         ValueKind::Number(0, 86_400),
         "30",
-        "Seconds between two transfers of leadership to a failure domain with fewer leaders; 0 for none.",
+        "Seconds between leadership transfers that balance leaders across failure domains; 0 disables them.",
     ),
     parameter(
         BUCKETS_AT_ONCE,
         ValueKind::Number(1, 3_000),
         "250",
-        "Buckets that move in one step, at most: writes to them wait meanwhile.",
+        "Maximum number of buckets moved in one rebalancing step; writes to them wait during the move.",
     ),
     parameter(
         CATCH_UP_LAG_MAX,
         ValueKind::Number(0, 1_000_000),
         "100",
-        "Log entries a learner may be behind when it becomes a voter.",
+        "Maximum lag, in log entries, at which a learner is promoted to voter.",
     ),
     parameter(
         MOVE_BUCKETS,
         ValueKind::Bool,
         "true",
-        "Buckets move to replica sets that have fewer than their share.",
+        "Enables automatic rebalancing of buckets across replica sets.",
     ),
 ];
 
-/// The parameter called `name`, or 42704.
+/// Returns the parameter `name`, or fails with 42704 if it is unknown.
 pub fn find(name: &str) -> SqlResult<&'static Parameter> {
     PARAMETERS.iter().find(|p| p.name == name).ok_or_else(|| {
         SqlError::new(
@@ -107,7 +123,8 @@ pub fn find(name: &str) -> SqlResult<&'static Parameter> {
 }
 
 impl Parameter {
-    /// The stored spelling of `value`, or 22023.
+    /// Validates `value` and returns its canonical form for storage. Fails with 22023 if it is
+    /// invalid.
     pub fn check(&self, value: &str) -> SqlResult<String> {
         let text = value.trim().to_ascii_lowercase();
         let checked = match self.kind {
@@ -129,7 +146,7 @@ impl Parameter {
             .with_hint(match self.kind {
                 ValueKind::Bool => "Use true or false.".to_owned(),
                 ValueKind::Number(low, high) => {
-                    format!("Use a whole number from {low} to {high}.")
+                    format!("Use an integer from {low} to {high}.")
                 }
             })
         })
@@ -151,7 +168,7 @@ mod tests {
     fn a_wrong_value_is_refused_with_its_range() {
         let error = find(AUTO_OFFLINE_TIMEOUT).unwrap().check("0").unwrap_err();
         assert_eq!(error.state, SqlState::InvalidParameterValue);
-        assert_eq!(error.fields.hint.as_deref(), Some("Use a whole number from 1 to 86400."));
+        assert_eq!(error.fields.hint.as_deref(), Some("Use an integer from 1 to 86400."));
         assert_eq!(find("nope").unwrap_err().state, SqlState::UndefinedObject);
     }
 }

@@ -1,4 +1,4 @@
-//! What a new password must be like, by the cluster's parameters.
+//! The password policy, configured by the cluster's `auth_password_*` parameters.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
@@ -8,14 +8,15 @@ use crate::parameters::{
     PASSWORD_UPPERCASE,
 };
 
-/// Characters that count as special ones.
+/// The characters that satisfy `auth_password_enforce_specialchars`.
 const SPECIAL: &str = "&|?!$@";
 
-/// The parameter that asks for a kind of character, the kind's name, and its test.
+/// A character class: the parameter that requires it, its description and its predicate.
 type Kind = (&'static str, &'static str, fn(char) -> bool);
 
-/// Refuses a password that is too short or lacks a kind of character, with 22023.
-/// Checked before it is turned into a verifier: the ring never sees the password itself.
+/// Checks a new password against the policy. Fails with 22023 if it is too short or lacks a
+/// required character class. The check runs before the verifier is derived, because the ring never
+/// sees the plaintext.
 pub fn check_password(ring: &RingState, password: &str) -> SqlResult<()> {
     let least = usize::try_from(ring.config_number(PASSWORD_LENGTH_MIN)).unwrap_or(usize::MAX);
     if password.chars().count() < least {
@@ -36,8 +37,11 @@ pub fn check_password(ring: &RingState, password: &str) -> SqlResult<()> {
 }
 
 fn refused(needed: String) -> SqlError {
-    SqlError::new(SqlState::InvalidParameterValue, format!("invalid password: it needs {needed}"))
-        .with_hint("ALTER SYSTEM SET auth_password_… changes what is asked for.")
+    SqlError::new(
+        SqlState::InvalidParameterValue,
+        format!("invalid password: must contain {needed}"),
+    )
+    .with_hint("Use ALTER SYSTEM SET auth_password_… to change the password policy.")
 }
 
 #[cfg(test)]
@@ -59,7 +63,7 @@ mod tests {
             ("T0PSECRET", "a lower-case letter"),
             ("Topsecret", "a digit"),
         ] {
-            let message = format!("invalid password: it needs {missing}");
+            let message = format!("invalid password: must contain {missing}");
             assert_eq!(needs(&state, password), Some(message));
         }
         let set = |key: &str, value: &str| RingEntry::SetConfig {

@@ -1,26 +1,27 @@
-//! Where a joining instance goes, what it is called, and which instances vote in the ring.
+//! Placement: assigns a joining instance a replica set and a name, and chooses the ring's voters.
 //!
-//! Pure choices over the ring's state. The rule of a join (Picodata's): the first replica set of the
-//! tier that has room and no member with a failure-domain value in common with the newcomer; if
-//! there is none, a new replica set.
+//! All decisions are pure functions of the ring's state. As in Picodata, a joining instance goes to
+//! the first replica set of its tier that is not full and has no member with a failure domain value
+//! in common with it. If there is none, a new replica set is created.
 //!
 //! ```text
 //!   factor 2     default_1: dc=a, dc=b   full
-//!                default_2: dc=a         newcomer dc=b → default_2; newcomer dc=a → default_3 (new)
+//!                default_2: dc=a         joining dc=b → default_2; joining dc=a → default_3 (new)
 //! ```
 //!
-//! A key that only one of two instances names sets them neither apart nor together.
+//! A failure domain key that only one of two instances has is ignored when they are compared.
 //!
-//! An instance whose disk was lost or damaged comes back as a new one: by its address, or because it
-//! says so, it takes the place of the old one, which is expelled in the same breath. Its replica set
-//! has to have another member, or no buckets, or the rows would be gone without a word. A replica set
-//! whose last instance goes ends with it: nobody is left to take a newcomer in. Whoever replaces that
-//! instance gets a new one, also where it asks for the old one by name.
+//! An instance whose disk was lost or corrupted rejoins as a new instance. It replaces the old one,
+//! identified by its address or by an explicit UUID, and the same plan expels the old one. The
+//! replica set must have another member or own no buckets, because its rows would otherwise be lost
+//! silently. A replica set is retired along with its last instance, because no member is left to
+//! admit a new one. The replacement of that instance therefore goes to another replica set, even if
+//! it requests the old one by name.
 //!
-//! The entries of a join are proposed one by one, and what comes in between has the rest planned anew:
-//! another join, the loss of the leader. Whatever part of them is applied by then, the new plan goes on from
-//! there. It knows the instance that was replaced though it is expelled already, and finds the replica set
-//! that was added and has nobody in it.
+//! The entries of a join are proposed one at a time, and a concurrent join or a leader change
+//! causes the rest to be replanned. The new plan resumes from any prefix that has been applied: it
+//! still recognizes the replaced instance after it was expelled, and reuses a replica set that was
+//! added but is still empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,18 +37,19 @@ use crate::topology::{
     ReplicasetSeed, ReplicasetState,
 };
 
-/// The largest replication factor.
+/// The maximum replication factor.
 pub const REPLICATION_FACTOR_MAX: u8 = 31;
-/// Instances a cluster may ever have had.
+/// The maximum number of instances in a cluster, not counting expelled ones.
 pub const INSTANCES_MAX: usize = 10_000;
 
-/// What a newcomer says about itself.
+/// A new instance's request to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinRequest {
     pub uuid: Uuid,
-    /// For the replica set, should a new one be needed; drawn by whoever asks.
+    /// The UUID to use if a new replica set must be created. The requester generates it, so that
+    /// planning is deterministic.
     pub new_replicaset_uuid: Uuid,
-    /// The instance that the newcomer was, before its data was lost or damaged.
+    /// The UUID that the joining instance had before its data was lost or corrupted.
     pub replaces: Option<Uuid>,
     pub tier: String,
     pub failure_domain: FailureDomain,
@@ -58,17 +60,18 @@ pub struct JoinRequest {
     pub format_version: FormatVersion,
 }
 
-/// The answer to a join.
+/// The result of planning a join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinPlan {
-    /// It is a member already: a lost reply, asked again.
+    /// The instance is already a member. This happens when it retries after a lost response.
     Member(InstanceId),
-    /// Propose these in order; it is a member when the last is applied. A rejection (40001) means
-    /// that another join came first: plan again.
+    /// The entries to propose in order. The instance is a member once the last one is applied. A
+    /// rejection with 40001 means that another join came first, and the join must be replanned.
     Propose(Vec<RingEntry>),
 }
 
-/// Plans the join of one instance. Errors are for the newcomer and final.
+/// Plans the join of one instance. Errors are permanent and should be returned to the joining
+/// instance.
 pub fn plan_join(state: &RingState, request: &JoinRequest, at: Wall) -> SqlResult<JoinPlan> {
     if let Some(known) = state.instances.values().find(|i| i.uuid == request.uuid) {
         if known.is_member() {
@@ -79,12 +82,12 @@ pub fn plan_join(state: &RingState, request: &JoinRequest, at: Wall) -> SqlResul
     }
     check_version(state, request)?;
     if state.instances.values().filter(|i| i.is_member()).count() >= INSTANCES_MAX {
-        return Err(refused(format!("a cluster has at most {INSTANCES_MAX} instances")));
+        return Err(refused(format!("a cluster can have at most {INSTANCES_MAX} instances")));
     }
     let tier = state.tiers.get(&request.tier).ok_or_else(|| {
         let names: Vec<&str> = state.tiers.keys().map(String::as_str).collect();
         refused(format!("tier \"{}\" does not exist", request.tier))
-            .with_hint(format!("Tiers of this cluster: {}.", names.join(", ")))
+            .with_hint(format!("Available tiers: {}.", names.join(", ")))
     })?;
     let mut entries = Vec::new();
     let old = predecessor(state, request);
@@ -120,7 +123,8 @@ pub fn plan_join(state: &RingState, request: &JoinRequest, at: Wall) -> SqlResul
     Ok(JoinPlan::Propose(entries))
 }
 
-/// The member whose place the newcomer takes: the one it says it was, or the one of its address.
+/// Returns the member that the joining instance replaces: the one that it names, or the one with
+/// the same peer address. Returns `None` if the joining instance is already known.
 pub fn predecessor<'a>(state: &'a RingState, request: &JoinRequest) -> Option<&'a Instance> {
     if state.instances.values().any(|i| i.uuid == request.uuid) {
         return None;
@@ -128,18 +132,20 @@ pub fn predecessor<'a>(state: &'a RingState, request: &JoinRequest) -> Option<&'
     state.instances.values().find(|i| i.is_member() && was(i, request))
 }
 
-/// Whether the newcomer was this instance, which may be expelled.
+/// Returns whether `instance`, which may be expelled, is a previous identity of the joining
+/// instance.
 fn was(instance: &Instance, request: &JoinRequest) -> bool {
     request.replaces == Some(instance.uuid) || instance.endpoints.peer == request.endpoints.peer
 }
 
-/// The only copy of a replica set's rows is not given up because somebody came up with an empty disk.
+/// Fails if `old` holds the only copy of its replica set's rows, because replacing it with an empty
+/// instance would lose them.
 fn check_replaceable(state: &RingState, old: &Instance) -> SqlResult<()> {
     let was_online = old.target.incarnation > 0;
     if was_online && state.has_only_copy(old.id) && state.owns_buckets(old.replicaset) {
         let set = state.replicasets.get(&old.replicaset).map_or("", |set| set.name.as_str());
         return Err(refused(format!(
-            "instance {} was here and holds the only copy of replica set \"{set}\"",
+            "instance {} previously ran at this location and holds the only copy of replica set \"{set}\"",
             old.name
         ))
         .with_hint("Start it with its data directory, or expel it first."));
@@ -147,14 +153,14 @@ fn check_replaceable(state: &RingState, old: &Instance) -> SqlResult<()> {
     Ok(())
 }
 
-/// An instance may join that understands what the cluster writes.
+/// Checks that the joining instance can read the format version that the cluster writes.
 fn check_version(state: &RingState, request: &JoinRequest) -> SqlResult<()> {
     let Some(cluster) = &state.cluster else {
         return Err(refused("there is no cluster yet"));
     };
     if request.format_version < cluster.version {
         return Err(refused(format!(
-            "version {} of the joining instance is too old: the cluster writes format {}, it reads up to {}",
+            "version {} of the joining instance is too old: the cluster writes format {}, but the instance supports only up to {}",
             request.version, cluster.version, request.format_version
         ))
         .with_hint("Start it with a newer build."));
@@ -162,16 +168,22 @@ fn check_version(state: &RingState, request: &JoinRequest) -> SqlResult<()> {
     Ok(())
 }
 
-/// Where a newcomer goes.
+/// The replica set chosen for a joining instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicasetChoice {
     Existing(GroupId),
-    /// A new one, of this name.
+    /// A new replica set with this name.
     New(String),
 }
 
-/// Picks the replica set: that of the instance replaced, else the one asked for by name, else the one it
-/// was in before or the first, of those that fit, else a new one.
+/// Chooses the replica set for a joining instance. In order of preference:
+///
+/// 1. The replica set of the replaced instance `old`, if it has other members and the request does
+///    not name another.
+/// 2. The replica set that the request names.
+/// 3. The instance's previous replica set or else the first one, if it has a free slot and no
+///    failure domain conflict.
+/// 4. A new replica set.
 pub fn choose_replicaset(
     state: &RingState,
     tier: &Tier,
@@ -222,7 +234,8 @@ fn named_replicaset(
         )));
     }
     if is_closed(state, set, old) {
-        // Whoever was the last one of a set has to go somewhere, at every start with this name.
+        // The last instance of a retired replica set passes the same name on every start, so it
+        // must be placed elsewhere instead of being rejected.
         let is_last = old.is_some_and(|old| state.members(old.replicaset).count() == 1);
         let was_in_it = |i: &Instance| i.replicaset == set.id && was(i, request);
         if is_last || state.instances.values().any(was_in_it) {
@@ -240,8 +253,9 @@ fn named_replicaset(
     Ok(ReplicasetChoice::Existing(set.id))
 }
 
-/// Where an instance goes whose own replica set has ended: to those it was with since then, else to a set
-/// that nobody has been in, which an earlier try may have added for it, else to a new one.
+/// Places an instance whose requested replica set has been retired. Prefers the replica set that it
+/// has been in since then, then an empty one that an earlier attempt may have added, and otherwise
+/// creates a new one.
 fn in_place_of_ended(state: &RingState, tier: &Tier, old: Option<&Instance>) -> ReplicasetChoice {
     let unused = || {
         let mut sets = state.replicasets.values();
@@ -253,7 +267,7 @@ fn in_place_of_ended(state: &RingState, tier: &Tier, old: Option<&Instance>) -> 
     }
 }
 
-/// The replica set of the instance replaced, if it has another member.
+/// Returns the replica set of the replaced instance if it has another member and is in `tier`.
 fn set_of_others<'a>(
     state: &'a RingState,
     tier: &Tier,
@@ -263,15 +277,16 @@ fn set_of_others<'a>(
     state.replicasets.get(&old.replicaset).filter(|set| set.tier == tier.name)
 }
 
-/// Whether a replica set was added for somebody who asked for it by name and is not there yet: the first
-/// one to come by would take the place.
+/// Returns whether a replica set is still empty and was created by explicit name. It is reserved
+/// for the instance that named it, because an unrelated instance would otherwise take its slot.
 fn waits_for_founder(set: &Replicaset) -> bool {
     let number = set.name.strip_prefix(&set.tier).and_then(|rest| rest.strip_prefix('_'));
     let is_numbered = number.is_some_and(|number| number.parse::<u32>().is_ok());
     set.founder.is_none() && !is_numbered
 }
 
-/// Whether nobody is, or will be, left of those that were in a replica set, now that `old` is replaced.
+/// Returns whether a replica set accepts no new instances: it is expelled, is being drained, or has
+/// no members left once `old` is replaced.
 fn is_closed(state: &RingState, set: &Replicaset, old: Option<&Instance>) -> bool {
     let stays = |member: &Instance| old.is_none_or(|old| old.id != member.id);
     set.state == ReplicasetState::Expelled
@@ -279,10 +294,11 @@ fn is_closed(state: &RingState, set: &Replicaset, old: Option<&Instance>) -> boo
         || (set.founder.is_some() && !state.members(set.id).any(stays))
 }
 
-/// Whether all members of a replica set without rows went away: nobody is there to take a newcomer in. Where there
-/// are rows they are waited for.
+/// Returns whether a replica set owns no buckets and all its members have gone offline, so that
+/// none can admit a new instance. A replica set with buckets is never abandoned, because its
+/// members are expected to return.
 fn is_deserted(state: &RingState, set: GroupId) -> bool {
-    // One that has just been added is about to come.
+    // An instance that was just added has incarnation 0 and is expected to come online.
     let went = |i: &Instance| {
         !i.is_online() && i.target.presence == Presence::Offline && i.target.incarnation > 0
     };
@@ -293,13 +309,14 @@ fn has_room(state: &RingState, set: GroupId, tier: &Tier) -> bool {
     state.members(set).count() < usize::from(tier.replication_factor)
 }
 
-/// `<tier>_<k>` with the lowest free k.
+/// Returns the name `<tier>_<k>` with the lowest unused `k`.
 fn new_replicaset_name(state: &RingState, tier: &Tier) -> String {
     let taken: BTreeSet<&str> = state.replicasets.values().map(|set| set.name.as_str()).collect();
     numbered(&tier.name, &taken)
 }
 
-/// The wanted name if no member that stays has it, else `<replica set>_<n>` with the lowest free n.
+/// Returns the requested instance name, or fails if a remaining member already has it. Without a
+/// request, returns `<replica set>_<n>` with the lowest unused `n`.
 fn instance_name(
     state: &RingState,
     wanted: Option<&str>,
@@ -327,24 +344,25 @@ fn refused(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
 }
 
-/// Checks the tiers a cluster is to start with: exactly one default is marked if none was.
+/// Validates the tiers of a new cluster, and marks one as the default if none is marked. Fails with
+/// 22023 if they are invalid.
 pub fn check_tiers(tiers: &mut [Tier]) -> SqlResult<()> {
     let invalid = |m: String| Err(SqlError::new(SqlState::InvalidParameterValue, m));
     let mut names = BTreeSet::new();
     for tier in tiers.iter() {
         basalt_catalog::ddl::check_name(&tier.name)?;
         if !names.insert(tier.name.as_str()) {
-            return invalid(format!("tier \"{}\" is described twice", tier.name));
+            return invalid(format!("tier \"{}\" is defined more than once", tier.name));
         }
         if !(1..=REPLICATION_FACTOR_MAX).contains(&tier.replication_factor) {
             return invalid(format!(
-                "replication factor {} of tier \"{}\" is not from 1 to {REPLICATION_FACTOR_MAX}",
+                "replication factor {} of tier \"{}\" must be between 1 and {REPLICATION_FACTOR_MAX}",
                 tier.replication_factor, tier.name
             ));
         }
     }
     if !tiers.iter().any(|t| t.can_vote) {
-        return invalid("no tier may vote: set can_vote for at least one".into());
+        return invalid("no tier can vote: set can_vote for at least one tier".into());
     }
     match tiers.iter().filter(|t| t.is_default).count() {
         1 => return Ok(()),
@@ -358,7 +376,7 @@ pub fn check_tiers(tiers: &mut [Tier]) -> SqlResult<()> {
     Ok(())
 }
 
-/// Reads a failure domain: a JSON object of strings, or `K=V,K=V`. Keys are upper-cased.
+/// Parses a failure domain from a JSON object or from `K=V,K=V`. Keys are converted to uppercase.
 pub fn parse_failure_domain(text: &str) -> SqlResult<FailureDomain> {
     let text = text.trim();
     let pairs = if text.starts_with('{') { json_pairs(text)? } else { list_pairs(text)? };
@@ -409,10 +427,10 @@ fn check_label(label: &str) -> SqlResult<&str> {
 
 fn bad_domain(why: String) -> SqlError {
     SqlError::new(SqlState::InvalidParameterValue, format!("invalid failure domain: {why}"))
-        .with_hint("Write {\"dc\": \"a\", \"rack\": \"7\"} or dc=a,rack=7.")
+        .with_hint("Use the form {\"dc\": \"a\", \"rack\": \"7\"} or dc=a,rack=7.")
 }
 
-/// An instance that may vote in the ring.
+/// An instance that is eligible to vote in the ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VoterCandidate {
     pub id: InstanceId,
@@ -421,7 +439,7 @@ pub struct VoterCandidate {
     pub votes_now: bool,
 }
 
-/// Voters for so many candidates: 1, 2, 3, 3, 5, 5, …
+/// Returns the number of ring voters for a number of candidates: 1, 2, 3, 3, 5, 5, …
 pub fn voter_count(candidates: usize) -> usize {
     match candidates {
         0..=2 => candidates,
@@ -430,8 +448,8 @@ pub fn voter_count(candidates: usize) -> usize {
     }
 }
 
-/// Picks the ring's voters: online before offline, spread over failure domains, and no change
-/// unless it makes the set better in that order.
+/// Chooses the ring's voters, preferring online instances first and distinct failure domains
+/// second. Keeps the current voters unless the new choice is strictly better by these criteria.
 pub fn choose_ring_voters(candidates: &[VoterCandidate]) -> BTreeSet<InstanceId> {
     let count = voter_count(candidates.len());
     let mut chosen: Vec<&VoterCandidate> = Vec::with_capacity(count);
@@ -449,12 +467,13 @@ pub fn choose_ring_voters(candidates: &[VoterCandidate]) -> BTreeSet<InstanceId>
     best.into_iter().map(|c| c.id).collect()
 }
 
-/// How many of `others` may fail together with `candidate`.
+/// Returns the number of `others` that share a failure domain with `candidate`.
 fn neighbours(candidate: &VoterCandidate, others: &[&VoterCandidate]) -> usize {
     others.iter().filter(|o| o.failure_domain.shares_with(&candidate.failure_domain)).count()
 }
 
-/// Offline members, then pairs that may fail together.
+/// Returns the cost of a voter set, where lower is better: the number of offline voters, then the
+/// number of pairs that share a failure domain.
 fn badness(set: &[&VoterCandidate]) -> (usize, usize) {
     let offline = set.iter().filter(|c| !c.online).count();
     let pairs = (0..set.len()).map(|k| neighbours(set[k], &set[..k])).sum();

@@ -1,15 +1,15 @@
-//! The ring's state machine: what its log, applied in order, adds up to.
+//! The ring's replicated state machine, which holds the topology, catalog and configuration.
 //!
-//! [`RingState::apply`] runs on every instance, only for committed entries, so nothing is ever
-//! undone. It reads the state and the entry and nothing else, and it iterates in key order, so the
-//! same log gives the same state, byte for byte ([`RingState::hash`]).
+//! [`RingState::apply`] runs on every instance and only for committed entries, so it never has to
+//! undo anything. It is deterministic: it reads only the state and the entry and iterates in key
+//! order, so the same log yields a byte-identical state ([`RingState::hash`]).
 //!
-//! An entry that lost a race — the name was taken meanwhile, the user is gone — is *rejected*: apply
-//! returns an error, the state stays as it was except for `applied`, and every replica agrees. The
-//! proposer passes the error on. An entry that changes nothing is [`Applied::Nothing`], so that
-//! proposing one twice is harmless.
+//! An entry that lost a race, for example because its name was taken or its user was dropped in the
+//! meantime, is *rejected*. On every replica, `apply` then returns the same error and changes only
+//! `applied`, and the proposer passes the error on. An entry that changes nothing yields
+//! [`Applied::NoChange`], so proposing it twice is harmless.
 //!
-//! Snapshot: format byte, then the fields of [`RingState`] in order, see the end of this file.
+//! See [`RingState::encode_snapshot`] for the snapshot format.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,45 +39,50 @@ use crate::topology::{
     ReplicasetSeed, ReplicasetState,
 };
 
-/// What an applied entry did.
+/// The result of applying a ring entry that was not rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applied {
     Done,
-    /// It was so already; the text is a notice for the client, or empty.
+    /// The entry changed nothing. The text is a notice for the client and may be empty.
     Nothing(String),
-    /// The schema change is in progress or in the queue: ask [`DdlState::status`] for this ticket.
+    /// A schema change was accepted. Pass this ticket to [`DdlState::status`] to get its outcome.
     Ddl(LogIndex),
     User(UserId),
 }
 
-/// What apply returns: an error is a deterministic rejection.
+/// The result of [`RingState::apply`]. An error is a deterministic rejection of the entry.
 pub type ApplyOutcome = SqlResult<Applied>;
 
-/// The tier of the bucket that has the rows of global tables.
+/// The tier name under which the bucket of the global tables is stored.
 const NO_TIER: &str = "";
 
-/// The state of the cluster after entry `applied`.
+/// The cluster's replicated metadata as of log index `applied`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RingState {
-    /// The last entry applied.
+    /// The index of the last applied entry.
     pub applied: LogIndex,
-    /// `None` before the Bootstrap entry.
+    /// The cluster's identity, or `None` until the bootstrap entry is applied.
     pub cluster: Option<Cluster>,
     pub tiers: BTreeMap<String, Tier>,
     pub replicasets: BTreeMap<GroupId, Replicaset>,
-    /// Expelled ones stay, so that no id and no data directory comes back.
+    /// All instances. Expelled ones are kept, so that their IDs are not reused and their data
+    /// directories cannot rejoin.
     pub instances: BTreeMap<InstanceId, Instance>,
-    /// Owner of each bucket, by tier and first bucket of a run; runs do not overlap and leave no gap. That of global
-    /// tables belongs to no tier ([`NO_TIER`]); until it moves it is where the cluster began, and not listed.
+    /// The bucket map, keyed by tier and the first bucket of each range. A tier's ranges have no
+    /// overlaps or gaps. The bucket of the global tables is stored under [`NO_TIER`]. It has no
+    /// entry until it first moves, and until then belongs to the first replica set.
     pub buckets: BTreeMap<(String, u16), BucketRange>,
-    /// The replica sets to which each giver may be moving buckets. They may hold the only copy of rows before `buckets`
-    /// names them. The number is the `order` of the [`RingEntry::SetTakers`] that is in force.
+    /// For each source replica set, the `order` of its latest
+    /// [`RingEntry::SetMigrationDestinations`] and the destinations to which it may be migrating
+    /// buckets. A destination may hold the only copy of some rows before `buckets` lists it as
+    /// their owner.
     pub takers: BTreeMap<GroupId, (u64, Vec<GroupId>)>,
     pub catalog: Arc<Catalog>,
     pub ddl: DdlState,
-    /// Parameters that differ from their defaults, by name and tier (empty: all).
+    /// The explicitly set configuration parameters, keyed by name and tier. An empty tier means the
+    /// whole cluster.
     pub config: BTreeMap<(String, String), String>,
-    /// `None` in a cluster that an instance of format 1 founded.
+    /// The cluster secret, or `None` if the cluster was bootstrapped with format version 1.
     pub secret: Option<Secret>,
 }
 
@@ -86,18 +91,19 @@ impl RingState {
         RingState::default()
     }
 
-    /// The id the next instance gets.
+    /// Returns the ID to assign to the next instance.
     pub fn next_instance_id(&self) -> InstanceId {
         InstanceId(self.instances.keys().next_back().map_or(1, |id| id.0 + 1))
     }
 
-    /// The id the next replica set gets.
+    /// Returns the ID to assign to the next replica set.
     pub fn next_group_id(&self) -> GroupId {
         GroupId(self.replicasets.keys().next_back().map_or(1, |id| id.0 + 1))
     }
 
-    /// Whether an instance is the only member of its replica set that can have all rows: others may still be fetching
-    /// them.
+    /// Returns whether an instance is the only member of its replica set that can have all its
+    /// rows. Members that have never been Online do not count, because they may still be catching
+    /// up.
     pub fn has_only_copy(&self, id: InstanceId) -> bool {
         let Some(own) = self.instances.get(&id) else { return false };
         let others = || self.members(own.replicaset).filter(|other| other.id != id);
@@ -105,7 +111,8 @@ impl RingState {
             || own.has_been_online() && !others().any(Instance::has_been_online)
     }
 
-    /// Instances of a replica set that nobody has asked to remove, by id.
+    /// Returns the instances of a replica set that are neither expelled nor being expelled, in ID
+    /// order.
     pub fn members(&self, set: GroupId) -> impl Iterator<Item = &Instance> {
         self.instances.values().filter(move |i| i.replicaset == set && i.is_member())
     }
@@ -119,7 +126,8 @@ impl RingState {
         self.replicasets.values().find(|set| set.name == name)
     }
 
-    /// The replica set that owns a bucket of a tier, as far as the ring knows.
+    /// Returns the replica set that owns a bucket according to the ring's bucket map, which can lag
+    /// a migration. Returns `None` if the tier has no such bucket.
     pub fn bucket_owner(&self, tier: &str, bucket: u16) -> Option<GroupId> {
         let (_, range) = self
             .buckets
@@ -129,7 +137,8 @@ impl RingState {
         Some(range.owner)
     }
 
-    /// How many buckets the rows of a table are spread over.
+    /// Returns the number of buckets over which a table's rows are sharded, which is 1 for a global
+    /// table.
     pub fn bucket_count(&self, table: &TableDef) -> u16 {
         match &table.distribution {
             Distribution::Global => 1,
@@ -139,48 +148,52 @@ impl RingState {
         }
     }
 
-    /// Buckets of the default tier.
+    /// Returns the number of buckets in the default tier, or 0 if there is none.
     pub fn default_bucket_count(&self) -> u16 {
         self.tiers.values().find(|tier| tier.is_default).map_or(0, |tier| tier.bucket_count)
     }
 
-    /// Whether a replica set may have rows: the map learns late of buckets that have moved.
+    /// Returns whether a replica set may hold rows. This includes migration destinations, because
+    /// the bucket map is updated only after buckets have moved.
     pub fn owns_buckets(&self, set: GroupId) -> bool {
         self.global_owner() == set
             || self.buckets.values().any(|range| range.owner == set)
             || self.takers.values().any(|(_, takers)| takers.contains(&set))
     }
 
-    /// Whether a replica set's last instance is being expelled, and the set has not ended yet.
+    /// Returns whether a replica set's last instance is being expelled but the replica set is not
+    /// yet Expelled.
     pub fn is_ending(&self, set: GroupId) -> bool {
         let had_instances = self.replicasets.get(&set).is_some_and(|s| s.founder.is_some());
         had_instances && self.members(set).next().is_none() && !self.has_ended(set)
     }
 
-    /// Whether a replica set is [`ReplicasetState::Expelled`].
+    /// Returns whether a replica set is [`ReplicasetState::Expelled`].
     pub fn has_ended(&self, set: GroupId) -> bool {
         self.replicasets.get(&set).is_some_and(|s| s.state == ReplicasetState::Expelled)
     }
 
-    /// The replica sets that may have rows of buckets which this one gives away.
+    /// Returns the replica sets to which `source` may be migrating buckets.
     pub fn takers_of(&self, giver: GroupId) -> &[GroupId] {
         self.takers.get(&giver).map_or(&[], |(_, takers)| takers)
     }
 
-    /// The replica set with the rows of global tables.
+    /// Returns the replica set that stores the rows of global tables.
     pub fn global_owner(&self) -> GroupId {
         let listed = self.buckets.get(&(NO_TIER.to_owned(), BucketId::GLOBAL.0));
         listed.map_or(GroupId::FIRST, |range| range.owner)
     }
 
-    /// Runs of buckets with the rows of sharded tables: tier, first bucket, and who has them up to which.
+    /// Returns the bucket ranges of all tiers as (tier, first bucket, range), excluding the bucket
+    /// of the global tables.
     pub fn sharded_buckets(&self) -> impl Iterator<Item = (&str, u16, BucketRange)> {
         let runs =
             self.buckets.iter().map(|((tier, first), range)| (tier.as_str(), *first, *range));
         runs.filter(|(tier, ..)| *tier != NO_TIER)
     }
 
-    /// The value of a cluster parameter, or of a tier's where it has its own.
+    /// Returns a parameter's value for `tier`, falling back to the cluster-wide value and then to
+    /// the default. Fails with 42704 if the parameter is unknown.
     pub fn config_value(&self, key: &str, tier: &str) -> SqlResult<String> {
         let parameter = parameters::find(key)?;
         let own = self.config.get(&(key.to_owned(), tier.to_owned()));
@@ -188,18 +201,21 @@ impl RingState {
         Ok(value.cloned().unwrap_or_else(|| parameter.default.to_owned()))
     }
 
-    /// A numeric cluster parameter. `key` must be one of [`config::PARAMETERS`].
+    /// Returns the cluster-wide value of an integer parameter. Panics unless `key` is an integer
+    /// parameter in [`config::PARAMETERS`].
     pub fn config_number(&self, key: &str) -> u64 {
-        let value = self.config_value(key, "").expect("a parameter of this build");
+        let value = self.config_value(key, "").expect("the parameter is defined");
         value.parse().expect("values are checked when they are set")
     }
 
-    /// A boolean cluster parameter. `key` must be one of [`config::PARAMETERS`].
+    /// Returns the cluster-wide value of a boolean parameter. Panics unless `key` is in
+    /// [`config::PARAMETERS`].
     pub fn config_bool(&self, key: &str) -> bool {
-        self.config_value(key, "").expect("a parameter of this build") == "true"
+        self.config_value(key, "").expect("the parameter is defined") == "true"
     }
 
-    /// The tables as shards have them once they are at `schema_version`: without what is pending.
+    /// Returns the tables that a shard has at the catalog's `schema_version`, without the effects
+    /// of the pending schema change.
     pub fn committed_tables(&self) -> Vec<TableRef> {
         let creating = self.ddl.pending.as_ref().and_then(|p| match &p.change.op {
             SchemaOp::CreateTable(table) => Some(table.id),
@@ -209,7 +225,8 @@ impl RingState {
         tables.map(|t| Arc::new(TableDef { operable: true, ..TableDef::clone(t) })).collect()
     }
 
-    /// Applies the committed entry at `index`, which follows `applied`.
+    /// Applies the committed entry at `index`, which must be greater than `applied`. An error means
+    /// that the entry was rejected and only `applied` changed.
     pub fn apply(&mut self, index: LogIndex, entry: &RingEntry) -> ApplyOutcome {
         assert!(index > self.applied, "entry {index} applied after {}", self.applied);
         self.applied = index;
@@ -264,14 +281,14 @@ impl RingState {
 
     fn bootstrap(&mut self, bootstrap: &Bootstrap, secret: Option<Secret>) -> ApplyOutcome {
         if let Some(cluster) = &self.cluster {
-            return Err(conflict(format!("cluster \"{}\" exists already", cluster.name)));
+            return Err(conflict(format!("cluster \"{}\" already exists", cluster.name)));
         }
         let mut tiers = bootstrap.tiers.clone();
         placement::check_tiers(&mut tiers)?;
         if tiers.iter().all(|t| t.name != bootstrap.replicaset.tier) {
             return Err(SqlError::new(
                 SqlState::InvalidParameterValue,
-                format!("tier \"{}\" is not described", bootstrap.replicaset.tier),
+                format!("tier \"{}\" is not defined", bootstrap.replicaset.tier),
             ));
         }
         let mut state = RingState { applied: self.applied, secret, ..RingState::default() };
@@ -290,7 +307,8 @@ impl RingState {
         Ok(Applied::Done)
     }
 
-    /// Neighbours with one owner are one range.
+    /// Assigns the buckets `first..=last` to `owner`, and merges adjacent ranges that have the same
+    /// owner.
     fn set_bucket_owner(&mut self, first: u16, last: u16, owner: GroupId) -> ApplyOutcome {
         self.replicaset_mut(owner)?;
         if (first, last) == (BucketId::GLOBAL.0, BucketId::GLOBAL.0) {
@@ -299,11 +317,11 @@ impl RingState {
             return Ok(done_if(is_new));
         }
         let Some(tier) = self.tiers.values().find(|tier| tier.is_default) else {
-            return Err(conflict("no tier is the default"));
+            return Err(conflict("the cluster has no default tier"));
         };
         let (name, count) = (tier.name.clone(), tier.bucket_count);
         if first == 0 || first > last || last > count {
-            return Err(conflict(format!("there are no buckets {first} to {last}")));
+            return Err(conflict(format!("invalid bucket range {first}..={last}")));
         }
         let old: Vec<(u16, BucketRange)> = self
             .buckets
@@ -344,7 +362,7 @@ impl RingState {
             return Err(conflict(format!("replica set id {} is taken", seed.id)));
         }
         if self.replicaset_by_name(&seed.name).is_some() {
-            return Err(conflict(format!("replica set \"{}\" exists already", seed.name)));
+            return Err(conflict(format!("replica set \"{}\" already exists", seed.name)));
         }
         let Some(tier) = self.tiers.get(&seed.tier) else {
             return Err(conflict(format!("tier \"{}\" does not exist", seed.tier)));
@@ -363,7 +381,7 @@ impl RingState {
         }
         let twin = |i: &&Instance| i.uuid == seed.uuid || (i.is_member() && i.name == seed.name);
         if let Some(twin) = self.instances.values().find(twin) {
-            return Err(conflict(format!("instance {} ({}) exists already", twin.name, twin.uuid)));
+            return Err(conflict(format!("instance {} ({}) already exists", twin.name, twin.uuid)));
         }
         let count = self.members(seed.replicaset).count();
         let Some(set) = self.replicasets.get_mut(&seed.replicaset) else {
@@ -373,7 +391,10 @@ impl RingState {
         let is_closed =
             set.state == ReplicasetState::Expelled || (set.founder.is_some() && count == 0);
         if count >= factor || is_closed {
-            return Err(conflict(format!("replica set \"{}\" takes no more instances", set.name)));
+            return Err(conflict(format!(
+                "replica set \"{}\" does not accept more instances",
+                set.name
+            )));
         }
         set.founder.get_or_insert(seed.id);
         let tier = set.tier.clone();
@@ -385,11 +406,11 @@ impl RingState {
         let RingEntry::UpdateInstance { id, endpoints, failure_domain, version, format_version } =
             entry
         else {
-            return Err(SqlError::internal("not an UpdateInstance"));
+            return Err(SqlError::internal("expected an UpdateInstance entry"));
         };
         let written = self.cluster.as_ref().map_or(0, |c| c.version);
         if *format_version < written {
-            return Err(conflict(format!("the cluster writes format {written} by now")));
+            return Err(conflict(format!("the cluster already writes format {written}")));
         }
         let instance = self.member_mut(*id)?;
         let before = instance.clone();
@@ -424,7 +445,8 @@ impl RingState {
             instance.target_changed = at;
         }
         if let Some(presence) = current {
-            // One that goes before it was Online has never had the rows.
+            // Only becoming Online advances the current incarnation, because an instance that goes
+            // offline earlier has never had the rows.
             let reached =
                 if presence == Presence::Online { instance.target } else { instance.current };
             instance.current = PresenceAt { presence, incarnation: reached.incarnation };
@@ -444,13 +466,15 @@ impl RingState {
             if !is_alone || !online || !self.can_be_emptied(set) {
                 return Err(SqlError::new(
                     SqlState::DependentObjectsStillExist,
-                    format!("instance {name} is the last one of a replica set that owns buckets"),
+                    format!(
+                        "instance {name} is the last instance of a replica set that owns buckets"
+                    ),
                 )
                 .with_hint("Add another instance to the replica set first."));
             }
             self.replicaset_mut(set)?.weight = 0;
             return Ok(Applied::Nothing(format!(
-                "instance {name} leaves when its replica set has given its buckets to others"
+                "instance {name} will be expelled after its replica set's buckets have moved to other replica sets"
             )));
         }
         if online && !force {
@@ -461,20 +485,21 @@ impl RingState {
         }
         if !force && self.owns_buckets(set) && self.has_lost_majority(set) {
             let message = format!(
-                "the replica set of instance {name} has lost its majority, and cannot change its members without one"
+                "the replica set of instance {name} has lost its quorum and cannot change its membership"
             );
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
-                "Start its stopped instances with their data directories: new instances cannot take their place.",
+                "Restart the stopped instances with their data directories. New instances cannot replace them without a quorum.",
             ));
         }
         if is_alone {
-            // No buckets are sent there any more.
+            // Weight 0 keeps the governor from moving buckets to this replica set.
             self.replicaset_mut(set)?.weight = 0;
         }
         self.set_instance_state(id, None, Some(Presence::Expelled), "expel", at)
     }
 
-    /// Takes a replica set's weight away. The governor then moves its buckets, and expels its instances after the last one.
+    /// Starts draining a replica set by setting its weight to 0. The governor then moves its
+    /// buckets away and afterward expels its instances.
     fn expel_replicaset(&mut self, id: GroupId) -> ApplyOutcome {
         let set = self.replicaset_mut(id)?;
         let name = set.name.clone();
@@ -486,33 +511,39 @@ impl RingState {
             return Ok(done_if(false));
         }
         if set.state == ReplicasetState::NotReady {
-            return refuse("it was never complete", "Expel its instances one by one.".into());
+            return refuse(
+                "it has never reached its replication factor",
+                "Expel its instances one by one.".into(),
+            );
         }
         if self.owns_buckets(id) && !self.has_taker(id) {
             let hint = "Add instances until another replica set is ready.";
-            return refuse("no other one can take its buckets", hint.into());
+            return refuse("no other replica set can receive its buckets", hint.into());
         }
         if self.owns_buckets(id) && !self.config_bool(parameters::MOVE_BUCKETS) {
             let hint = format!("Run ALTER SYSTEM SET {} = true first.", parameters::MOVE_BUCKETS);
-            return refuse("buckets may not move", hint);
+            return refuse("rebalancing is disabled", hint);
         }
         self.replicaset_mut(id)?.weight = 0;
         Ok(done_if(true))
     }
 
-    /// Whether at most half of the members that have had a replica set's rows are Online.
+    /// Returns whether a replica set has lost its quorum: at most half of its members that have
+    /// ever been Online are Online now.
     fn has_lost_majority(&self, set: GroupId) -> bool {
         let replicas = || self.members(set).filter(|member| member.has_been_online());
         let offline = replicas().filter(|member| !member.is_online()).count();
         offline > 0 && 2 * offline >= replicas().count()
     }
 
-    /// Whether others can take all that a replica set has.
+    /// Returns whether a replica set can be drained: rebalancing is enabled and a destination
+    /// exists.
     fn can_be_emptied(&self, id: GroupId) -> bool {
         self.config_bool(parameters::MOVE_BUCKETS) && self.has_taker(id)
     }
 
-    /// Whether a replica set is ready, and so is another one of its tier that stays.
+    /// Returns whether a replica set is ready and its tier has another ready replica set with a
+    /// nonzero weight.
     fn has_taker(&self, id: GroupId) -> bool {
         let Some(leaving) = self.replicasets.get(&id) else { return false };
         let takes = |set: &Replicaset| {
@@ -532,7 +563,9 @@ impl RingState {
     ) -> ApplyOutcome {
         for master in [current, target].into_iter().flatten() {
             if self.instances.get(&master).is_none_or(|i| i.replicaset != id) {
-                return Err(conflict(format!("instance {master} is not of replica set {id}")));
+                return Err(conflict(format!(
+                    "instance {master} is not a member of replica set {id}"
+                )));
             }
         }
         let set = self.replicaset_mut(id)?;
@@ -550,7 +583,8 @@ impl RingState {
         Ok(Applied::Ddl(ticket))
     }
 
-    /// Makes a request the pending change; it is finished at once if no shard has anything to do.
+    /// Resolves a request and makes it the pending schema change. The change finishes immediately
+    /// if it is a no-op or affects only the catalog.
     fn start_ddl(&mut self, ticket: LogIndex, by: UserId, request: &DdlRequest) -> SqlResult<()> {
         let mut resolver = self.resolver(by);
         let op = resolver.resolve(request)?;
@@ -565,7 +599,7 @@ impl RingState {
             self.ddl.finish(ticket, DdlResult::Done(notices));
             return Ok(());
         };
-        // What is decided cannot be refused any more.
+        // Check for name conflicts now, because a change cannot be rejected once it commits.
         self.catalog.check_names([&op].into_iter().chain(&next))?;
         let previous = self.catalog.schema_version;
         let catalog = Arc::make_mut(&mut self.catalog);
@@ -590,7 +624,7 @@ impl RingState {
         Ok(())
     }
 
-    /// Resolves the next schema change of a user.
+    /// Returns a resolver for the next schema change, with the privileges of the user `by`.
     pub fn resolver(&self, by: UserId) -> Resolver<'_> {
         let version = CatalogVersion(self.catalog.version.0 + 1);
         let global_owner = self.global_owner();
@@ -606,7 +640,7 @@ impl RingState {
         }
     }
 
-    /// The pending change, if it is the one of this version.
+    /// Removes and returns the pending schema change. Fails with 40001 unless it has this version.
     fn take_pending(&mut self, version: CatalogVersion) -> SqlResult<PendingDdl> {
         match self.ddl.pending.take_if(|p| p.change.version == version) {
             Some(pending) => Ok(pending),
@@ -630,11 +664,14 @@ impl RingState {
         Ok(Applied::Done)
     }
 
-    /// Shards that already made the change are told everything anew, under a new version.
+    /// Aborts the pending schema change. The schema version advances, so that shards that already
+    /// applied the change are resynchronized with the full schema.
     fn ddl_abort(&mut self, version: CatalogVersion, error: &SqlError) -> ApplyOutcome {
         let can_abort = self.ddl.pending.as_ref().is_none_or(PendingDdl::can_abort);
         if !can_abort {
-            return Err(conflict("a shard may have removed rows already: it must go on"));
+            return Err(conflict(
+                "cannot abort the schema change because a shard may already have deleted rows",
+            ));
         }
         let pending = self.take_pending(version)?;
         let catalog = self.bump_catalog();
@@ -652,7 +689,8 @@ impl RingState {
         Ok(Applied::Done)
     }
 
-    /// Starts waiting changes until one is in progress; those with nothing to do finish at once.
+    /// Starts queued schema changes until one is pending or the queue is empty. Changes that fail
+    /// or need no work on shards finish immediately.
     fn start_next_ddl(&mut self) {
         while self.ddl.pending.is_none() {
             let Some(next) = self.ddl.queue.pop_front() else { return };
@@ -662,7 +700,7 @@ impl RingState {
         }
     }
 
-    /// The catalog under the next version, to be changed.
+    /// Increments the catalog version and returns the catalog for modification.
     fn bump_catalog(&mut self) -> &mut Catalog {
         let catalog = Arc::make_mut(&mut self.catalog);
         catalog.version.0 += 1;
@@ -798,7 +836,7 @@ impl RingState {
         let behind = self.instances.values().find(|i| i.is_member() && i.format_version < version);
         if let Some(instance) = behind {
             return Err(conflict(format!(
-                "instance {} reads formats up to {} only",
+                "instance {} supports formats only up to {}",
                 instance.name, instance.format_version
             )));
         }
@@ -806,7 +844,7 @@ impl RingState {
             return Err(conflict("there is no cluster yet"));
         };
         if version < cluster.version {
-            return Err(conflict(format!("the cluster writes format {} already", cluster.version)));
+            return Err(conflict(format!("the cluster already writes format {}", cluster.version)));
         }
         let raised = version > cluster.version;
         cluster.version = version;
@@ -832,8 +870,9 @@ impl RingState {
             .ok_or_else(|| conflict(format!("replica set {id} does not exist")))
     }
 
-    /// The whole state: a format byte, then the fields in the order below. Each format adds a field to the one before:
-    /// 2 the secret, 3 types, 4 comments, 5 functions, 6 takers. The oldest one that can hold the state is written, so that
+    /// Encodes the whole state as a format byte followed by the fields. Each format appends one
+    /// field to the previous format: 2 adds the secret, 3 types, 4 comments, 5 functions and 6
+    /// migration destinations. The oldest format that can represent the state is used, so that
     /// older builds can read it.
     pub fn encode_snapshot(&self) -> Bytes {
         let mut w = Writer::with_capacity(4096);
@@ -918,7 +957,8 @@ impl RingState {
         Ok(state)
     }
 
-    /// A fingerprint of the whole state: equal on every replica that applied the same entries.
+    /// Returns a hash of the whole state, which is equal on all replicas that have applied the same
+    /// entries.
     pub fn hash(&self) -> u64 {
         xxhash_rust::xxh3::xxh3_64(&self.encode_snapshot())
     }
@@ -935,7 +975,8 @@ fn done_if(changed: bool) -> Applied {
     if changed { Applied::Done } else { Applied::Nothing(String::new()) }
 }
 
-/// A rejection of an entry that came too late: the proposer looks again and decides anew.
+/// Returns the 40001 error that rejects an entry based on stale state. The proposer should reread
+/// the state and retry.
 fn conflict(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::SerializationFailure, message)
 }

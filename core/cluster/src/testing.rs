@@ -51,14 +51,14 @@ pub fn endpoints(k: u64) -> Endpoints {
     Endpoints { peer: format!("h{k}:3301"), pg: format!("h{k}:4327"), http: format!("h{k}:5327") }
 }
 
-/// A cluster of one instance.
+/// Returns the state of a newly bootstrapped cluster with one instance.
 pub fn cluster(factor: u8, domain: &str) -> RingState {
     let mut state = RingState::new();
     apply(&mut state, bootstrap(factor, domain)).expect("the fixture is valid");
     state
 }
 
-/// Applies an entry at the next index.
+/// Applies an entry at the next log index.
 pub fn apply(state: &mut RingState, entry: RingEntry) -> ApplyOutcome {
     let index = LogIndex(state.applied.0 + 1);
     state.apply(index, &entry)
@@ -79,7 +79,7 @@ pub fn join_request(k: u64, tier: &str, domain: FailureDomain) -> JoinRequest {
     }
 }
 
-/// Plans and applies a join.
+/// Plans a join, applies its entries and returns the instance's ID.
 pub fn join(state: &mut RingState, request: &JoinRequest) -> SqlResult<InstanceId> {
     match plan_join(state, request, Wall(2_000_000))? {
         JoinPlan::Member(id) => Ok(id),
@@ -92,7 +92,7 @@ pub fn join(state: &mut RingState, request: &JoinRequest) -> SqlResult<InstanceI
     }
 }
 
-/// Makes an instance Online, as the governor would after a while.
+/// Marks an instance Online, as the governor does once the instance has caught up.
 pub fn set_online(state: &mut RingState, id: InstanceId) {
     let online = Some(Presence::Online);
     let entry = RingEntry::SetInstanceState {
@@ -105,7 +105,7 @@ pub fn set_online(state: &mut RingState, id: InstanceId) {
     apply(state, entry).expect("the fixture is valid");
 }
 
-/// Prepares and commits.
+/// Prepares a schema change and commits it if it is left pending.
 pub fn run(state: &mut RingState, request: DdlRequest) -> SqlResult<()> {
     prepare(state, request)?;
     if state.ddl.pending.is_some() {
@@ -114,7 +114,8 @@ pub fn run(state: &mut RingState, request: DdlRequest) -> SqlResult<()> {
     Ok(())
 }
 
-/// `a int4, b text, c json`, primary key (a), sharded by it.
+/// Returns a request for a table `(a int4 PRIMARY KEY, b text, c json)`, sharded by its primary
+/// key.
 pub fn table(name: &str) -> CreateTableRequest {
     let columns =
         vec![column("a", SqlType::Int4), column("b", SqlType::Text), column("c", SqlType::Json)];

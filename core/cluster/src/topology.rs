@@ -1,11 +1,12 @@
-//! The rows of the topology: cluster, tiers, replica sets, instances, bucket ranges.
+//! The topology records: the cluster, tiers, replica sets, instances and bucket ranges.
 //!
 //! ```text
-//!   cluster ⊃ tier "default" (factor 3) ⊃ replica set default_1 ⊃ instances default_1_1 … default_1_3
+//!   cluster ⊃ tier "default" (factor 3) ⊃ replica set default_1 ⊃ instances default_1_1 … _3
 //!                └ buckets 1..=3000, in ranges, each owned by a replica set of the tier
 //! ```
 //!
-//! *Current* is what the governor has seen done, *target* what it works towards.
+//! A *current* value is the state that the governor has confirmed, and a *target* value is the
+//! state that it is working toward.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,28 +16,30 @@ use basalt_base::{GroupId, InstanceId, Wire, wire_struct, wire_tags};
 use basalt_runtime::Wall;
 use uuid::Uuid;
 
-/// The cluster as a whole.
+/// The identity and format version of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     pub uuid: Uuid,
     pub name: String,
-    /// No instance emits a format newer than this; it only grows, by one at a time.
+    /// The newest format version that any instance may write. It only increases, one version at a
+    /// time.
     pub version: FormatVersion,
 }
 
-/// A generation of the log, message and snapshot formats.
+/// A version of the log, message and snapshot formats.
 pub type FormatVersion = u32;
 
-/// The newest formats this build reads and writes.
+/// The newest format version that this build can read and write.
 pub const FORMAT_VERSION: FormatVersion = 2;
 
-/// Whether a replica set counts as filled.
+/// The lifecycle state of a replica set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReplicasetState {
-    /// Fewer instances were ever online than the replication factor asks for.
+    /// The number of Online instances has never reached the replication factor.
     NotReady,
     Ready,
-    /// It has ended: nobody asks it for commit decisions any more, and its instances stop.
+    /// The replica set has been removed permanently. It is no longer asked for commit decisions,
+    /// and its instances shut down.
     Expelled,
 }
 
@@ -50,7 +53,7 @@ impl ReplicasetState {
     }
 }
 
-/// The identity of a replica set, drawn by whoever proposes it.
+/// The identity of a new replica set, chosen by the proposer of its ring entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicasetSeed {
     pub id: GroupId,
@@ -59,32 +62,34 @@ pub struct ReplicasetSeed {
     pub tier: String,
 }
 
-/// The instances of one Raft group.
+/// A replica set: the instances that replicate one shard as a Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replicaset {
-    /// Also its Raft group; never reused.
+    /// The ID of the replica set and of its Raft group. IDs are never reused.
     pub id: GroupId,
     pub name: String,
     pub uuid: Uuid,
     pub tier: String,
-    /// The instance that starts the Raft group, as its only voter: the first one added. Every
-    /// other member starts empty and is added by the governor.
+    /// The first instance added, which bootstraps the Raft group as its only voter. Every other
+    /// member starts empty and is added by the governor. `None` until an instance is added.
     pub founder: Option<InstanceId>,
-    /// The group's leader as last seen by the governor.
+    /// The group's leader, as last observed by the governor.
     pub current_master: Option<InstanceId>,
     pub target_master: Option<InstanceId>,
     pub state: ReplicasetState,
-    /// Share of buckets relative to its tier; 0 until ready, and again once it is to end.
+    /// The replica set's share of buckets relative to the others in its tier. It is 0 until the
+    /// replica set is ready, and again once it is being drained.
     pub weight: u32,
 }
 
 impl Replicaset {
-    /// Whether it gives its buckets away, and ends when it has none.
+    /// Returns whether the replica set is being drained of its buckets before its removal.
     pub fn is_leaving(&self) -> bool {
         self.state == ReplicasetState::Ready && self.weight == 0
     }
 
-    /// Its state for operators, who also see that it is leaving.
+    /// Returns the state name shown to operators, which is "leaving" while the replica set is being
+    /// drained.
     pub fn shown_state(&self) -> &'static str {
         if self.is_leaving() { "leaving" } else { self.state.name() }
     }
@@ -104,12 +109,12 @@ impl Replicaset {
     }
 }
 
-/// What an instance is, or is wanted to be.
+/// The lifecycle state of an instance, used for both its current and its target state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Presence {
     Offline,
     Online,
-    /// For ever: an expelled instance never comes back under its id.
+    /// The instance is removed permanently and can never rejoin under the same ID.
     Expelled,
 }
 
@@ -123,11 +128,12 @@ impl Presence {
     }
 }
 
-/// A presence and how many times it was entered anew.
+/// An instance state together with the incarnation that it belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PresenceAt {
     pub presence: Presence,
-    /// Grows each time the target turns Online; the current state has that in which it was Online last, or 0.
+    /// In the target state, the number of times that the target has become Online. In the current
+    /// state, the incarnation in which the instance was last Online, or 0 if it never was.
     pub incarnation: u64,
 }
 
@@ -137,18 +143,20 @@ impl fmt::Display for PresenceAt {
     }
 }
 
-/// Labels of the place an instance runs at, as `DC=msk RACK=7`. Keys are upper case.
+/// The labels that describe an instance's physical location, such as `DC=msk RACK=7`. Keys are
+/// uppercase.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FailureDomain(pub BTreeMap<String, String>);
 
 impl FailureDomain {
-    /// Whether both name the same value for some key: they may fail together.
+    /// Returns whether two failure domains have the same value for any key, so that their instances
+    /// can fail together.
     pub fn shares_with(&self, other: &FailureDomain) -> bool {
         self.0.iter().any(|(key, value)| other.0.get(key) == Some(value))
     }
 }
 
-/// Where an instance listens, as it advertises it; empty for an endpoint it does not have.
+/// The advertised addresses of an instance. An address is empty if that listener is disabled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Endpoints {
     pub peer: String,
@@ -156,7 +164,7 @@ pub struct Endpoints {
     pub http: String,
 }
 
-/// The identity of an instance, decided by placement before it is proposed.
+/// The identity and placement of a new instance, determined before its ring entry is proposed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstanceSeed {
     pub id: InstanceId,
@@ -165,13 +173,13 @@ pub struct InstanceSeed {
     pub replicaset: GroupId,
     pub failure_domain: FailureDomain,
     pub endpoints: Endpoints,
-    /// For people, as `0.1.0`.
+    /// The human-readable release version, such as `0.1.0`.
     pub version: String,
-    /// The newest formats it understands.
+    /// The newest format version that the instance supports.
     pub format_version: FormatVersion,
 }
 
-/// One shard replica.
+/// A member of the cluster, which holds one replica of one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Instance {
     pub id: InstanceId,
@@ -185,7 +193,8 @@ pub struct Instance {
     pub format_version: FormatVersion,
     pub current: PresenceAt,
     pub target: PresenceAt,
-    /// Why the target is what it is: `join`, `wakeup`, `unreachable`, `shutdown`, `expel`.
+    /// The reason for the last change of `target`: `join`, `wakeup`, `unreachable`, `shutdown` or
+    /// `expel`.
     pub target_reason: String,
     pub target_changed: Wall,
 }
@@ -210,7 +219,7 @@ impl Instance {
         }
     }
 
-    /// Whether nobody has asked to remove it.
+    /// Returns whether the instance is neither expelled nor being expelled.
     pub fn is_member(&self) -> bool {
         self.target.presence != Presence::Expelled
     }
@@ -219,16 +228,18 @@ impl Instance {
         self.current.presence == Presence::Online
     }
 
-    /// Whether it has ever had all rows of its replica set.
+    /// Returns whether the instance has ever been Online, which implies that it had a full copy of
+    /// its replica set's rows.
     pub fn has_been_online(&self) -> bool {
         self.current.incarnation > 0
     }
 }
 
-/// The last and the owner of a run of buckets; the first is the key it is stored under.
+/// A contiguous range of buckets and its owner. The first bucket is part of the key under which the
+/// range is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BucketRange {
-    /// Inclusive.
+    /// The last bucket of the range, inclusive.
     pub last: u16,
     pub owner: GroupId,
 }

@@ -159,7 +159,7 @@ impl State {
         });
         let fate = match known {
             Some((_, instance)) if instance.is_member() => {
-                "leaves when its replica set has given its buckets to others"
+                "will be expelled after its replica set's buckets have moved to other replica sets"
             }
             Some((ring, instance)) if ring.is_ending(instance.replicaset) => {
                 "is expelled; it stops by itself once no other replica set needs its commit decisions"

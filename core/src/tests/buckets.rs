@@ -453,7 +453,7 @@ fn an_expelled_replica_set_keeps_all_its_copies_until_its_last_bucket_has_left()
     let mut ring = ring(&world);
     let last = RingEntry::ExpelReplicaset { id: GroupId(1) };
     let refused = ring.apply(LogIndex(ring.applied.0 + 1), &last).unwrap_err();
-    assert!(refused.message.ends_with("no other one can take its buckets"), "{refused}");
+    assert!(refused.message.ends_with("no other replica set can receive its buckets"), "{refused}");
 }
 
 /// Otherwise the verdict would depend on how fast each replica builds.

@@ -878,15 +878,16 @@ fn what_happens_is_counted() {
     };
     assert_eq!(value("statements_total "), "4");
     assert_eq!(value("errors_total{sqlstate=\"23505\"} "), "1");
-    assert_eq!(value("statement_seconds_count "), "5");
-    assert_eq!(value("commit_seconds_count "), "1");
+    assert_eq!(value("statement_duration_seconds_count "), "5");
+    assert_eq!(value("commit_duration_seconds_count "), "1");
     assert_eq!(value("plan_cache_hits_total "), "2");
     assert_eq!(value("plan_cache_misses_total "), "3");
     assert_eq!(value("connections_opened_total "), "1");
     assert_eq!(value("uptime_seconds "), "7");
     assert_eq!(value("raft_elections_won_total{group=\"1\"} "), "1");
     assert_eq!(value("table_rows{table=\"t\"} "), "1");
-    for moves in ["turns_total ", "wal_batches_total ", "wal_bytes_total ", "wal_sync_seconds_sum "]
+    for moves in
+        ["turns_total ", "wal_batches_total ", "wal_bytes_total ", "wal_sync_duration_seconds_sum "]
     {
         assert_ne!(value(moves), "0", "{moves}");
     }

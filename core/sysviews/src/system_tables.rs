@@ -1,6 +1,7 @@
-//! The `_pico_*` tables: topology, catalog, users and parameters, as Picodata's scripts read them.
+//! The `_pico_*` system tables, which expose the topology, catalog, roles and parameters in a form
+//! compatible with Picodata's scripts.
 //!
-//! Structured values are JSON. No password, verifier or other secret is in any of them.
+//! Structured values are JSON. No table contains a password, verifier or other secret.
 
 use basalt_base::{CatalogVersion, GroupId, IndexId, InstanceId};
 use basalt_catalog::ddl::namespaces::PG_CATALOG;
@@ -18,9 +19,9 @@ use super::virtual_table::{
     View, VirtualColumn, VirtualTable, bigint, no_rows, text, text_or_null,
 };
 
-/// Seconds from the Unix epoch to PostgreSQL's, 2000-01-01.
+/// The number of seconds from the Unix epoch to PostgreSQL's epoch, 2000-01-01.
 const POSTGRES_EPOCH_SECONDS: i64 = 946_684_800;
-/// Oids of the system tables count from here; PostgreSQL leaves the range free for us.
+/// The first OID of the system tables, in a range that PostgreSQL does not use.
 const FIRST_OID: u32 = 15_000;
 
 const fn table(
@@ -32,7 +33,7 @@ const fn table(
     VirtualTable { schema: PG_CATALOG, name, oid: FIRST_OID + offset, columns, rows }
 }
 
-/// Every system table. An offset is given once and never again.
+/// All `_pico_*` tables. An OID offset must never be reused.
 pub static TABLES: [VirtualTable; 16] = [
     table(
         0,
@@ -237,7 +238,7 @@ fn instance(view: &View<'_>, i: &Instance) -> Vec<Datum> {
     ]
 }
 
-/// `["Online", 1]`: the name and the incarnation that is in it.
+/// Formats an instance state as JSON with its name and incarnation, such as `["Online", 1]`.
 fn state(state: &PresenceAt) -> Datum {
     json_text(&json!([state.presence.name(), state.incarnation]))
 }
@@ -291,8 +292,9 @@ fn tiers(view: &View<'_>) -> Vec<Vec<Datum>> {
     view.ring.tiers.values().map(row).collect()
 }
 
-/// `_pico_bucket(tier)`: the ranges of buckets and the replica sets that have them, for drivers that send a statement
-/// to its data. `None` if there is no such tier.
+/// Implements `_pico_bucket(tier)`: returns a tier's bucket ranges and their owners as JSON, for
+/// drivers that route statements to the owning replica set. Returns `None` if the tier does not
+/// exist.
 pub fn bucket_ranges(ring: &RingState, tier: &str) -> Option<String> {
     ring.tiers.get(tier)?;
     let uuid = |id: &GroupId| ring.replicasets.get(id).map(|set| set.uuid.to_string());
@@ -348,7 +350,8 @@ fn tables(view: &View<'_>) -> Vec<Vec<Datum>> {
     tables.filter(|t| t.kind == RelationKind::Table).map(|t| row(t)).collect()
 }
 
-/// As Picodata writes it: `{"ShardedImplicitly":[["a"],"murmur3","default"]}` or `{"Global":null}`.
+/// Formats a table's distribution as Picodata does:
+/// `{"ShardedImplicitly":[["a"],"murmur3","default"]}` or `{"Global":null}`.
 fn distribution(table: &TableDef) -> Value {
     match &table.distribution {
         Distribution::Global => json!({"Global": null}),

@@ -1,4 +1,4 @@
-//! The cluster as SQL tables: golden rows, and rules every virtual table keeps.
+//! Tests of the virtual tables: golden rows, and invariants that hold for every virtual table.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -19,7 +19,8 @@ use basalt_types::{Datum, SqlType};
 use crate::pg_catalog::deparse::{constraint_definition, index_definition};
 use crate::virtual_table::{SessionObjects, SettingRow, View, VirtualTable, all, by_oid, find};
 
-/// Two instances, a sharded table with a unique key and an index, a global one, a hidden key, a user.
+/// Returns a cluster with two instances, a sharded table with a unique constraint and an index, a
+/// global table, a table with a hidden key, and a user.
 fn sample() -> RingState {
     let mut state = cluster(2, "dc=a");
     let domain = parse_failure_domain("dc=b").unwrap();
@@ -115,7 +116,8 @@ fn show(datum: &Datum) -> String {
     }
 }
 
-/// The named columns of the rows that have `needle` in one of them; every column for none.
+/// Formats the given columns, or all columns if `columns` is empty, of a virtual table. A nonempty
+/// `needle` selects only the rows that have that value in one of those columns.
 fn select(state: &RingState, name: &str, columns: &[&str], needle: &str) -> String {
     let (schema, name) = name.split_once('.').unwrap_or(("pg_catalog", name));
     let table = find(Some(schema), name).unwrap();
@@ -226,7 +228,7 @@ fn every_row_fits_its_columns_and_holds_no_secret() {
         for row in rows(&state, table) {
             assert_eq!(row.len(), table.columns.len(), "{}: {row:?}", table.name);
             for (datum, (name, ty)) in row.iter().zip(table.columns) {
-                assert!(fits(datum, *ty), "{}.{name}: {datum:?} is no {ty:?}", table.name);
+                assert!(fits(datum, *ty), "{}.{name}: {datum:?} is not a {ty:?}", table.name);
                 assert!(!show(datum).contains("hush"), "{}.{name} shows a verifier", table.name);
             }
         }
@@ -273,7 +275,7 @@ fn oids_in_the_catalog_lead_somewhere() {
         ("pg_type", "typreceive", &functions),
     ] {
         for oid in column(table, name) {
-            assert!(among.contains(&oid), "{table}.{name} {oid} leads nowhere");
+            assert!(among.contains(&oid), "{table}.{name} {oid} is a dangling reference");
         }
     }
 }

@@ -1,11 +1,13 @@
-//! Tables that are computed, not stored: the cluster's state as SQL sees it.
+//! Virtual tables, which expose the cluster's state to SQL and are computed on each scan instead of
+//! being stored.
 //!
-//! A [`VirtualTable`] is a row of a static list: name, columns, and a function from a [`View`] to
-//! rows. The executor scans it like any table; nobody writes to it, anyone may read it. Oids below
-//! 16,384 are PostgreSQL's own where PostgreSQL has the table.
+//! A [`VirtualTable`] is a static definition: a name, columns, and a function from a
+//! [`VirtualTableContext`] to rows. The executor scans it like any other table. It is read-only and
+//! readable by all roles. Its OID is below 16,384, and matches PostgreSQL's if PostgreSQL has the
+//! same table.
 //!
-//! `_pico_*` tables live in `pg_catalog`, which every search path includes, so `\dt` shows a user's
-//! own tables only; they are also found under `public`, where Picodata has them.
+//! The `_pico_*` tables are in `pg_catalog`, which is in every search path, so `\dt` lists only
+//! user tables. For compatibility with Picodata, they also resolve under `public`.
 
 use std::sync::Arc;
 
@@ -20,12 +22,12 @@ use basalt_types::{Datum, SqlType};
 
 use super::{pg_catalog, system_tables};
 
-/// PostgreSQL's extensions that are there from the start, with their versions: of uuid-ossp and pgcrypto, random UUIDs;
-/// of plpgsql, blocks for DO.
+/// The PostgreSQL extensions reported as installed, with their versions. Of `uuid-ossp` and
+/// `pgcrypto`, only random UUID generation is implemented, and of `plpgsql`, only `DO` blocks.
 pub const EXTENSIONS: [(&str, &str); 3] =
     [("plpgsql", "1.0"), ("uuid-ossp", "1.1"), ("pgcrypto", "1.3")];
 
-/// Oid of the first of them.
+/// The OID of the first entry in [`EXTENSIONS`].
 const FIRST_EXTENSION_OID: u32 = 13_500;
 
 pub fn extension_oid(name: &str) -> Option<u32> {
@@ -35,22 +37,24 @@ pub fn extension_oid(name: &str) -> Option<u32> {
         .map(|(oid, _)| oid)
 }
 
-/// What rows are made from: one moment of the cluster, seen by one session.
+/// The input from which virtual tables compute their rows: a snapshot of the cluster as seen by one
+/// session.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     pub ring: &'a RingState,
     pub user: UserId,
     /// The session's settings, for `pg_settings`.
     pub settings: &'a [SettingRow],
-    /// For the tables in [`SHOWS_SESSION`].
+    /// The session's prepared statements and cursors, for the tables in [`SESSION_TABLE_OIDS`].
     pub session: &'a SessionObjects,
-    /// For the tables in [`SHOWS_ACTIVITY`]; nothing where a statement reads none of them.
+    /// The cluster's activity, for the tables in [`ACTIVITY_TABLE_OIDS`]. Empty if the statement
+    /// reads none of them.
     pub activity: &'a Activity,
-    /// Microseconds since 2000-01-01 UTC.
+    /// The current time in microseconds since 2000-01-01 UTC.
     pub now: i64,
 }
 
-/// The oids of the tables that show what the sessions of all instances do.
+/// The OIDs of the tables that need activity reports from all instances.
 pub const SHOWS_ACTIVITY: [u32; 8] = [
     PG_STAT_ACTIVITY,
     PG_STAT_PROGRESS_COPY,
@@ -70,12 +74,13 @@ pub const PG_STAT_DATABASE: u32 = 12_266;
 pub const PG_STAT_ALL_TABLES: u32 = 12_142;
 pub const PG_STAT_USER_TABLES: u32 = 12_161;
 
-/// The oids of the tables that show what the session itself has made.
+/// The OIDs of the tables that list the current session's own objects.
 pub const SHOWS_SESSION: [u32; 2] = [PG_PREPARED_STATEMENTS, PG_CURSORS];
 pub const PG_PREPARED_STATEMENTS: u32 = 12_095;
 pub const PG_CURSORS: u32 = 12_077;
 
-/// What lives as long as a session, or a transaction of it. Times are microseconds since 2000.
+/// The prepared statements and cursors of a session. Times are in microseconds since 2000-01-01
+/// UTC.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionObjects {
     pub statements: Vec<PreparedRow>,
@@ -102,7 +107,7 @@ pub struct CursorRow {
     pub created_at: i64,
 }
 
-/// The oid of `pg_settings`.
+/// The OID of `pg_settings`.
 pub const PG_SETTINGS: u32 = 12_023;
 
 /// A row of `pg_settings`.
@@ -114,25 +119,26 @@ pub struct SettingRow {
     pub description: String,
 }
 
-/// A column of a virtual table: name and type.
+/// The name and type of a virtual table's column.
 pub type VirtualColumn = (&'static str, SqlType);
 
-/// A table computed from a [`View`].
+/// A read-only system table whose rows are computed from a [`VirtualTableContext`].
 pub struct VirtualTable {
     pub schema: &'static str,
     pub name: &'static str,
     pub oid: u32,
     pub columns: &'static [VirtualColumn],
-    /// Rows in no promised order; each has one datum a column, of the column's type.
+    /// Computes the rows, in no particular order. Each row has one datum of the declared type per
+    /// column.
     pub rows: fn(&View<'_>) -> Vec<Vec<Datum>>,
 }
 
-/// Every virtual table.
+/// Returns all virtual tables.
 pub fn all() -> impl Iterator<Item = &'static VirtualTable> {
     system_tables::TABLES.iter().chain(pg_catalog::tables())
 }
 
-/// The virtual table of this name; without a schema, as an unqualified name finds it.
+/// Looks up a virtual table by name. The schema defaults to `pg_catalog`.
 pub fn find(schema: Option<&str>, name: &str) -> Option<&'static VirtualTable> {
     let schema = match schema {
         Some(PUBLIC_SCHEMA) if name.starts_with("_pico_") => PG_CATALOG,
@@ -142,32 +148,32 @@ pub fn find(schema: Option<&str>, name: &str) -> Option<&'static VirtualTable> {
     all().find(|t| t.schema == schema && t.name == name)
 }
 
-/// The virtual table with this oid.
+/// Looks up a virtual table by OID.
 pub fn by_oid(oid: u32) -> Option<&'static VirtualTable> {
     all().find(|t| t.oid == oid)
 }
 
-/// No rows: a table PostgreSQL has for something Basalt does not have.
+/// Returns no rows. Used for the system tables of features that Basalt lacks.
 pub(super) fn no_rows(_: &View<'_>) -> Vec<Vec<Datum>> {
     Vec::new()
 }
 
-/// Relations of users that statements may use: tables, sequences, views.
+/// Returns the operable user-defined relations: tables, sequences and views.
 pub(super) fn user_relations<'a>(view: &View<'a>) -> impl Iterator<Item = &'a TableDef> {
     view.ring.catalog.tables.iter().map(|t| &**t).filter(|t| t.operable)
 }
 
-/// Tables of users that statements may use.
+/// Returns the operable user-defined tables.
 pub(super) fn user_tables<'a>(view: &View<'a>) -> impl Iterator<Item = &'a TableDef> {
     user_relations(view).filter(|t| t.kind == RelationKind::Table)
 }
 
-/// Views of users, with their queries.
+/// Returns the operable user-defined views, each with its query.
 pub(super) fn user_views<'a>(view: &View<'a>) -> impl Iterator<Item = (&'a TableDef, &'a ViewDef)> {
     user_relations(view).filter_map(|t| Some((t, t.view()?)))
 }
 
-/// Sequences of users, with what they count by.
+/// Returns the operable user-defined sequences, each with its parameters.
 pub(super) fn user_sequences<'a>(
     view: &View<'a>,
 ) -> impl Iterator<Item = (&'a TableDef, &'a SequenceDef)> {
@@ -178,12 +184,12 @@ pub(super) fn text(s: impl Into<Arc<str>>) -> Datum {
     Datum::text(s)
 }
 
-/// The text, or NULL for none.
+/// Converts an optional string to a text datum, or to NULL for `None`.
 pub(super) fn text_or_null(s: Option<impl Into<Arc<str>>>) -> Datum {
     s.map_or(Datum::Null, |s| Datum::text(s))
 }
 
-/// An unsigned number as `bigint`.
+/// Converts an unsigned integer to a `bigint` datum, saturating on overflow.
 pub(super) fn bigint(n: impl Into<u64>) -> Datum {
     Datum::Int8(i64::try_from(n.into()).unwrap_or(i64::MAX))
 }
@@ -196,7 +202,7 @@ pub(super) fn int(n: usize) -> Datum {
     Datum::Int4(i32::try_from(n).unwrap_or(i32::MAX))
 }
 
-/// One of PostgreSQL's one-letter codes.
+/// Returns a datum for one of PostgreSQL's single-character catalog codes.
 pub(super) fn letter(c: char) -> Datum {
     Datum::text(c.to_string())
 }

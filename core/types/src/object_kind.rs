@@ -2,7 +2,7 @@
 
 use basalt_base::{SqlState, wire_tags};
 
-/// What can be dropped.
+/// The kind of object that a `DROP` or `COMMENT ON` statement names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectKind {
     Table,
@@ -15,7 +15,7 @@ pub enum ObjectKind {
 }
 
 impl ObjectKind {
-    /// As messages call it.
+    /// Returns the noun that error messages use for this kind of object.
     pub fn word(self) -> &'static str {
         match self {
             ObjectKind::Table => "table",
@@ -28,7 +28,7 @@ impl ObjectKind {
         }
     }
 
-    /// The SQLSTATE where there is none of the name.
+    /// Returns the SQLSTATE for an object of this kind that does not exist.
     pub fn undefined(self) -> SqlState {
         match self {
             ObjectKind::Table

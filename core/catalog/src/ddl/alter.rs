@@ -1,4 +1,5 @@
-//! `ALTER TABLE`: the new definition of a table, action by action. What that asks of the rows is in [`super::draft`].
+//! `ALTER TABLE`: builds a table's new definition one action at a time. [`TableBuilder`] then
+//! determines whether existing rows must be validated or rewritten.
 
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
@@ -58,7 +59,7 @@ impl Resolver<'_> {
         draft.finish(self).map(Some)
     }
 
-    /// Makes one change; `false` if there was nothing to do.
+    /// Applies one `ALTER TABLE` action to the builder. Returns `false` if the action was a no-op.
     fn apply(&mut self, draft: &mut Draft, alteration: &TableAlteration) -> SqlResult<bool> {
         let table = &mut draft.table;
         match alteration {
@@ -118,7 +119,7 @@ impl Resolver<'_> {
             }
             TableAlteration::SetPopulated(to) => return set_populated(table, *to),
             TableAlteration::OwnerTo(owner) => {
-                // The right to alter a table is not one to have it.
+                // The privilege to alter a table is not enough to change its owner.
                 self.catalog.check(self.by, Access::GrantOn(table))?;
                 self.check_may_give_to(*owner)?;
                 table.owner = *owner;
@@ -133,7 +134,8 @@ impl Resolver<'_> {
         Ok(true)
     }
 
-    /// The sequences of a table's columns have its schema and its owner.
+    /// Updates the sequences owned by the table's columns to match the table's new schema and
+    /// owner.
     fn take_sequences_along(&self, draft: &mut Draft) {
         let table = &draft.table;
         let follows = |sequence: &TableRef| {
@@ -173,7 +175,8 @@ impl Resolver<'_> {
         Ok(true)
     }
 
-    /// The sequence of a column that is there; the column gets its default.
+    /// Creates the sequence for a column of an existing table and sets the column's default to use
+    /// it.
     fn sequence_of_column(
         &mut self,
         table: &mut TableDef,
@@ -185,7 +188,8 @@ impl Resolver<'_> {
         self.column_sequence(table, wanted, &mut names)
     }
 
-    /// Drops a column with the constraints, indexes and sequences that are about it.
+    /// Drops a column together with the constraints, indexes and sequences that depend on it.
+    /// Returns `false` if the column does not exist and `if_exists` is set.
     fn drop_column(
         &mut self,
         draft: &mut Draft,
@@ -209,14 +213,17 @@ impl Resolver<'_> {
         Ok(true)
     }
 
-    /// Drops a column that nothing but its sequence depends on.
+    /// Drops a column and its owned sequences. All other dependent objects must already have been
+    /// dropped.
     fn drop_values(&self, draft: &mut Draft, at: ColumnIndex) {
         self.drop_sequence_of(draft, at);
         draft.loses_values = true;
         draft.drop_column(at);
     }
 
-    /// Drops the views, generated columns, constraints and indexes that are about a column.
+    /// Drops the views, generated columns, constraints and indexes that depend on a column. Without
+    /// `cascade`, fails with 2BP01 if a view, a generated column or another table's foreign key
+    /// depends on it.
     pub(super) fn drop_dependents(
         &mut self,
         draft: &mut Draft,
@@ -249,7 +256,8 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Drops the columns that are computed from another one which goes.
+    /// Drops the generated columns that are computed from the dropped `column`. Without `cascade`,
+    /// fails with 2BP01 if there are any.
     fn drop_generated(
         &mut self,
         draft: &mut Draft,
@@ -285,7 +293,8 @@ impl Resolver<'_> {
         names.iter().try_for_each(|name| self.drop_column(draft, name, false, true).map(drop))
     }
 
-    /// The sequences that belong to a column go last: their values cannot be brought back.
+    /// Drops the sequences owned by a column. The drop runs in the final stage, because a
+    /// sequence's state cannot be restored if an earlier stage fails.
     fn drop_sequence_of(&self, draft: &mut Draft, column: ColumnIndex) {
         let owned = self.sequences_of(draft.table.id).filter(|relation| {
             let owner = relation.sequence().and_then(|sequence| sequence.owner);
@@ -294,7 +303,7 @@ impl Resolver<'_> {
         draft.last.extend(owned.map(|relation| SchemaOp::DropTable(relation.id)));
     }
 
-    /// The rows get a hidden key instead.
+    /// Drops the primary key and replaces it with a hidden key column.
     pub(super) fn drop_primary_key(&self, draft: &mut Draft) -> SqlResult<()> {
         let mut with_key = draft.table.columns.clone();
         add_hidden_key(&mut with_key)?;
@@ -315,7 +324,8 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Makes columns the primary key of a table that has a hidden one.
+    /// Replaces a table's hidden primary key with one on `columns`. Fails with 42P16 if the table
+    /// already has a declared primary key.
     pub(super) fn set_primary_key(
         &self,
         draft: &mut Draft,
@@ -393,7 +403,9 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Refuses new values for a column whose constraints could only be judged when the old ones are gone.
+    /// Rejects converting a column's values if its constraints could be validated only after the
+    /// old values are discarded. This applies to a column referenced by a foreign key and, with
+    /// multiple replica sets, to a column in a foreign key or a cross-shard unique index.
     fn check_new_values(&self, table: &TableDef, at: ColumnIndex) -> SqlResult<()> {
         let mut children = table.constraints.referenced_by.iter();
         let is_referenced = children.any(|child| {
@@ -411,9 +423,9 @@ impl Resolver<'_> {
                 || table.constraints.foreign_keys.iter().any(|key| key.columns.contains(&at))
         };
         let what = match (is_referenced, is_judged_late) {
-            (true, _) => "to convert the values of a column that foreign keys refer to",
+            (true, _) => "converting the values of a column referenced by a foreign key",
             (_, true) => {
-                "to convert the values of a unique or foreign key whose rows lie in several replica sets"
+                "converting the values of a unique or foreign key column across multiple replica sets"
             }
             _ => return Ok(()),
         };
@@ -506,7 +518,8 @@ impl Resolver<'_> {
         Ok(true)
     }
 
-    /// Moves a table to another schema, with its indexes and the sequences of its columns.
+    /// Moves a table and its indexes to another schema. Fails with 42P07 if the name of the table,
+    /// an index or an owned sequence is already taken in that schema.
     fn move_to(&self, table: &mut TableDef, schema: &str) -> SqlResult<()> {
         let namespace = self.catalog.namespaces.require(schema)?;
         self.catalog.check(self.by, Access::CreateIn(namespace))?;
@@ -521,7 +534,8 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// A name of a table, of its indexes or of its sequences that another schema has already.
+    /// Returns the first name of the table, its indexes or its owned sequences that already exists
+    /// in `schema`.
     fn taken_in<'t>(&'t self, schema: &str, table: &'t TableDef) -> Option<&'t str> {
         let indexes = table.indexes.iter().map(|index| &*index.name);
         let sequences = self.sequences_of(table.id).map(|sequence| &*sequence.name);
@@ -530,7 +544,7 @@ impl Resolver<'_> {
     }
 }
 
-/// `42809` for a change that only tables know.
+/// Fails with 42809 if the action does not apply to this kind of relation.
 fn check_fits(table: &TableDef, alteration: &TableAlteration) -> SqlResult<()> {
     let fits_all = matches!(
         alteration,
@@ -547,7 +561,7 @@ fn check_fits(table: &TableDef, alteration: &TableAlteration) -> SqlResult<()> {
     Err(SqlError::new(SqlState::WrongObjectType, message))
 }
 
-/// Returns whether that is a change.
+/// Marks a materialized view as populated or unpopulated. Returns whether the flag changed.
 fn set_populated(table: &mut TableDef, to: bool) -> SqlResult<bool> {
     let RelationKind::MaterializedView { is_populated, .. } = &mut table.kind else {
         let message = format!("\"{}\" is not a materialized view", table.name);
@@ -572,12 +586,12 @@ fn rename_column(table: &mut TableDef, from: &str, to: &str) -> SqlResult<()> {
     Ok(())
 }
 
-/// The names of the columns that a relation was declared with.
+/// Returns the names of a relation's columns, excluding hidden ones.
 fn names_of(table: &TableDef) -> impl Iterator<Item = &str> {
     table.columns.iter().filter(|column| !column.hidden).map(|column| column.name.as_str())
 }
 
-/// Whether an action renames or changes what the text of a view may name.
+/// Returns whether an action renames, drops or retypes an object that a view's query may reference.
 fn may_concern_views(alteration: &TableAlteration) -> bool {
     matches!(
         alteration,
@@ -611,7 +625,8 @@ fn drop_not_null(table: &mut TableDef, column: &str) -> SqlResult<()> {
     Ok(())
 }
 
-/// Has the rows from before a `NOT VALID` constraint checked; nothing if they were.
+/// Schedules the validation of existing rows against a `NOT VALID` constraint. Returns `false` if
+/// the constraint is already valid.
 fn validate(draft: &mut Draft, name: &str, has_several_sets: bool) -> SqlResult<bool> {
     let table = &mut draft.table;
     let checks = &mut table.constraints.checks;
@@ -647,7 +662,7 @@ pub(super) fn duplicate_column(name: &str, table: &TableDef) -> SqlError {
     )
 }
 
-/// Whether an encoded expression is the value of this column, converted at most.
+/// Returns whether an encoded expression is a reference to `column`, with at most one cast.
 fn is_conversion_of(value: &Bytes, column: ColumnIndex) -> SqlResult<bool> {
     let value = Expr::from_bytes(value.clone());
     let value = value.map_err(|error| SqlError::internal(error.to_string()))?;

@@ -1,7 +1,9 @@
-//! `COMMENT ON`: texts beside definitions.
+//! `COMMENT ON`: descriptions attached to catalog objects.
 //!
-//! That of a column is in the column's definition, as columns count anew when one of them is dropped. All others are
-//! found by the object's oid and the catalog that has it, as in `pg_description`: a constraint and its index share an oid.
+//! A column's comment is stored in the column's definition, because columns are renumbered when one
+//! is dropped. All other comments are keyed by system catalog and object OID, as in
+//! `pg_description`. The catalog is part of the key because a constraint and its index share an
+//! OID.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,26 +17,27 @@ use super::resolve::no_column_of;
 use super::{ObjectName, Relation, Resolver, SchemaOp};
 use crate::catalog::{Access, kind_word};
 
-/// The catalogs, by their oids.
+/// The OID of `pg_class`. This and the following constants identify PostgreSQL's system catalogs.
 pub const PG_CLASS: u32 = 1_259;
 pub const PG_CONSTRAINT: u32 = 2_606;
 pub const PG_NAMESPACE: u32 = 2_615;
 pub const PG_TYPE: u32 = 1_247;
 pub const PG_PROC: u32 = 1_255;
 pub const PG_EXTENSION: u32 = 3_079;
-/// Of all databases; `pg_shdescription` has the comments on what is in them.
+/// The OID of `pg_authid`. It and `pg_database` are shared catalogs, so comments on their objects
+/// appear in `pg_shdescription`.
 pub const PG_AUTHID: u32 = 1_260;
 pub const PG_DATABASE: u32 = 1_262;
 
-/// `COMMENT ON`.
+/// A `COMMENT ON` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommentRequest {
     pub on: Commented,
-    /// `None` takes it away.
+    /// The new comment, or `None` to remove the comment.
     pub text: Option<String>,
 }
 
-/// What a comment is about.
+/// The object that a `COMMENT ON` statement refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Commented {
     Object {
@@ -49,23 +52,24 @@ pub enum Commented {
         table: ObjectName,
         constraint: String,
     },
-    /// A function, a role, an extension or the database.
+    /// A function, role, extension or database, identified by system catalog and OID.
     Oid {
         class: u32,
         oid: u32,
     },
 }
 
-/// A new comment on anything but a column.
+/// A resolved comment change for any object other than a column. A `text` of `None` removes the
+/// comment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Comment {
-    /// The catalog that has the object.
+    /// The OID of the system catalog that contains the object.
     pub class: u32,
     pub oid: u32,
     pub text: Option<String>,
 }
 
-/// All comments but those on columns, by catalog and oid.
+/// All comments except column comments, keyed by system catalog OID and object OID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Comments(BTreeMap<(u32, u32), String>);
 
@@ -78,7 +82,7 @@ impl Comments {
         self.0.get(&(class, oid)).map(String::as_str)
     }
 
-    /// Catalog, oid and text of each.
+    /// Iterates over all comments as (system catalog OID, object OID, text).
     pub fn iter(&self) -> impl Iterator<Item = (u32, u32, &str)> {
         self.0.iter().map(|((class, oid), text)| (*class, *oid, text.as_str()))
     }
@@ -91,12 +95,13 @@ impl Comments {
         };
     }
 
-    /// An object is gone.
+    /// Removes the comment on a dropped object.
     pub(crate) fn forget(&mut self, class: u32, oid: u32) {
         self.0.remove(&(class, oid));
     }
 
-    /// A table is defined anew, or gone: so are the comments on its parts that are no more.
+    /// Removes the comments on a table, its indexes and its constraints that exist in the `old`
+    /// definition but not in `new`. `new` is `None` if the table was dropped.
     pub(crate) fn forget_parts(&mut self, old: &TableDef, new: Option<&TableDef>) {
         if self.0.is_empty() {
             return;
@@ -108,7 +113,7 @@ impl Comments {
     }
 }
 
-/// The table, its indexes and its constraints.
+/// Returns the comment keys of a table, its indexes and its constraints.
 fn parts(table: &TableDef) -> impl Iterator<Item = (u32, u32)> {
     let keys = std::iter::once(table.primary_key_id).chain(table.indexes.iter().map(|i| i.id));
     let keys = keys.flat_map(|index| [(PG_CLASS, index.0), (PG_CONSTRAINT, index.0)]);
@@ -121,7 +126,7 @@ fn parts(table: &TableDef) -> impl Iterator<Item = (u32, u32)> {
 
 impl Resolver<'_> {
     pub(super) fn comment(&mut self, request: &CommentRequest) -> SqlResult<Option<SchemaOp>> {
-        // An empty comment is none, as in PostgreSQL.
+        // An empty comment removes the comment, as in PostgreSQL.
         let text = request.text.clone().filter(|text| !text.is_empty());
         let (class, oid) = match &request.on {
             Commented::Object { kind, name } => self.object_place(*kind, name)?,
@@ -149,7 +154,8 @@ impl Resolver<'_> {
         Ok(Some(SchemaOp::PutComment(Comment { class, oid, text })))
     }
 
-    /// The catalog and the oid of an object that the user owns.
+    /// Resolves an object name to its system catalog OID and object OID, and checks that the user
+    /// may alter the object.
     fn object_place(&self, kind: ObjectKind, name: &ObjectName) -> SqlResult<(u32, u32)> {
         let catalog = self.catalog;
         let undefined = || {

@@ -1,7 +1,9 @@
-//! Constraints: their names, the order they are kept in, and how they come and go with `ALTER TABLE`.
+//! Table constraints: naming, ordering, and the `ALTER TABLE` actions that add, drop and rename
+//! them.
 //!
-//! As in PostgreSQL, an explicit name is unique among the constraints of its table, and a chosen one among those of
-//! the schema: `t_a_check` where the condition names one column, else `t_check`, then with 1, 2, … behind it.
+//! As in PostgreSQL, an explicit name must be unique among the constraints of its table, and a
+//! generated name is unique within the schema. A `CHECK` is named `t_a_check` if its condition
+//! references exactly one column and `t_check` otherwise, with 1, 2, … appended on a conflict.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +17,11 @@ use super::resolve::check_index_count;
 use super::table_builder::Draft;
 use super::{CheckRequest, ConstraintRequest, Resolver, check_name};
 
-/// The prefix of the names of `CHECK` constraints that stand in for `NOT NULL`.
+/// The name prefix of `CHECK` constraints that substitute for `NOT NULL`.
 const NOT_NULL_PREFIX: &str = "pg_not_null_";
 
 impl Resolver<'_> {
-    /// Gives a table more `CHECK` constraints.
+    /// Adds `CHECK` constraints to a table, keeping its checks sorted by name.
     pub(super) fn add_checks(
         &mut self,
         table: &mut TableDef,
@@ -82,7 +84,8 @@ impl Resolver<'_> {
             }
             ConstraintRequest::ForeignKey { key, is_validated } => {
                 let parent = self.add_foreign_key(&mut draft.table, key)?;
-                // No replica set can tell alone.
+                // With multiple replica sets, the referenced row may be in another one, so the key
+                // needs global validation.
                 let is_judged = *is_validated && !self.has_several_sets;
                 if let Some(new) = draft.table.constraints.foreign_keys.last_mut() {
                     new.is_validated = is_judged;
@@ -118,7 +121,8 @@ impl Resolver<'_> {
         }
     }
 
-    /// Replaces an index by a primary key on its columns.
+    /// Replaces the index at `position` with a primary key on the same columns, and returns the
+    /// primary key's index ID.
     fn make_primary(&mut self, draft: &mut Draft, at: usize, name: String) -> SqlResult<IndexId> {
         let index = draft.table.indexes[at].clone();
         let what = format!("index {}", index.name);
@@ -130,7 +134,7 @@ impl Resolver<'_> {
         Ok(draft.table.primary_key_id)
     }
 
-    /// `false` if there is none, and that is no error.
+    /// Drops the constraint `name`. Returns `false` if it does not exist and `if_exists` is set.
     pub(super) fn drop_constraint(
         &mut self,
         draft: &mut Draft,
@@ -170,7 +174,7 @@ impl Resolver<'_> {
         Ok(false)
     }
 
-    /// Renames a constraint, and its index if it has one.
+    /// Renames a constraint and, if it has one, its index.
     pub(super) fn rename_constraint(
         &self,
         table: &mut TableDef,
@@ -214,7 +218,8 @@ impl Resolver<'_> {
     }
 }
 
-/// The columns of indexes that are gone have no values in new rows. They go when the rows are written anew.
+/// Stops computing the hidden expression columns that no index uses any longer. New rows have no
+/// value in these columns, and the next table rewrite removes them.
 pub(super) fn forget_expressions(table: &mut TableDef) {
     let used: BTreeSet<ColumnIndex> =
         table.indexes.iter().flat_map(|index| &index.columns).map(|c| c.column).collect();
@@ -226,14 +231,16 @@ pub(super) fn forget_expressions(table: &mut TableDef) {
     }
 }
 
-/// A `CHECK` that stands in for `NOT NULL` of the column at this position: unlike that, it can be `NOT VALID`.
+/// Returns a `CHECK` constraint equivalent to `NOT NULL` on the column at `position`. Unlike
+/// `NOT NULL`, a `CHECK` can be added as `NOT VALID`.
 pub fn not_null_check(at: usize, ty: SqlType) -> CheckRequest {
     let condition = Expr::IsNull { input: Box::new(Expr::column(at, ty)), negated: true };
     let name = Some(format!("{NOT_NULL_PREFIX}{}", at + 1));
     CheckRequest { name, condition: condition.to_bytes(), calls: Vec::new() }
 }
 
-/// The column for whose `NOT NULL` the constraint of this name [stands in](not_null_check).
+/// Returns the constrained column if the constraint `name` was created by [`not_null_check`], and
+/// `None` otherwise.
 pub fn not_null_column(table: &TableDef, name: &str) -> Option<ColumnIndex> {
     name.strip_prefix(NOT_NULL_PREFIX)?;
     let check = table.constraints.checks.iter().find(|check| check.name == name)?;
@@ -244,7 +251,8 @@ pub fn not_null_column(table: &TableDef, name: &str) -> Option<ColumnIndex> {
     }
 }
 
-/// The position of an index that can become that of a key.
+/// Returns the position of the index `name` for `ADD CONSTRAINT … USING INDEX`. Fails if the index
+/// cannot back a primary key or unique constraint.
 fn index_for_key(table: &TableDef, name: &str) -> SqlResult<usize> {
     let Some(at) = table.indexes.iter().position(|index| index.name == name) else {
         let message = format!("index \"{name}\" does not exist");
@@ -272,7 +280,8 @@ fn index_for_key(table: &TableDef, name: &str) -> SqlResult<usize> {
         .with_detail("Cannot create a primary key or unique constraint using such an index."))
 }
 
-/// What goes with a column: the names of constraints, and those of the indexes that are none.
+/// Returns the names of the objects that are dropped with a column: first its constraints, then its
+/// indexes that do not back a constraint.
 pub fn parts_of_column(table: &TableDef, at: ColumnIndex) -> (Vec<&str>, Vec<&str>) {
     let (mut constraints, mut indexes) = (Vec::new(), Vec::new());
     for index in indexes_of_column(table, at) {
@@ -286,7 +295,7 @@ pub fn parts_of_column(table: &TableDef, at: ColumnIndex) -> (Vec<&str>, Vec<&st
     (constraints, indexes)
 }
 
-/// The indexes that have a column, or something that is computed from it.
+/// Returns the indexes that contain a column or an expression computed from it.
 pub(super) fn indexes_of_column(table: &TableDef, at: ColumnIndex) -> Vec<&IndexDef> {
     let generated = generated_from(table, at);
     let is_about = |index: &&IndexDef| {
@@ -296,7 +305,8 @@ pub(super) fn indexes_of_column(table: &TableDef, at: ColumnIndex) -> Vec<&Index
     table.indexes.iter().filter(is_about).collect()
 }
 
-/// A name the user chose for a constraint, or `42710`.
+/// Validates an explicit constraint name and returns it. Fails with 42710 if the table already has
+/// a constraint with that name.
 pub(super) fn free_name(table: &TableDef, name: &str) -> SqlResult<String> {
     check_name(name)?;
     if table.constraint_names().any(|taken| taken == name) {
@@ -307,7 +317,7 @@ pub(super) fn free_name(table: &TableDef, name: &str) -> SqlResult<String> {
     Ok(name.to_owned())
 }
 
-/// `42704`.
+/// Returns the 42704 error for a constraint that does not exist.
 pub(super) fn no_constraint(name: &str, table: &TableDef) -> SqlError {
     let message = format!("constraint \"{name}\" of relation \"{}\" does not exist", table.name);
     SqlError::new(SqlState::UndefinedObject, message)
@@ -317,13 +327,13 @@ fn ids_of_checks(table: &TableDef) -> impl Iterator<Item = ConstraintId> {
     table.constraints.checks.iter().map(|check| check.id)
 }
 
-/// The condition of a `CHECK` over the columns of its table.
+/// Decodes the condition of a `CHECK` constraint into an expression over the table's columns.
 pub fn condition_of(check: &CheckDef) -> SqlResult<Expr> {
     let condition = Expr::from_bytes(check.condition.clone());
     condition.map_err(|error| SqlError::internal(format!("constraint \"{}\": {error}", check.name)))
 }
 
-/// What generates a column, if it is generated.
+/// Decodes a column's generation expression. Returns `None` if the column is not generated.
 pub fn generation_of(column: &ColumnDef) -> SqlResult<Option<Expr>> {
     let value = column.generated.clone().map(Expr::from_bytes).transpose();
     value.map_err(|error| {
@@ -331,7 +341,7 @@ pub fn generation_of(column: &ColumnDef) -> SqlResult<Option<Expr>> {
     })
 }
 
-/// The generated columns that are computed from this one.
+/// Returns the generated columns whose expressions reference `column`.
 pub fn generated_from(table: &TableDef, column: ColumnIndex) -> Vec<ColumnIndex> {
     let reads = |of: &ColumnDef| {
         let value = generation_of(of).ok().flatten();
@@ -341,7 +351,7 @@ pub fn generated_from(table: &TableDef, column: ColumnIndex) -> Vec<ColumnIndex>
     columns.map(|(at, _)| at as ColumnIndex).collect()
 }
 
-/// The expression with its columns at other positions.
+/// Rewrites every column reference in an expression by mapping its index through `position`.
 pub fn with_columns(mut expr: Expr, position: impl Fn(usize) -> usize) -> Expr {
     expr.rewrite(&mut |part| {
         if let Expr::Column { index, .. } = part {
@@ -351,7 +361,8 @@ pub fn with_columns(mut expr: Expr, position: impl Fn(usize) -> usize) -> Expr {
     expr
 }
 
-/// Whether the condition of a `CHECK` is about a column, as far as it can be read.
+/// Returns whether a `CHECK` condition references `column`. Returns `false` if the condition cannot
+/// be decoded.
 pub(super) fn reads_column(check: &CheckDef, column: ColumnIndex) -> bool {
     condition_of(check).is_ok_and(|condition| columns_of(&condition).contains(&usize::from(column)))
 }
@@ -366,14 +377,15 @@ fn columns_of(condition: &Expr) -> BTreeSet<usize> {
     columns
 }
 
-/// The name of the only column that a condition is about; empty for none and for several.
+/// Returns the name of the only column that a condition references, or an empty string if it
+/// references none or several.
 fn column_of(table: &TableDef, condition: &Expr) -> SqlResult<String> {
     let columns = columns_of(condition);
     let mut columns = columns.into_iter().map(|at| table.columns.get(at));
     match (columns.next(), columns.next()) {
         (Some(Some(column)), None) => Ok(column.name.clone()),
         (Some(None), _) | (_, Some(None)) => {
-            Err(SqlError::internal("a condition names a column that is not there"))
+            Err(SqlError::internal("check condition references a nonexistent column"))
         }
         _ => Ok(String::new()),
     }

@@ -1,7 +1,8 @@
 //! `ALTER DOMAIN`: defaults and constraints.
 //!
-//! A stricter domain is checked against the rows by the change that gives their table its new definition. One change checks
-//! one table, so a domain that several tables use cannot become stricter (0A000).
+//! When a domain becomes stricter, existing rows are validated by the schema change that updates
+//! their table's definition. One schema change validates only one table, so a domain that several
+//! tables use cannot be made stricter (0A000).
 
 use std::sync::Arc;
 
@@ -34,7 +35,7 @@ impl Resolver<'_> {
         };
         if !tables.is_empty() {
             return Err(SqlError::unsupported(
-                "a new constraint of a domain that several tables use",
+                "adding a constraint to a domain that is used by multiple tables",
             )
             .with_hint("Add a CHECK constraint to each table."));
         }
@@ -44,7 +45,8 @@ impl Resolver<'_> {
         draft.finish(self).map(Some)
     }
 
-    /// Returns whether values that were allowed may not be any more.
+    /// Applies an `ALTER DOMAIN` action. Returns whether the domain became stricter, so that
+    /// existing values must be validated.
     fn change_domain(
         &mut self,
         domain: &mut DomainDef,
@@ -73,7 +75,7 @@ impl Resolver<'_> {
         Ok(false)
     }
 
-    /// Adds a constraint to those of a domain, which stay in the order of their names.
+    /// Adds a `CHECK` constraint to a domain, keeping its constraints sorted by name.
     pub(super) fn add_domain_check(
         &mut self,
         domain: &str,

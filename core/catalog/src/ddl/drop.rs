@@ -1,12 +1,12 @@
-//! `DROP`: what goes, what else hangs on it, and what may not go without that.
+//! `DROP`: dependency tracking and `CASCADE`.
 //!
 //! ```text
-//!   DROP SCHEMA s ──► its relations ──► the sequences of their columns     go without a word, or with CASCADE
+//!   DROP SCHEMA s ──► its relations (need CASCADE) ──► their owned sequences (dropped silently)
 //!                          │
-//!                          └──► defaults elsewhere that name them          stay in the way, or go with CASCADE
+//!                          └──► defaults of other tables that reference them (need CASCADE)
 //! ```
 //!
-//! The objects of one statement go together.
+//! All objects of one statement are dropped atomically.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,18 +31,18 @@ use super::{
 };
 use crate::catalog::{Access, kind_word};
 
-/// Dependent objects that a message names; of the others it gives the number.
+/// The maximum number of dependent objects listed in a message. The rest are only counted.
 const DEPENDENTS_SHOWN: usize = 100;
 
-/// Something that depends on what is dropped.
+/// An object that depends on a dropped object, as described in error details and notices.
 struct Dependent {
-    /// As `table t`.
+    /// The description of the dependent object, such as `table t`.
     what: String,
-    /// As `schema s`.
+    /// The description of the object that it depends on, such as `schema s`.
     on: String,
 }
 
-/// What a statement drops.
+/// The objects that one statement drops.
 #[derive(Default)]
 struct Gone<'a> {
     relations: Vec<&'a TableRef>,
@@ -110,7 +110,9 @@ impl<'a> Resolver<'a> {
         Ok(SchemaOp::of(self.drop_with_dependents(gone, &what, cascade, Vec::new())?))
     }
 
-    /// Drops what is `dropped`, relations with the sequences of their columns; `named` depends on what was named, too.
+    /// Returns the changes that drop the objects in `dropped`, their owned sequences and, with
+    /// `cascade`, all dependent objects. `named` lists dependents that the caller has already
+    /// found. Without `cascade`, fails with 2BP01 if there are any dependents.
     fn drop_with_dependents(
         &mut self,
         mut dropped: Gone<'a>,
@@ -128,16 +130,19 @@ impl<'a> Resolver<'a> {
         gone.extend(self.set_aside_with(&types, &functions));
         let of_columns = self.columns_of_types(&types, &gone);
         if cascade && !of_columns.is_empty() {
-            return Err(SqlError::unsupported("to drop columns with their type")
-                .with_hint("Drop the columns first."));
+            return Err(SqlError::unsupported(
+                "dropping a type together with the columns that use it",
+            )
+            .with_hint("Drop the columns first."));
         }
         of_types.extend(of_columns);
-        // The sources of a view have the functions that it calls among them.
+        // A view's `sources` also contains the OIDs of the functions that it calls.
         gone.extend(functions.iter().map(|def| TableId(def.oid)));
         let mut of_views = Vec::new();
         self.add_views(&mut gone, &mut of_views);
         let mut changed = Vec::new();
-        // Foreign keys of tables that a transaction has dropped are looked at again if it does not commit.
+        // Tables that are pending drop are skipped, because their foreign keys are checked again if
+        // the dropping transaction rolls back.
         let stays = |table: &&TableRef| !gone.contains(&table.id) && !is_set_aside(table);
         for table in self.catalog.tables.iter().filter(stays) {
             let without = self.without_defaults(table, &gone, &mut dependents)?;
@@ -151,7 +156,7 @@ impl<'a> Resolver<'a> {
             return Err(still_needed(what, &dependents));
         }
         if let Some(column) = columns.first() {
-            let what = format_args!("to drop a function with what it generates, {column},");
+            let what = format_args!("dropping a function together with generated {column}");
             return Err(SqlError::unsupported(what).with_hint("Drop the column first."));
         }
         self.notices.extend(cascades(&dependents));
@@ -162,8 +167,8 @@ impl<'a> Resolver<'a> {
         Ok(changed.into_iter().chain(relations).chain(types).chain(functions).collect())
     }
 
-    /// Tables that a transaction under way has dropped, with their sequences, where they need a type or a function that
-    /// goes: they do not hold it up, but cannot come back without it.
+    /// Returns the pending-drop tables that use one of the dropped types or functions, along with
+    /// their sequences. Such tables do not block the drop, but they cannot be restored afterward.
     fn set_aside_with(
         &self,
         types: &[&Arc<TypeDef>],
@@ -182,7 +187,8 @@ impl<'a> Resolver<'a> {
         tables.flat_map(with_sequences).collect()
     }
 
-    /// Adds the functions and the domains that are made from functions which go.
+    /// Adds the domains and functions that call a dropped function, directly or transitively, to
+    /// `dropped`. Returns the dependent domains and the dependent functions.
     fn add_callers(&self, gone: &mut Gone<'a>) -> (Vec<Dependent>, Vec<Dependent>) {
         let catalog = self.catalog;
         let (mut of_types, mut of_functions) = (Vec::new(), Vec::new());
@@ -204,7 +210,8 @@ impl<'a> Resolver<'a> {
                 }
             }
             for def in catalog.functions.iter() {
-                // The text of a string is looked at when it runs.
+                // A function body given as a string is resolved at run time and creates no
+                // dependency.
                 let is_bound = def.body != FunctionBody::Text && self.may_call(&def.query, called);
                 if is_bound && !gone.functions.contains(&def) {
                     let what = format!("function {}", def.signature());
@@ -217,8 +224,9 @@ impl<'a> Resolver<'a> {
         (of_types, of_functions)
     }
 
-    /// The definition of a table without the defaults, the constraints and the indexes that were made from functions
-    /// which go; `changed` is what else changes. Generated columns stay, and are added to `columns`.
+    /// Removes the defaults, `CHECK` constraints and indexes that call a dropped function from a
+    /// table's definition, starting from `changed` if it is set. Returns `None` if the table is
+    /// unmodified. Dependent generated columns are not removed but are appended to `columns`.
     fn without_calls(
         &self,
         table: &TableDef,
@@ -268,7 +276,8 @@ impl<'a> Resolver<'a> {
         changed
     }
 
-    /// Adds the views of what is gone, and theirs.
+    /// Adds the views that depend on a dropped object, directly or transitively, to `dropped` and
+    /// `dependents`.
     fn add_views(&self, gone: &mut BTreeSet<TableId>, dependents: &mut Vec<Dependent>) {
         let mut open: Vec<TableId> = gone.iter().copied().collect();
         while let Some(id) = open.pop() {
@@ -288,7 +297,8 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// What drops the views that read a column which goes, and theirs.
+    /// Returns the changes that drop the views that read a dropped column, and the views that
+    /// depend on those views. Without `cascade`, fails with 2BP01 if there are any.
     pub(super) fn drop_readers(
         &mut self,
         draft: &Draft,
@@ -312,8 +322,9 @@ impl<'a> Resolver<'a> {
         Ok(gone.into_iter().map(SchemaOp::DropTable).collect())
     }
 
-    /// The definition of a table without the foreign keys to tables that are gone, and without those of such tables to
-    /// it; `changed` is what else changes.
+    /// Removes the foreign keys to dropped tables, and the back-references from dropped tables,
+    /// from a table's definition, starting from `changed` if it is set. Returns `None` if the table
+    /// is unmodified.
     fn without_keys(
         &self,
         table: &TableRef,
@@ -341,7 +352,9 @@ impl<'a> Resolver<'a> {
         Some(changed)
     }
 
-    /// The definition of a table without the defaults that name something that is gone; `None` if there are none.
+    /// Returns a table's definition without the defaults that reference a dropped sequence, or
+    /// `None` if it has no such defaults. Fails with 2BP01 if an identity column needs the
+    /// sequence.
     fn without_defaults(
         &self,
         table: &TableRef,
@@ -370,7 +383,8 @@ impl<'a> Resolver<'a> {
         Ok(changed)
     }
 
-    /// Who owns the schema may drop what is in it.
+    /// Checks that the user may drop a relation. A schema's owner may drop any relation in the
+    /// schema.
     fn check_drop(&self, table: &TableRef) -> SqlResult<()> {
         let catalog = self.catalog;
         let namespace = catalog.namespaces.get(&table.schema);
@@ -425,7 +439,7 @@ impl<'a> Resolver<'a> {
             [one] => format!("schema {}", one.name),
             _ => "desired object(s)".into(),
         };
-        // A sequence of a column is a part of its table.
+        // An owned sequence is part of its table and is not listed as a separate dependent.
         let stands_alone =
             |table: &&&TableRef| table.sequence().is_none_or(|sequence| sequence.owner.is_none());
         let types: Vec<&Arc<TypeDef>> =
@@ -472,7 +486,7 @@ impl<'a> Resolver<'a> {
         self.drop_with_dependents(gone, &what, request.cascade, Vec::new())
     }
 
-    /// The columns that are of types, but for those of tables that are `gone`.
+    /// Returns the columns that use one of `types` as dependents, skipping the tables in `dropped`.
     fn columns_of_types(
         &self,
         types: &[&Arc<TypeDef>],
@@ -489,8 +503,8 @@ impl<'a> Resolver<'a> {
         dependents
     }
 
-    /// Whether a text calls a function: its name stands before a parenthesis, with its schema or, where there is no
-    /// other of the name, without.
+    /// Returns whether SQL text appears to call a function. The function's name must be followed by
+    /// a parenthesis, and must be schema-qualified unless no other function has the same name.
     fn may_call(&self, text: &str, def: &FunctionDef) -> bool {
         let others = self.catalog.functions.iter().filter(|other| other.name == def.name);
         let is_only = others.count() == 1 && function::named(&def.name).next().is_none();
@@ -507,7 +521,7 @@ impl<'a> Resolver<'a> {
         })
     }
 
-    /// There is no such object: a notice, or the error.
+    /// Handles a missing object: emits a notice with `IF EXISTS`, and fails otherwise.
     fn missing(&mut self, request: &DropRequest, object: &ObjectName) -> SqlResult<()> {
         let message = format!("{} \"{}\" does not exist", request.kind.word(), object.name);
         if request.if_exists {
@@ -518,12 +532,13 @@ impl<'a> Resolver<'a> {
     }
 }
 
-/// What stands behind the name of a type where the column is of arrays of it.
+/// Returns the suffix for a column's type name: `[]` for an array of an enum, and otherwise
+/// nothing.
 fn brackets(column: &ColumnDef) -> &'static str {
     if matches!(column.ty, SqlType::EnumArray(_)) { "[]" } else { "" }
 }
 
-/// `2BP01` for the index of a constraint.
+/// Returns the 2BP01 error for dropping an index that backs a constraint.
 pub fn needed_by_constraint(index: &str, table: &str) -> SqlError {
     let constraint = format!("constraint {index} on table {table}");
     let message = format!("cannot drop index {index} because {constraint} requires it");
@@ -531,7 +546,7 @@ pub fn needed_by_constraint(index: &str, table: &str) -> SqlError {
         .with_hint(format!("You can drop {constraint} instead."))
 }
 
-/// `42809` for a relation of another kind than the statement names.
+/// Fails with 42809 if a relation is not of the kind that the statement names.
 fn check_kind(kind: ObjectKind, table: &TableDef) -> SqlResult<()> {
     let fits = match table.kind {
         RelationKind::Table => kind == ObjectKind::Table,
@@ -549,7 +564,8 @@ fn other_kind(kind: ObjectKind, name: &str, is: &str) -> SqlError {
         .with_hint(format!("Use DROP {} to remove {article} {is}.", is.to_uppercase()))
 }
 
-/// `table t`, with its schema unless that is the usual one.
+/// Describes a relation for a message, such as `table t`. The name is schema-qualified unless it is
+/// in `public`.
 pub(super) fn shown(table: &TableDef) -> String {
     let word = kind_word(table);
     match table.schema.as_str() {
@@ -558,7 +574,7 @@ pub(super) fn shown(table: &TableDef) -> String {
     }
 }
 
-/// `2BP01`.
+/// Returns the 2BP01 error that lists the dependent objects that block a drop.
 fn still_needed(what: &str, dependents: &[Dependent]) -> SqlError {
     let pronoun = if what == "desired object(s)" { "them" } else { "it" };
     let message = format!("cannot drop {what} because other objects depend on {pronoun}");
@@ -568,7 +584,8 @@ fn still_needed(what: &str, dependents: &[Dependent]) -> SqlError {
         .with_hint("Use DROP ... CASCADE to drop the dependent objects too.")
 }
 
-/// What `CASCADE` takes along: one object by its name, several in the detail.
+/// Returns the notice that reports the objects dropped by `CASCADE`, or `None` if there are none. A
+/// single object is named in the message, and several are listed in the detail.
 fn cascades(dependents: &[Dependent]) -> Option<SqlError> {
     let line = |dependent: &Dependent| format!("drop cascades to {}", dependent.what);
     let notice = |message: String| SqlError::new(SqlState::SuccessfulCompletion, message);

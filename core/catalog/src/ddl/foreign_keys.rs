@@ -1,7 +1,8 @@
-//! Foreign keys: what they refer to, and what stands in the way of dropping it.
+//! Foreign keys: resolving the referenced key, and the dependencies that block dropping it.
 //!
-//! The referenced table knows who refers to it. So it gets a new definition with each foreign key, and nobody deletes its
-//! rows by a plan that does not know of the key.
+//! A referenced table lists the tables that reference it, so adding a foreign key also gives the
+//! referenced table a new definition. This invalidates older plans, which could otherwise delete
+//! its rows without checking the new key.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,8 @@ use super::{ForeignKeyRequest, ObjectName, Resolver};
 use crate::catalog::Access;
 
 impl Resolver<'_> {
-    /// Gives a table a foreign key; gives the new definition of the referenced table if it is another one.
+    /// Adds a foreign key to a table. Returns the new definition of the referenced table, or `None`
+    /// if the key is self-referencing.
     pub(super) fn add_foreign_key(
         &mut self,
         table: &mut TableDef,
@@ -85,7 +87,8 @@ impl Resolver<'_> {
         Ok(TableDef { version: self.version, ..TableDef::clone(table) })
     }
 
-    /// The foreign keys of other tables that need a unique key of this one.
+    /// Returns the foreign keys of other tables that reference the unique `index` of `table`, each
+    /// with its own table.
     pub(super) fn keys_that_need<'t>(
         &'t self,
         table: &'t TableDef,
@@ -102,8 +105,9 @@ impl Resolver<'_> {
         })
     }
 
-    /// Drops the foreign keys that need a unique index of a draft, if `cascade` says so. `what` is dropped, and they
-    /// depend `on` it.
+    /// Drops the foreign keys that depend on a unique index that is being dropped. Without
+    /// `cascade`, fails with 2BP01 if another table has such a key. The two strings describe the
+    /// dropped object and its index in that error.
     pub(super) fn free_index(
         &mut self,
         draft: &mut Draft,
@@ -145,7 +149,8 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Tells the tables that a draft's dropped foreign keys referred to.
+    /// Removes the table from the `referenced_by` list of every table that it no longer references.
+    /// `before` holds its previous foreign keys.
     pub(super) fn forget_references(&self, draft: &mut Draft, before: &[ForeignKeyDef]) {
         let id = draft.table.id;
         let now = draft.table.constraints.foreign_keys.clone();
@@ -157,7 +162,8 @@ impl Resolver<'_> {
         });
     }
 
-    /// The definitions of referenced tables that a table's dropped foreign keys leave behind.
+    /// Returns new definitions, without the back-reference to `child`, for the tables that the keys
+    /// in `before` reference but the keys in `now` do not.
     pub(super) fn without_reference(
         &self,
         child: TableId,
@@ -177,7 +183,8 @@ impl Resolver<'_> {
     }
 }
 
-/// The columns that a foreign key refers to, and the unique index over them.
+/// Returns the columns that a foreign key references and the unique index that covers exactly those
+/// columns.
 fn referenced_key(
     parent: &TableDef,
     request: &ForeignKeyRequest,
@@ -222,7 +229,8 @@ fn referenced_key(
     }
 }
 
-/// Types of one class have the same keys for the same values.
+/// Maps a type to its key encoding class. Types in the same class encode equal values as identical
+/// keys.
 pub(super) fn key_class(ty: SqlType) -> SqlType {
     match ty {
         SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => SqlType::Int8,
@@ -231,7 +239,7 @@ pub(super) fn key_class(ty: SqlType) -> SqlType {
     }
 }
 
-/// Refuses columns whose values cannot be looked up in each other's keys.
+/// Fails with 42804 unless the referencing and referenced columns have the same key encoding.
 fn check_types(key: &str, own: &ColumnDef, theirs: &ColumnDef) -> SqlResult<()> {
     if key_class(own.ty) == key_class(theirs.ty) {
         return Ok(());
@@ -246,7 +254,7 @@ fn check_types(key: &str, own: &ColumnDef, theirs: &ColumnDef) -> SqlResult<()> 
     )))
 }
 
-/// `0A000` for a table among the truncated `tables` that others refer to which are not among them.
+/// Fails with 0A000 if `table` is referenced by a table that is not among the truncated `tables`.
 pub fn check_truncated(
     table: &TableDef,
     tables: &[ObjectName],

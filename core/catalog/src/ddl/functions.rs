@@ -1,4 +1,5 @@
-//! `CREATE FUNCTION`, `DROP FUNCTION`, and the functions there are.
+//! User-defined functions: their catalog storage, `CREATE FUNCTION` and
+//! `ALTER FUNCTION … OWNER TO`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use basalt_types::function_def::{FunctionDef, Returns};
 use super::{Resolver, SchemaOp, check_name};
 use crate::catalog::Access;
 
-/// All functions of users, by their oids.
+/// All user-defined functions, by OID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Functions(BTreeMap<u32, Arc<FunctionDef>>);
 
@@ -27,12 +28,12 @@ impl Functions {
         self.0.values()
     }
 
-    /// The functions that share a name.
+    /// Returns all overloads of the function `schema.name`.
     pub fn named(&self, schema: &str, name: &str) -> impl Iterator<Item = &Arc<FunctionDef>> {
         self.iter().filter(move |def| def.schema == schema && def.name == name)
     }
 
-    /// Adds a function, or replaces its definition.
+    /// Adds a function or replaces its definition.
     pub(crate) fn put(&mut self, def: Arc<FunctionDef>) {
         self.0.insert(def.oid, def);
     }
@@ -56,7 +57,8 @@ impl Wire for Functions {
 }
 
 impl Resolver<'_> {
-    /// The definition comes without an oid.
+    /// Resolves `CREATE [OR REPLACE] FUNCTION`. `def` has no OID yet: a new function is assigned
+    /// one, and a replaced function keeps its OID and owner.
     pub(super) fn create_function(
         &mut self,
         def: &FunctionDef,
@@ -79,7 +81,8 @@ impl Resolver<'_> {
                     format!("function \"{}\" already exists with same argument types", def.name);
                 return Err(SqlError::new(SqlState::DuplicateFunction, message));
             }
-            // Who asks, not who a cached plan was made for.
+            // The owner is the requesting user, because `def.owner` may come from a plan that was
+            // cached for another user.
             None => (self.draw_oid(), self.by),
         };
         let def = FunctionDef { oid, owner, version: self.version, ..def.clone() };
@@ -98,7 +101,8 @@ impl Resolver<'_> {
     }
 }
 
-/// What a function gives, and how its parameters are called, stays.
+/// Checks that `CREATE OR REPLACE` keeps the function's return type and parameter names and removes
+/// no parameter defaults. Fails with 42P13 otherwise.
 fn check_replaceable(known: &FunctionDef, new: &FunctionDef) -> SqlResult<()> {
     let invalid = |message: String| {
         Err(SqlError::new(SqlState::InvalidFunctionDefinition, message)

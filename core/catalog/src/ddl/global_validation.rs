@@ -1,14 +1,16 @@
-//! Constraints that only all replica sets together can judge: whether values are unique among them, and whether rows have a
-//! parent that may lie elsewhere.
+//! Validation of constraints that no replica set can check alone: uniqueness across replica sets,
+//! and foreign keys whose referenced rows may be in another replica set.
 //!
-//! They are in force before anybody has looked at the rows that there were: new rows obey them from then on, so one look
-//! is enough. Nobody else changes the schema meanwhile.
+//! The constraints are enforced for new writes before existing rows are validated, so a single scan
+//! is sufficient. No other schema change runs in the meantime.
 //!
 //! ```text
-//!   ALTER TABLE c ADD FOREIGN KEY (p) REFERENCES p     the key, NOT VALID ──► CheckRows ──► the key, valid
-//!                                                                             └ a row has no parent: the key goes, 23503
+//!   ALTER TABLE c ADD FOREIGN KEY (p) REFERENCES p
+//!
+//!   add the key as NOT VALID ──► ValidateGlobally ──► mark the key valid
+//!                                 └──► a row has no parent: drop the key, fail with 23503
 //! ```
-//! The ring's leader looks. If it dies, the next one does.
+//! The ring leader runs the scan. If it fails, the next leader repeats the scan.
 
 use std::sync::Arc;
 
@@ -18,31 +20,34 @@ use basalt_types::schema::{ForeignKeyDef, TableDef, TableRef};
 use super::constraints::forget_expressions;
 use super::{SchemaOp, Tables};
 
-/// What the rows of a table have to satisfy.
+/// The constraints of one table that must be validated across all replica sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RowCheck {
     pub table: TableId,
-    /// Unique indexes. They go if a row violates anything of all this.
+    /// The new unique indexes. All of them are dropped if any part of the validation fails.
     pub indexes: Vec<IndexId>,
-    /// Foreign keys that go with them.
+    /// The new foreign keys. All of them are dropped if any part of the validation fails.
     pub new_keys: Vec<ConstraintId>,
-    /// Those that were there before, and stay `NOT VALID`.
+    /// The existing `NOT VALID` foreign keys. They remain `NOT VALID` if the validation fails.
     pub old_keys: Vec<ConstraintId>,
 }
 
 wire_struct!(RowCheck { table, indexes, new_keys, old_keys });
 
 impl RowCheck {
-    /// Whether it may end in an index or a key that goes again.
+    /// Returns whether the validation covers new indexes or foreign keys, which a failure would
+    /// drop.
     pub(super) fn judges_new(&self) -> bool {
         !self.indexes.is_empty() || !self.new_keys.is_empty()
     }
 
+    /// Returns whether the validation covers the foreign key `key`.
     pub fn is_about(&self, key: &ForeignKeyDef) -> bool {
         self.new_keys.contains(&key.id) || self.old_keys.contains(&key.id)
     }
 
-    /// This check, and what follows if the rows pass it; nothing if there is nothing to check.
+    /// Returns the validation stage, followed by a stage that marks any covered foreign keys as
+    /// valid. Returns no stages if there is nothing to validate.
     pub(super) fn stages(self, table: &TableRef) -> Vec<SchemaOp> {
         if !self.judges_new() && self.old_keys.is_empty() {
             return Vec::new();
@@ -56,7 +61,8 @@ impl RowCheck {
         [SchemaOp::CheckRows(self.into())].into_iter().chain(valid).collect()
     }
 
-    /// The definitions that tables get under this version where a row violates something.
+    /// Returns the table definitions, at `version`, that drop the new constraints after a failed
+    /// validation. They include referenced tables that lose a back-reference.
     pub fn without(&self, tables: &Tables, version: CatalogVersion) -> Vec<TableRef> {
         let Some(known) = tables.get(self.table) else { return Vec::new() };
         if !self.judges_new() {

@@ -1,39 +1,42 @@
-//! Schema changes, in two phases, one at a time.
+//! Schema changes, which run one at a time using two-phase commit.
 //!
 //! ```text
-//!  session            ring log               each replica set's own log        visible to queries
-//!  CREATE TABLE t ──► Prepare v8  (t not operable)                             no
-//!                                ──push──►   SchemaChange 7→8: create t        no
-//!                     Commit v8  ◄─ack all─                                    yes, catalog 9
-//!                  or Abort      ◄─refused─  then SchemaChange ?→10: the tables there are
+//!  session            ring log                 each replica set's log          visible to queries
+//!  CREATE TABLE t ──► Prepare v8 (t not operable)                              no
+//!                               ──push──►      SchemaChange 7→8: create t      no
+//!                     Commit v8 ◄─all ack──                                    yes, catalog 9
+//!                  or Abort     ◄─rejected─    then SchemaChange ?→10: full schema
 //! ```
 //!
-//! A shard moves from one *schema version* to the next by the [`SchemaChange`]s in its own log, so
-//! what a log entry means never depends on when the ring was heard. A change names the version it
-//! builds on; a shard that is elsewhere (new, or left behind by an abort) gets
-//! [`SchemaOp::Everything`] instead and drops what is not in it. Changes that lose data (drop,
-//! truncate) cannot be aborted once prepared, and no shard may refuse them.
+//! A shard advances from one *schema version* to the next through the [`SchemaChange`] entries in
+//! its own log, so the meaning of a log entry never depends on how far the instance has applied the
+//! ring's log. Each change names the version that it builds on. A shard at any other version,
+//! because it is new or applied a change that was later aborted, receives [`SchemaOp::FullSchema`]
+//! instead and drops every table not listed in it. Destructive changes (drop and truncate) cannot
+//! be aborted once prepared, and no shard may reject them.
 //!
-//! A crash between any two steps leaves the pending change in the ring's state; the next leader's
-//! governor pushes it again, and shards answer a version they already have with its ack.
+//! A crash between any two steps leaves the pending change in the ring's state. The next leader's
+//! governor pushes it again, which is idempotent: a shard acknowledges a version that it already
+//! has.
 //!
-//! A change that the rows must be made fit for ([`SchemaOp::ChangeRows`]) is carried out by each replica set's leader
-//! before it appends the change. If it needs a new copy of the rows, or several commits ([`SchemaOp::Stages`]), the
-//! steps are pending changes one after the other:
+//! If a change must validate or rewrite existing rows ([`SchemaOp::Backfill`]), each replica set's
+//! leader does that work before it appends the change. A change that needs a shadow copy of the
+//! table or several commits ([`SchemaOp::Stages`]) runs as a sequence of pending changes:
 //!
 //! ```text
-//!  ALTER TABLE t …    Prepare the copy ──► commit ──► ChangeRows: fill it, check, replace t ──► commit
+//!  ALTER TABLE t …   PrepareCopy ──► commit ──► Backfill: fill, validate, replace t ──► commit
 //! ```
-//! Where rows may have to go to other replica sets, as under a new primary key, each replica set gathers from all others
-//! what belongs to it, and the copies take their places when all are complete:
+//! If rows may move to other replica sets, as with a new primary key, each replica set reads the
+//! rows that it will own from all the others. The copies replace the table once all of them are
+//! complete:
 //!
 //! ```text
-//!  Prepare the copy ──► Close t to writers ──► ChangeRows: gather into the copy, check ──► TakeCopy
+//!  PrepareCopy ──► BlockWrites on t ──► Backfill: redistribute, validate ──► SwapInCopy
 //! ```
-//! What no replica set can judge alone is judged at the end: see [`row_check`].
+//! Constraints that no replica set can validate alone are validated last; see [`GlobalValidation`].
 //!
-//! [`request`] is what a statement asks for, in names; [`resolve`] turns it into ids and definitions,
-//! when the ring applies it; [`SchemaChange`] is what shards are told.
+//! A [`DdlRequest`] describes a statement in terms of names. When the ring applies the request, the
+//! [`Resolver`] turns it into IDs and definitions, which shards receive as a [`SchemaChange`].
 
 mod alter;
 mod comments;
@@ -94,94 +97,107 @@ pub use resolve::Resolver;
 pub use tables::{Relation, Tables};
 pub use types::Types;
 
-/// The schema that is there from the start.
+/// The name of the default schema, which exists in every new cluster.
 pub const PUBLIC_SCHEMA: &str = "public";
 pub const INDEX_COLUMNS_MAX: usize = 32;
 pub const INDEXES_MAX: usize = 128;
 pub const TABLES_MAX: usize = 65_000;
-/// Schema changes waiting for the one in progress.
+/// The maximum number of schema changes queued after the one in progress.
 pub const QUEUE_MAX: usize = 64;
-/// Finished schema changes whose result is remembered for sessions that ask late.
+/// The number of finished schema changes whose results are retained for sessions that poll late.
 const FINISHED_MAX: usize = 128;
 
-/// A change of definitions, with ids: what the catalog takes over, and what a shard does to its tables.
+/// A resolved schema change, which refers to objects by ID. Both the catalog and each shard apply
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SchemaOp {
     CreateTable(TableRef),
     DropTable(TableId),
-    /// The same rows under a new definition: renamed, without an index, or with a column added at the end.
+    /// Replaces a table's definition without touching its rows, for example to rename it, drop an
+    /// index or append a column.
     AlterTable(TableRef),
-    /// Build the named index of this new definition. The shard may refuse: 23505.
+    /// Replaces a table's definition and builds the given index of it. A shard rejects the change
+    /// with 23505 if it finds duplicates in a unique index.
     CreateIndex {
         table: TableRef,
         index: IndexId,
     },
     Truncate(TableId),
-    /// Exactly these tables: drop others, create missing ones, take over changed definitions.
+    /// Synchronizes a shard to exactly these tables: drops all others, creates missing ones and
+    /// updates changed definitions.
     Everything(Vec<TableRef>),
-    /// In this order, all or none; never nested.
+    /// Applies several changes atomically and in order. Batches are never nested.
     Several(Vec<SchemaOp>),
-    /// A new schema, or the changed definition of one; nothing to a shard.
+    /// Creates or updates a schema. Affects only the catalog.
     PutNamespace(Namespace),
-    /// Of a schema with nothing in it; nothing to a shard.
+    /// Drops an empty schema. Affects only the catalog.
     DropNamespace(NamespaceId),
-    /// A new type, or the changed definition of one; nothing to a shard.
+    /// Creates or updates a type. Affects only the catalog.
     PutType(Arc<TypeDef>),
-    /// By its oid; nothing to a shard.
+    /// Drops the type with this OID. Affects only the catalog.
     DropType(u32),
-    /// A new function, or the changed definition of one; nothing to a shard.
+    /// Creates or updates a function. Affects only the catalog.
     PutFunction(Arc<FunctionDef>),
-    /// By its oid; nothing to a shard.
+    /// Drops the function with this OID. Affects only the catalog.
     DropFunction(u32),
-    /// Nothing to a shard.
+    /// Sets or removes a comment. Affects only the catalog.
     PutComment(Comment),
-    /// Tables that the next change fills. No catalog has them yet.
+    /// Creates the shadow copy and the sequences that a following backfill uses. They exist only on
+    /// the shards and not yet in the catalog.
     Prepare(Vec<TableRef>),
-    /// Nobody writes to the table until it [takes its copy](SchemaOp::TakeCopy), or the change is given up.
+    /// Blocks writes to the table until [`SchemaOp::SwapInCopy`] is applied or the schema change is
+    /// aborted.
     Close(TableId),
-    /// The table gets this definition, and the rows of the prepared one in the place of its own.
+    /// Gives the table this definition and replaces its rows with those of the shadow copy.
     TakeCopy {
         table: TableRef,
         copy: TableId,
     },
-    /// A new definition that the rows have to be made fit for. The leader does it before it appends the change, and may
-    /// refuse.
+    /// Installs a new definition that requires validating or rewriting existing rows. The shard's
+    /// leader does that work before it appends the change, and may reject the change.
     ChangeRows(Box<RowChange>),
-    /// Nothing to a shard: once all have it, the ring's leader looks at the rows of all replica sets. If they do not satisfy
-    /// these constraints, which are in force already, the change is aborted, and the constraints go.
+    /// Validates constraints across replica sets, and is a no-op on a shard. Once every shard has
+    /// applied it, the ring leader scans the rows of all replica sets. The constraints are already
+    /// enforced for new writes. If an existing row violates one, the change is aborted and the new
+    /// constraints are dropped.
     CheckRows(Box<RowCheck>),
-    /// Changes of which each is in force before the next begins. If one is refused, those before it stay. Never in a
-    /// shard's log, and never nested.
+    /// Runs changes sequentially, committing each before the next begins. If one is rejected, the
+    /// earlier ones remain in effect. This variant is never nested and never appears in a shard's
+    /// log.
     Stages(Vec<SchemaOp>),
 }
 
-/// What becomes of a table's rows with a new definition.
+/// Describes how a table's existing rows are validated or rewritten for a new definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowChange {
-    /// The new definition. The rows have to satisfy its constraints.
+    /// The new definition, whose constraints the rows must satisfy.
     pub table: TableRef,
-    /// The prepared table that gets the new rows, to take the place of the old ones; `None`: they stay as they are.
+    /// The shadow copy that receives the rewritten rows and then replaces the table, or `None` if
+    /// the rows are only validated.
     pub copy: Option<TableId>,
-    /// The columns of a new row, encoded expressions over an old one.
+    /// One encoded expression over the old row for each column of the new row.
     pub columns: Vec<Bytes>,
-    /// Columns that prepared sequences number instead.
+    /// The columns of the new row that are filled from a prepared sequence instead of an
+    /// expression.
     pub sequences: Vec<(ColumnIndex, TableId)>,
-    /// Foreign keys that nobody has observed so far.
+    /// The foreign keys to validate, because existing rows have not been checked against them.
     pub foreign_keys: Vec<ConstraintId>,
-    /// The copy is only filled, and takes the place of the rows by a change of its own: where one replica set refuses
-    /// to fill its copy, all others still have their rows as they were.
+    /// Whether this change only fills the copy, leaving the swap to a separate
+    /// [`SchemaOp::SwapInCopy`]. If one replica set then rejects the backfill, all the others still
+    /// have their original rows.
     pub is_staged: bool,
-    /// Whether rows may belong to other replica sets from now on. Then the copy is filled from all of them.
+    /// Whether rows may move to other replica sets. If so, each replica set fills its copy from all
+    /// of them.
     pub gathers: bool,
 }
 
 impl SchemaOp {
-    /// One change of these; `None` for none.
+    /// Combines changes into one atomic change. Returns `None` if `ops` is empty.
     pub fn of(mut ops: Vec<SchemaOp>) -> Option<SchemaOp> {
         if ops.len() > 1 { Some(SchemaOp::Several(ops)) } else { ops.pop() }
     }
 
-    /// The definition that the catalog has of a table from this change on.
+    /// Returns the table definition that this change installs in the catalog, if any.
     pub fn puts_table(&self) -> Option<&TableRef> {
         match self {
             SchemaOp::ChangeRows(change) if !change.is_staged => Some(&change.table),
@@ -193,7 +209,7 @@ impl SchemaOp {
         }
     }
 
-    /// The table whose rows it removes, or puts others in the place of.
+    /// Returns the table whose rows this change drops, truncates or rewrites, if any.
     pub fn replaces_rows(&self) -> Option<TableId> {
         match self {
             SchemaOp::DropTable(table) | SchemaOp::Truncate(table) => Some(*table),
@@ -202,7 +218,7 @@ impl SchemaOp {
         }
     }
 
-    /// The changes it consists of.
+    /// Returns the members of a batch, or this change alone if it is not a batch.
     pub fn each(&self) -> &[SchemaOp] {
         match self {
             SchemaOp::Several(ops) => ops,
@@ -210,7 +226,8 @@ impl SchemaOp {
         }
     }
 
-    /// What has to be done to rows before it can be appended.
+    /// Returns the backfill that must complete before this change can be appended to a shard's log,
+    /// if any.
     pub fn row_change(&self) -> Option<&RowChange> {
         self.each().iter().find_map(|op| match op {
             SchemaOp::ChangeRows(change) => Some(&**change),
@@ -218,12 +235,12 @@ impl SchemaOp {
         })
     }
 
-    /// Whether a table is [closed to writers](SchemaOp::Close).
+    /// Returns whether this change contains a [`SchemaOp::BlockWrites`].
     pub fn closes_table(&self) -> bool {
         self.each().iter().any(|op| matches!(op, SchemaOp::Close(_)))
     }
 
-    /// Whether shards have anything to do.
+    /// Returns whether shards have any work to do for this change, as opposed to only the catalog.
     pub fn concerns_shards(&self) -> bool {
         let is_for_catalog = |op: &SchemaOp| {
             matches!(
@@ -240,30 +257,32 @@ impl SchemaOp {
         !self.each().iter().all(is_for_catalog)
     }
 
-    /// Whether rows go with it.
+    /// Returns whether this change drops or truncates a table.
     fn loses_rows(&self) -> bool {
         let loses = |op: &SchemaOp| matches!(op, SchemaOp::DropTable(_) | SchemaOp::Truncate(_));
         self.each().iter().any(loses)
     }
 }
 
-/// One step of a shard from schema version `previous` to `version`.
+/// A shard log entry that advances the shard from schema version `previous` to `version`.
 ///
-/// A shard makes it if it is at `previous`, or if it is [`SchemaOp::Everything`] and newer than what
-/// the shard has. Otherwise the entry changes nothing: it was superseded while under way.
+/// A shard applies the entry if it is at version `previous`, or if the entry is a
+/// [`SchemaOp::FullSchema`] newer than the shard's version. Otherwise the entry was superseded
+/// while in flight and has no effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchemaChange {
-    /// The version the shard must be at; any older one for [`SchemaOp::Everything`].
+    /// The version that the shard must be at. A [`SchemaOp::FullSchema`] applies to any older
+    /// version.
     pub previous: CatalogVersion,
     pub version: CatalogVersion,
     pub op: SchemaOp,
 }
 
-/// Format of [`SchemaChange`] in a shard's log.
+/// The format version of a [`SchemaChange`] in a shard's log.
 const SCHEMA_CHANGE_FORMAT: u8 = 1;
 
 impl SchemaChange {
-    /// Format byte, then the fields.
+    /// Encodes the change as a format version byte followed by its fields.
     pub fn encode(&self) -> Vec<u8> {
         let mut w = Writer::new();
         w.u8(SCHEMA_CHANGE_FORMAT);
@@ -286,27 +305,28 @@ impl SchemaChange {
     }
 }
 
-/// The schema change in progress.
+/// The schema change in progress: prepared in the ring's log, but not yet committed or aborted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingDdl {
-    /// Log index of its Prepare entry: what its session waits for.
+    /// The log index of the request's ring entry, which the session uses to wait for the result.
     pub ticket: LogIndex,
     pub by: UserId,
     pub change: SchemaChange,
-    /// What follows when this is in force, first one first.
+    /// The remaining stages, in order. The first one starts when this change commits.
     pub next: Vec<SchemaOp>,
-    /// What its client is told when it is done.
+    /// The notices to send to the client when the change completes.
     pub notices: Vec<SqlError>,
 }
 
 impl PendingDdl {
-    /// Whether an abort can still undo it on every shard.
+    /// Returns whether the change can still be aborted on every shard, which is the case unless it
+    /// drops or truncates a table.
     pub fn can_abort(&self) -> bool {
         !self.change.op.loses_rows()
     }
 }
 
-/// A schema change waiting for its turn.
+/// A schema change that is queued until the earlier ones finish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueuedDdl {
     pub ticket: LogIndex,
@@ -314,33 +334,36 @@ pub struct QueuedDdl {
     pub request: DdlRequest,
 }
 
-/// How a schema change ended.
+/// The outcome of a schema change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DdlResult {
-    /// With notices for the client: what else was dropped, or why there was nothing to do.
+    /// The change succeeded. The notices report cascaded drops or explain why the statement
+    /// was a no-op.
     Done(Vec<SqlError>),
     Failed(SqlError),
 }
 
-/// What a session learns about its schema change.
+/// The status of a schema change, as reported to the session that requested it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DdlStatus {
     Waiting,
     InProgress,
     Finished(DdlResult),
-    /// No change that takes time: it was decided when its entry was applied.
+    /// The entry did not start an asynchronous schema change; its outcome was decided when it was
+    /// applied.
     Decided,
-    /// It ended too long ago: nobody remembers how.
+    /// The result is unknown because it may have been evicted from the bounded list of finished
+    /// changes.
     Forgotten,
 }
 
-/// The one in progress, those waiting, and how the last ones ended.
+/// The ring's schema change state: the change in progress, the queue and recent results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DdlState {
     pub pending: Option<PendingDdl>,
-    /// Oldest first; at most [`QUEUE_MAX`].
+    /// The queued changes, oldest first. Holds at most [`QUEUE_MAX`].
     pub queue: VecDeque<QueuedDdl>,
-    /// Oldest first; at most [`FINISHED_MAX`].
+    /// The results of recent changes by ticket, oldest first. Holds at most [`FINISHED_MAX`].
     finished: VecDeque<(LogIndex, DdlResult)>,
 }
 
@@ -350,7 +373,7 @@ impl DdlState {
         is_full && self.finished.front().is_some_and(|(oldest, _)| ticket < *oldest)
     }
 
-    /// Where the schema change with this ticket stands.
+    /// Returns the status of the schema change that was requested at log index `ticket`.
     pub fn status(&self, ticket: LogIndex) -> DdlStatus {
         if self.pending.as_ref().is_some_and(|p| p.ticket == ticket) {
             return DdlStatus::InProgress;
@@ -365,14 +388,14 @@ impl DdlState {
         }
     }
 
-    /// Puts a change at the end of the queue, or refuses with 53400.
+    /// Appends a change to the queue. Fails with 53400 if the queue is full.
     pub fn enqueue(&mut self, ddl: QueuedDdl) -> SqlResult<()> {
         if self.queue.len() >= QUEUE_MAX {
             return Err(SqlError::new(
                 SqlState::ConfigurationLimitExceeded,
-                format!("{QUEUE_MAX} schema changes are waiting already"),
+                format!("{QUEUE_MAX} schema changes are already queued"),
             )
-            .with_hint("Retry when some of them are done."));
+            .with_hint("Retry after some of them have finished."));
         }
         self.queue.push_back(ddl);
         Ok(())
@@ -386,7 +409,7 @@ impl DdlState {
     }
 }
 
-/// Refuses an empty name and one longer than PostgreSQL keeps.
+/// Rejects an identifier that is empty or longer than PostgreSQL's limit of 63 bytes.
 pub fn check_name(name: &str) -> SqlResult<()> {
     if name.is_empty() {
         return Err(SqlError::new(SqlState::SyntaxError, "zero-length delimited identifier"));
@@ -400,7 +423,7 @@ pub fn check_name(name: &str) -> SqlResult<()> {
     Ok(())
 }
 
-/// In a few words, for logs and `_pico_property`.
+/// Formats a short summary for logs and `_pico_property`.
 impl fmt::Display for SchemaOp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -413,7 +436,7 @@ impl fmt::Display for SchemaOp {
             SchemaOp::Truncate(id) => write!(f, "truncate {id}"),
             SchemaOp::Everything(tables) => {
                 let names: Vec<&str> = tables.iter().map(|t| t.name.as_str()).collect();
-                write!(f, "everything: {}", names.join(" "))
+                write!(f, "full schema: {}", names.join(" "))
             }
             SchemaOp::Several(ops) => {
                 let ops: Vec<String> = ops.iter().map(SchemaOp::to_string).collect();
@@ -427,10 +450,12 @@ impl fmt::Display for SchemaOp {
             SchemaOp::DropFunction(oid) => write!(f, "drop function {oid}"),
             SchemaOp::PutComment(comment) => write!(f, "comment on {}", comment.oid),
             SchemaOp::Prepare(tables) => write!(f, "prepare {} tables", tables.len()),
-            SchemaOp::ChangeRows(change) => write!(f, "change the rows of {}", change.table.name),
-            SchemaOp::Close(id) => write!(f, "close table {id} to writers"),
-            SchemaOp::TakeCopy { table, .. } => write!(f, "replace the rows of {}", table.name),
-            SchemaOp::CheckRows(check) => write!(f, "check the rows of table {}", check.table),
+            SchemaOp::ChangeRows(change) => write!(f, "backfill {}", change.table.name),
+            SchemaOp::Close(id) => write!(f, "block writes to table {id}"),
+            SchemaOp::TakeCopy { table, .. } => write!(f, "swap in rewritten table {}", table.name),
+            SchemaOp::CheckRows(check) => {
+                write!(f, "validate constraints of table {}", check.table)
+            }
             SchemaOp::Stages(stages) => write!(f, "{} changes", stages.len()),
         }
     }
@@ -535,13 +560,14 @@ impl Wire for SchemaOp {
     }
 }
 
-/// The tag of [`SchemaOp::Several`].
+/// The encoding tag of [`SchemaOp::Batch`].
 const SEVERAL: u8 = 6;
-/// The tag of [`SchemaOp::Stages`], which nobody reads.
+/// The encoding tag of [`SchemaOp::Stages`]. The decoder does not accept it.
 const STAGES: u8 = 11;
 
 impl SchemaOp {
-    /// Never several: what is read is not nested.
+    /// Decodes a single change with the given tag. Rejects a batch, because batches are never
+    /// nested.
     fn read_one(tag: u8, r: &mut Reader) -> CodecResult<Self> {
         Ok(match tag {
             0 => SchemaOp::CreateTable(Wire::read(r)?),

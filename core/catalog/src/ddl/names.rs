@@ -1,7 +1,8 @@
-//! Names of relations: which are free, and the ones that are chosen for constraints and indexes.
+//! Relation names: conflict checks, and generated names for constraints and indexes.
 //!
-//! They follow PostgreSQL: `t_pkey`, `t_a_b_key` for a UNIQUE constraint, `t_a_b_idx` for an index, cut to 63 bytes,
-//! with 1, 2, … added until free.
+//! Generated names follow PostgreSQL: `t_pkey` for a primary key, `t_a_b_key` for a `UNIQUE`
+//! constraint and `t_a_b_idx` for an index. They are truncated to 63 bytes, and 1, 2, … is appended
+//! on a conflict.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,8 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use super::{SchemaOp, Tables, check_name};
 use crate::catalog::Catalog;
 
-/// Names taken by the relations of a schema and by the objects of the statement so far.
+/// Allocates relation names in one schema, avoiding both existing relations and the names that the
+/// current statement has already used.
 pub(super) struct Names<'a> {
     tables: &'a Tables,
     schema: &'a str,
@@ -27,7 +29,7 @@ impl<'a> Names<'a> {
         self.tables.relation(self.schema, name).is_none() && !self.own.contains(name)
     }
 
-    /// Takes a name the user chose, or 42P07.
+    /// Validates and reserves an explicit name. Fails with 42P07 if it is taken.
     pub fn take(&mut self, name: &str) -> SqlResult<String> {
         check_name(name)?;
         if !self.is_free(name) {
@@ -37,12 +39,13 @@ impl<'a> Names<'a> {
         Ok(name.to_owned())
     }
 
-    /// Counts a name as taken.
+    /// Marks a name as taken without checking it.
     pub fn reserve(&mut self, name: &str) {
         self.own.insert(name.to_owned());
     }
 
-    /// Takes the first free one of `table_columns_label`, `…_label1`, `…_label2`, …
+    /// Reserves and returns the first unused name among `table_columns_label`, `…_label1`,
+    /// `…_label2`, …
     pub fn choose(&mut self, table: &str, columns: &str, label: &str) -> String {
         let name = choose_name(table, columns, label, |name| self.is_free(name));
         self.own.insert(name.clone());
@@ -50,7 +53,8 @@ impl<'a> Names<'a> {
     }
 }
 
-/// The first free one of `table_columns_label`, `…_label1`, `…_label2`, …
+/// Returns the first name among `table_columns_label`, `…_label1`, `…_label2`, … that satisfies
+/// `is_free`.
 pub(super) fn choose_name(
     table: &str,
     columns: &str,
@@ -61,10 +65,11 @@ pub(super) fn choose_name(
         0 => object_name(table, columns, label),
         attempt => object_name(table, columns, &format!("{label}{attempt}")),
     };
-    (0..).map(numbered).find(|name| is_free(name)).expect("there are more numbers than names")
+    (0..).map(numbered).find(|name| is_free(name)).expect("some numeric suffix is always unused")
 }
 
-/// `table_columns_label` in 63 bytes: the longer of the first two parts is cut, as PostgreSQL does.
+/// Builds `table_columns_label` within 63 bytes by shortening the longer of the first two parts,
+/// like PostgreSQL's `makeObjectName`.
 fn object_name(table: &str, columns: &str, label: &str) -> String {
     let separators = if columns.is_empty() { 1 } else { 2 };
     let room = NAME_BYTES_MAX - label.len() - separators;
@@ -84,7 +89,7 @@ fn object_name(table: &str, columns: &str, label: &str) -> String {
     }
 }
 
-/// At most `len` bytes of `text`, whole characters.
+/// Truncates `text` to at most `len` bytes at a character boundary.
 fn cut(text: &str, mut len: usize) -> &str {
     while !text.is_char_boundary(len) {
         len -= 1;
@@ -93,10 +98,10 @@ fn cut(text: &str, mut len: usize) -> &str {
 }
 
 impl Catalog {
-    /// Whether the names of relations are free that these changes give, one after the other.
+    /// Checks that applying `ops` in order creates no duplicate relation name.
     ///
     /// # Errors
-    /// `42P07`.
+    /// `42P07` for the first duplicate.
     pub fn check_names<'o>(&self, ops: impl Iterator<Item = &'o SchemaOp>) -> SqlResult<()> {
         let mut tables = self.tables.clone();
         for op in ops.flat_map(SchemaOp::each) {
@@ -113,7 +118,7 @@ impl Catalog {
     }
 }
 
-/// `42P07`.
+/// Returns the 42P07 error for a relation name that is already taken.
 pub(super) fn duplicate_relation(name: &str) -> SqlError {
     SqlError::new(SqlState::DuplicateTable, format!("relation \"{name}\" already exists"))
 }

@@ -1,8 +1,9 @@
-//! The schemas of SQL: spaces of names. The code calls them namespaces, as PostgreSQL's catalog does, since "schema"
-//! means the definitions of tables here.
+//! SQL schemas. The code calls them namespaces, as PostgreSQL's catalog does, because it uses
+//! "schema" for table definitions.
 //!
-//! `pg_catalog` and `information_schema` hold the computed tables and are not kept: nobody creates anything in them.
-//! `public` is there from the start and is a namespace like any other.
+//! `pg_catalog` and `information_schema` contain only virtual tables. They are not stored, and no
+//! objects can be created in them. `public` exists in every new cluster and is otherwise an
+//! ordinary namespace.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,17 +19,17 @@ use crate::roles::ADMIN;
 
 pub const PG_CATALOG: &str = "pg_catalog";
 pub const INFORMATION_SCHEMA: &str = "information_schema";
-/// The one database there is.
+/// The name of the only database.
 pub const DATABASE: &str = "basalt";
 
-/// The oid of `public`, as in PostgreSQL.
+/// The OID of the `public` schema, as in PostgreSQL.
 pub const PUBLIC_NAMESPACE: NamespaceId = NamespaceId(2_200);
-/// Names starting so belong to the system, as in PostgreSQL.
+/// The schema name prefix reserved for the system, as in PostgreSQL.
 const RESERVED_PREFIX: &str = "pg_";
-/// Those of temporary tables.
+/// The name prefix of the schemas that hold temporary tables.
 pub const TEMPORARY_PREFIX: &str = "pg_temp_";
 
-/// One schema.
+/// A SQL schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespace {
     pub id: NamespaceId,
@@ -36,7 +37,7 @@ pub struct Namespace {
     pub owner: UserId,
 }
 
-/// All schemas of users, by name.
+/// All stored schemas, by name. Excludes `pg_catalog` and `information_schema`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespaces(BTreeMap<String, Namespace>);
 
@@ -56,15 +57,15 @@ impl Namespaces {
         self.0.values().find(|namespace| namespace.id == id)
     }
 
-    /// All schemas, in the order of their names.
+    /// Iterates over all schemas in name order.
     pub fn iter(&self) -> impl Iterator<Item = &Namespace> {
         self.0.values()
     }
 
-    /// The schema to create something in, or to look for something to change.
+    /// Returns the schema `name` for a statement that creates or modifies an object in it.
     ///
     /// # Errors
-    /// `42501` for those of the system, `3F000` where there is none.
+    /// `42501` for a system schema, and `3F000` if the schema does not exist.
     pub fn require(&self, name: &str) -> SqlResult<&Namespace> {
         if is_built_in(name) {
             let message = format!("permission denied for schema {name}");
@@ -73,7 +74,8 @@ impl Namespaces {
         self.get(name).ok_or_else(|| undefined(name))
     }
 
-    /// Refuses a name that a new schema cannot have: `42939` for the system's, `42P06` for one that is taken.
+    /// Validates the name of a new schema. Fails with 42939 if it is reserved and with 42P06 if it
+    /// is taken.
     pub fn check_new_name(&self, name: &str) -> SqlResult<()> {
         check_name(name)?;
         if name.starts_with(RESERVED_PREFIX) {
@@ -88,7 +90,7 @@ impl Namespaces {
         Ok(())
     }
 
-    /// Adds a schema, or replaces the one with its id.
+    /// Adds a schema, or replaces the schema with the same ID.
     pub(crate) fn put(&mut self, namespace: Namespace) {
         self.remove(namespace.id);
         self.0.insert(namespace.name.clone(), namespace);
@@ -100,7 +102,8 @@ impl Namespaces {
 }
 
 impl Resolver<'_> {
-    /// The schema for the first temporary table or view of a session.
+    /// Returns a new schema for a session's first temporary table or view. Returns `None` if `name`
+    /// is not a temporary schema or already exists.
     pub(super) fn new_temporary_schema(&mut self, name: &str, owner: UserId) -> Option<Namespace> {
         let is_missing = self.catalog.namespaces.get(name).is_none();
         (is_missing && name.starts_with(TEMPORARY_PREFIX)).then(|| {
@@ -128,7 +131,8 @@ impl Resolver<'_> {
         Ok(Some(SchemaOp::PutNamespace(Namespace { id, name: name.into(), owner })))
     }
 
-    /// A new name is in the definitions of all its tables, too.
+    /// Resolves `ALTER SCHEMA`. A rename also updates the schema's tables and types, because their
+    /// definitions contain the schema name.
     pub(super) fn alter_namespace(
         &self,
         name: &str,
@@ -137,7 +141,8 @@ impl Resolver<'_> {
         let catalog = self.catalog;
         let known = catalog.namespaces.require(name)?;
         if matches!(alteration, NamespaceAlteration::OwnerTo(owner) if *owner == known.owner) {
-            // Anybody may say what is so, as in PostgreSQL: dumps do.
+            // As in PostgreSQL, setting the current owner needs no privilege. Restoring a dump
+            // relies on this.
             return Ok(None);
         }
         catalog.check(self.by, Access::Own(known))?;
@@ -170,12 +175,12 @@ impl Resolver<'_> {
     }
 }
 
-/// Whether a schema is computed, not kept.
+/// Returns whether `name` is a virtual system schema: `pg_catalog` or `information_schema`.
 pub fn is_built_in(name: &str) -> bool {
     [PG_CATALOG, INFORMATION_SCHEMA].contains(&name)
 }
 
-/// `3F000`.
+/// Returns the 3F000 error for a schema that does not exist.
 pub fn undefined(name: &str) -> SqlError {
     SqlError::new(SqlState::InvalidSchemaName, format!("schema \"{name}\" does not exist"))
 }

@@ -1,12 +1,17 @@
-//! Relations and types that a transaction has dropped: set aside in a schema that only the system names, until it ends.
+//! Deferred drops, which make `DROP` inside a transaction block reversible.
+//!
+//! Dropped relations and types are *pending drop*: they move to a system schema until the
+//! transaction ends.
 //!
 //! ```text
 //!   BEGIN   DROP TABLE t                    COMMIT: DROP SCHEMA pg_dropped_7_0 CASCADE
-//!           public.t ─► pg_dropped_7_0.t    ROLLBACK: back into public
+//!           public.t ─► pg_dropped_7_0.t    ROLLBACK: move t back to public
 //! ```
-//! What else depends on them is gone at once: then they are dropped for good.
+//! If the drop must also remove dependents that cannot be restored, such as another table's default
+//! or foreign key, the objects are dropped immediately and permanently.
 //!
-//! A column is set aside as a hidden one, which keeps its values. The rows are rewritten when the transaction has committed.
+//! A dropped column is hidden but keeps its values. The rows are rewritten after the transaction
+//! commits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,11 +28,13 @@ use super::tables::names;
 use super::{DropRequest, Resolver, SchemaOp, sequences};
 use crate::roles::ADMIN;
 
-/// The prefix of the names of schemas and columns that hold what was set aside.
+/// The name prefix of pending-drop schemas and columns.
 pub const DROPPED_PREFIX: &str = "pg_dropped_";
 
 impl Resolver<'_> {
-    /// As a `DROP`, but the objects can be [brought back](Resolver::bring_back).
+    /// Resolves a `DROP` by moving the objects to the pending-drop schema `schema`, from which
+    /// [`Resolver::undo_drop`] can restore them. Falls back to a permanent drop if they could not
+    /// be restored.
     pub(super) fn set_aside(
         &mut self,
         request: &DropRequest,
@@ -42,7 +49,8 @@ impl Resolver<'_> {
                 other => changes.push(other.clone()),
             }
         }
-        // Those that are set aside already need a type that goes, which can come back before they do.
+        // Tables that are already pending drop are listed only because they use a dropped type.
+        // They stay in place, because a rollback restores the type before them.
         tables.retain(|table| !is_set_aside(table));
         let can_come_back = changes.iter().all(|op| self.only_forgets_children(op))
             && have_own_names(&tables, &types)
@@ -67,7 +75,8 @@ impl Resolver<'_> {
         SchemaOp::PutType(moved.into())
     }
 
-    /// Whether a change of a table is no more than that others do not refer to it any longer.
+    /// Returns whether `op` alters a table without changing its columns or foreign keys, that is,
+    /// only removes back-references to dropped tables.
     fn only_forgets_children(&self, op: &SchemaOp) -> bool {
         let SchemaOp::AlterTable(changed) = op else { return false };
         self.catalog.tables.get(changed.id).is_some_and(|known| {
@@ -76,9 +85,10 @@ impl Resolver<'_> {
         })
     }
 
-    /// Brings objects that were set aside back into the schemas that they come from. Where the schema that they were in never
-    /// was, they are where they belong, or gone. Foreign keys that refer to tables which were not with them are to be
-    /// validated: those may have changed.
+    /// Moves pending-drop objects from `schema` back to their original schemas. If `schema` does
+    /// not exist, this is a no-op when all objects exist and fails when one was dropped
+    /// permanently. Foreign keys that reference tables outside `schema` become `NOT VALID`, because
+    /// those tables may have changed in the meantime.
     pub(super) fn bring_back(
         &self,
         schema: &str,
@@ -91,7 +101,7 @@ impl Resolver<'_> {
             return match origins.iter().all(|(id, _)| is_there(*id)) {
                 true => Ok(None),
                 false => {
-                    let message = "a table was dropped for good";
+                    let message = "a table was dropped permanently and cannot be restored";
                     Err(SqlError::new(SqlState::UndefinedTable, message))
                 }
             };
@@ -140,7 +150,8 @@ impl Resolver<'_> {
         Ok(SchemaOp::of(back.chain(others).collect()))
     }
 
-    /// The views in a schema that cannot come back: they have no origin, or what they read is gone.
+    /// Returns the views in a pending-drop schema that cannot be restored, because they have no
+    /// original schema or a dependency no longer exists.
     fn lost_views(&self, schema: &str, has_origin: impl Fn(TableId) -> bool) -> BTreeSet<TableId> {
         let catalog = self.catalog;
         let mut lost = BTreeSet::new();
@@ -162,7 +173,8 @@ impl Resolver<'_> {
         }
     }
 
-    /// Hides a column under another name. New rows have NULL in it.
+    /// Defers a column drop: drops the column's dependents and hides it under `hidden_name`. New
+    /// rows have NULL in the column.
     pub(super) fn set_column_aside(
         &mut self,
         draft: &mut Draft,
@@ -182,7 +194,7 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Gives a column that was set aside its name again.
+    /// Restores the name and visibility of a pending-drop column.
     pub(super) fn bring_column_back(
         &self,
         table: &mut TableDef,
@@ -199,7 +211,8 @@ impl Resolver<'_> {
     }
 }
 
-/// Whether a column can be set aside: nothing goes with it that its table's definition could not bring back.
+/// Returns whether dropping a column can be deferred, which requires that the drop removes nothing
+/// that the table's definition alone could not restore.
 pub fn can_set_aside(table: &TableDef, at: ColumnIndex) -> bool {
     let column = &table.columns[usize::from(at)];
     let has_sequence = column.default.iter().flat_map(|text| sequences::named_in(text)).count() > 0;
@@ -216,18 +229,19 @@ pub fn can_set_aside(table: &TableDef, at: ColumnIndex) -> bool {
         || generated_from(table, at).iter().any(is_declared))
 }
 
-/// Whether a transaction under way has dropped a column.
+/// Returns whether an open transaction has dropped this column.
 pub(super) fn is_column_set_aside(column: &ColumnDef) -> bool {
     column.hidden && column.name.starts_with(DROPPED_PREFIX)
 }
 
-/// Whether a relation is no sequence of a table that stays.
+/// Returns `false` if `relation` is a sequence whose owning table is not among `dropped`, and
+/// `true` otherwise.
 fn goes_with_owner(relation: &TableDef, gone: &[&TableRef]) -> bool {
     let owner = relation.sequence().and_then(|sequence| sequence.owner);
     owner.is_none_or(|owner| gone.iter().any(|table| table.id == owner.table))
 }
 
-/// Whether a transaction under way has dropped a table.
+/// Returns whether an open transaction has dropped this relation.
 pub(super) fn is_set_aside(table: &TableDef) -> bool {
     table.schema.starts_with(DROPPED_PREFIX)
 }
@@ -236,7 +250,8 @@ fn has_index(table: &TableDef, index: IndexId) -> bool {
     table.primary_key_id == index || table.indexes.iter().any(|known| known.id == index)
 }
 
-/// Whether the tables, their indexes and the types can be in one schema.
+/// Returns whether the tables, their indexes and the types have distinct names, so that they can
+/// share one schema.
 fn have_own_names(tables: &[&TableRef], types: &[&Arc<TypeDef>]) -> bool {
     let (mut relations, mut type_names) = (BTreeSet::new(), BTreeSet::new());
     tables.iter().flat_map(|table| names(table)).all(|(name, _)| relations.insert(name))

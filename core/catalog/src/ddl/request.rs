@@ -1,4 +1,5 @@
-//! What a DDL statement asks for: names and positions, no ids yet.
+//! DDL requests: statements that refer to objects by name and columns by position, before IDs are
+//! assigned.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, ConstraintId, TableId, UserId, Wire, wire_struct};
@@ -14,7 +15,7 @@ use bytes::Bytes;
 
 use super::CommentRequest;
 
-/// One schema change, as it stands in the ring's log. Names are folded to their stored spelling.
+/// A DDL statement as stored in the ring's log. Names are already case-folded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DdlRequest {
     CreateTable(CreateTableRequest),
@@ -30,12 +31,14 @@ pub enum DdlRequest {
         restart_identity: bool,
     },
     Drop(DropRequest),
-    /// `DROP` of relations or types in a transaction: until that ends, they are in this schema.
+    /// A `DROP` of relations or types inside a transaction block. The objects move to the
+    /// pending-drop schema `schema` until the transaction ends.
     SetAside {
         drop: DropRequest,
         schema: String,
     },
-    /// The transaction was rolled back: they go back to where they were.
+    /// Undoes a deferred drop on rollback by moving each object from `schema` back to its original
+    /// schema in `origins`.
     BringBack {
         schema: String,
         origins: Vec<(TableId, String)>,
@@ -43,7 +46,8 @@ pub enum DdlRequest {
     CreateSequence(CreateSequenceRequest),
     AlterSequence(AlterSequenceRequest),
     CreateView(CreateViewRequest),
-    /// `CREATE MATERIALIZED VIEW`, without its rows: a table, and the query that they come from.
+    /// `CREATE MATERIALIZED VIEW`. Creates the backing table and stores the query, but does not
+    /// populate the table.
     CreateMaterializedView {
         table: CreateTableRequest,
         view: ViewDef,
@@ -73,7 +77,7 @@ pub enum DdlRequest {
         name: ObjectName,
         fields: Vec<Field>,
     },
-    /// `CREATE FUNCTION`. The definition has no oid yet.
+    /// `CREATE FUNCTION`. The definition has no OID yet.
     CreateFunction {
         def: FunctionDef,
         or_replace: bool,
@@ -94,10 +98,10 @@ pub enum DdlRequest {
     },
 }
 
-/// A name with its schema.
+/// A schema-qualified object name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectName {
-    /// Empty for a schema.
+    /// The containing schema. Empty if the object is itself a schema.
     pub schema: String,
     pub name: String,
 }
@@ -118,7 +122,8 @@ pub struct CreateDomainRequest {
     pub typmod: i32,
     pub nullable: bool,
     pub default: Option<String>,
-    /// Over column 0, the value. `None` for a name gives `name_check`.
+    /// The `CHECK` constraints, in which column 0 stands for `VALUE`. An unnamed constraint is
+    /// called `<domain>_check`.
     pub checks: Vec<CheckRequest>,
 }
 
@@ -128,7 +133,8 @@ pub enum TypeAlteration {
     AddValue {
         label: String,
         if_not_exists: bool,
-        /// Another label, and whether the new one comes before it. `None`: at the end.
+        /// The `BEFORE` (true) or `AFTER` (false) clause and its neighboring label. `None` appends
+        /// the new label at the end.
         next_to: Option<(bool, String)>,
     },
     RenameValue {
@@ -144,10 +150,10 @@ pub enum TypeAlteration {
 /// An action that only `ALTER DOMAIN` has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DomainAlteration {
-    /// `None` drops it.
+    /// Sets the default expression, or drops it if `None`.
     SetDefault(Option<String>),
     SetNullable(bool),
-    /// Over column 0, the value.
+    /// Adds a `CHECK` constraint, in which column 0 stands for `VALUE`.
     AddCheck(CheckRequest),
     DropConstraint {
         name: String,
@@ -166,19 +172,19 @@ pub struct CreateTableRequest {
     pub name: String,
     pub if_not_exists: bool,
     pub owner: UserId,
-    /// As declared, in order; none hidden.
+    /// The declared columns, in order. Hidden columns are added during resolution.
     pub columns: Vec<ColumnDef>,
-    /// Empty: the table gets a hidden one.
+    /// The primary key columns. If empty, the table gets a hidden key.
     pub primary_key: Vec<ColumnIndex>,
-    /// `CONSTRAINT name`; `None` gives `t_pkey`.
+    /// The primary key's explicit constraint name. `None` generates a name like `t_pkey`.
     pub primary_key_name: Option<String>,
     pub has_deferrable_key: bool,
     pub uniques: Vec<UniqueRequest>,
-    /// Of this table.
+    /// The indexes to create together with the table.
     pub indexes: Vec<CreateIndexRequest>,
     pub checks: Vec<CheckRequest>,
     pub foreign_keys: Vec<ForeignKeyRequest>,
-    /// Of `SERIAL` and identity columns.
+    /// The sequences to create for `SERIAL` and identity columns.
     pub sequences: Vec<ColumnSequence>,
     pub distribution: DistributionRequest,
     pub engine: Engine,
@@ -186,7 +192,7 @@ pub struct CreateTableRequest {
 }
 
 impl CreateTableRequest {
-    /// A table with nothing in it, where tables go by default.
+    /// Returns a request for a table with no columns, sharded by primary key in the default tier.
     pub fn new(schema: String, name: String, owner: UserId) -> CreateTableRequest {
         CreateTableRequest {
             schema,
@@ -209,11 +215,11 @@ impl CreateTableRequest {
     }
 }
 
-/// A sequence that gives a new column its defaults.
+/// A sequence to create for a `SERIAL` or identity column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColumnSequence {
     pub column: ColumnIndex,
-    /// `None` gives `t_a_seq`.
+    /// The sequence name. `None` generates a name like `t_a_seq`.
     pub name: Option<String>,
     pub options: SequenceOptions,
 }
@@ -229,13 +235,14 @@ pub struct CreateSequenceRequest {
     pub owned_by: Option<OwnedBy>,
 }
 
-/// `ALTER SEQUENCE`, but for what [`AlterTableRequest`] does to every relation.
+/// `ALTER SEQUENCE`, except for the actions common to all relations, which use
+/// [`AlterTableRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlterSequenceRequest {
     pub schema: String,
     pub name: String,
     pub options: SequenceOptions,
-    /// `None` leaves it as it is.
+    /// The new `OWNED BY` setting, or `None` to leave it unchanged.
     pub owned_by: Option<OwnedBy>,
 }
 
@@ -250,40 +257,40 @@ pub struct CreateViewRequest {
     pub view: ViewDef,
 }
 
-/// `OWNED BY`.
+/// The `OWNED BY` clause of a sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OwnedBy {
     Nobody,
     Column { table: ObjectName, column: String },
 }
 
-/// A `UNIQUE` constraint of a new table.
+/// A `UNIQUE` constraint to create.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UniqueRequest {
-    /// `None` gives `t_a_key`.
+    /// The constraint name. `None` generates a name like `t_a_key`.
     pub name: Option<String>,
     pub columns: Vec<ColumnIndex>,
     pub is_deferrable: bool,
 }
 
-/// A `CHECK` constraint of a table.
+/// A `CHECK` constraint to create.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckRequest {
-    /// `None` gives `t_a_check`.
+    /// The constraint name. `None` generates a name like `t_a_check`.
     pub name: Option<String>,
-    /// As [`CheckDef::condition`](crate::base::schema::CheckDef).
+    /// The encoded condition, in the same format as `CheckDef::condition`.
     pub condition: Bytes,
     pub calls: Vec<u32>,
 }
 
-/// A foreign key of a table.
+/// A foreign key to create.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForeignKeyRequest {
-    /// `None` gives `t_a_fkey`.
+    /// The constraint name. `None` generates a name like `t_a_fkey`.
     pub name: Option<String>,
     pub columns: Vec<ColumnIndex>,
     pub references: ObjectName,
-    /// Columns there; none for the primary key.
+    /// The names of the referenced columns. If empty, the key references the primary key.
     pub referenced: Vec<String>,
     pub on_delete: ReferentialAction,
     pub on_update: ReferentialAction,
@@ -295,20 +302,21 @@ pub struct ForeignKeyRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DistributionRequest {
     Global,
-    /// No columns: by the primary key. No tier: the default one.
+    /// A sharded table. Empty `columns` shards by the primary key, and a `tier` of `None` selects
+    /// the default tier.
     Sharded {
         columns: Vec<ColumnIndex>,
         tier: Option<String>,
     },
 }
 
-/// `DROP …`, of objects of one kind: all or none.
+/// A `DROP` of one or more objects of the same kind, applied atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DropRequest {
     pub kind: ObjectKind,
     pub names: Vec<ObjectName>,
     pub if_exists: bool,
-    /// With all that depends on them.
+    /// Whether dependent objects are dropped too (`CASCADE`).
     pub cascade: bool,
 }
 
@@ -318,24 +326,27 @@ pub struct AlterTableRequest {
     pub schema: String,
     pub name: String,
     pub if_exists: bool,
-    /// The definition whose columns the alterations count: it must still be in force. `None` where they count none.
+    /// The table version that the actions' column positions refer to. The request fails if the
+    /// table has changed since. `None` if the actions use no positions.
     pub planned_with: Option<CatalogVersion>,
-    /// In the order in which they are made. Positions are those of the columns before the statement, followed by the
-    /// ones it adds.
+    /// The actions, in execution order. Column positions refer to the columns before the statement,
+    /// followed by the columns that it adds.
     pub alterations: Vec<TableAlteration>,
-    /// All that read the table, where the statement renames or drops what they may name.
+    /// All views that read the table, if the statement renames, drops or retypes an object that
+    /// they may reference.
     pub views: Vec<ViewAfter>,
 }
 
-/// A view of a table that is altered.
+/// The effect of an `ALTER TABLE` on one view that reads the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ViewAfter {
     pub id: TableId,
-    /// The definition that this was found with: it must still be in force.
+    /// The view version that was analyzed. The request fails if the view has changed since.
     pub version: CatalogVersion,
-    /// Its text with the new names. `None`: it does not mean the same with them.
+    /// The view's query rewritten with the new names, or `None` if the rename would change its
+    /// meaning.
     pub query: Option<String>,
-    /// Columns that it cannot do without, of those that are dropped or get another type.
+    /// The dropped or retyped columns that the view depends on.
     pub reads: Vec<String>,
 }
 
@@ -357,21 +368,23 @@ pub enum TableAlteration {
         if_exists: bool,
         cascade: bool,
     },
-    /// `DROP COLUMN` in a transaction: until that ends, the column is hidden under the name `aside`.
+    /// `DROP COLUMN` inside a transaction block. The column is hidden under the name `aside` until
+    /// the transaction ends.
     SetColumnAside {
         column: String,
         aside: String,
     },
-    /// The transaction was rolled back.
+    /// Undoes a deferred `DROP COLUMN` on rollback by renaming the hidden column `aside` back to
+    /// `column`.
     BringColumnBack {
         aside: String,
         column: String,
     },
-    /// The transaction has committed.
+    /// Completes a deferred `DROP COLUMN` after commit by removing the hidden column `aside`.
     DropColumnSetAside {
         aside: String,
     },
-    /// For rows inserted from now on; `None` drops it.
+    /// Sets the default for future inserts, or drops it if `default` is `None`.
     SetDefault {
         column: String,
         default: Option<String>,
@@ -386,13 +399,13 @@ pub enum TableAlteration {
     AddIdentity {
         column: String,
         identity: Identity,
-        /// `None` gives `t_a_seq`.
+        /// The sequence name. `None` generates a name like `t_a_seq`.
         sequence: Option<String>,
         options: SequenceOptions,
     },
     AlterIdentity {
         column: String,
-        /// `None` leaves it as it is.
+        /// The new identity kind (`ALWAYS` or `BY DEFAULT`), or `None` to leave it unchanged.
         identity: Option<Identity>,
         options: SequenceOptions,
     },
@@ -407,14 +420,14 @@ pub enum TableAlteration {
         cascade: bool,
     },
     ValidateConstraint(String),
-    /// Whether a materialized view can be read from now on.
+    /// Marks a materialized view as populated, and therefore readable, or as unpopulated.
     SetPopulated(bool),
     OwnerTo(UserId),
     SetSchema(String),
 }
 
 impl AlterTableRequest {
-    /// One action that counts no columns.
+    /// Returns a request with a single action, which must not use column positions.
     pub fn one(schema: &str, name: &str, if_exists: bool, alteration: TableAlteration) -> Self {
         AlterTableRequest {
             schema: schema.to_owned(),
@@ -427,13 +440,14 @@ impl AlterTableRequest {
     }
 }
 
-/// `ADD COLUMN`, without its constraints.
+/// An `ADD COLUMN` action. The column's constraints are separate actions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AddedColumn {
     pub column: ColumnDef,
-    /// What the rows there are get, an encoded expression; `None`: NULL.
+    /// The encoded expression that computes the column's value in existing rows, or `None` for
+    /// NULL.
     pub value: Option<Bytes>,
-    /// It gives them their values instead.
+    /// The sequence that fills the column in existing rows, in place of `value`.
     pub sequence: Option<ColumnSequence>,
     pub if_not_exists: bool,
 }
@@ -445,33 +459,37 @@ pub struct NewType {
     pub ty: SqlType,
     pub typmod: i32,
     pub default: Option<String>,
-    /// An encoded expression over the old row; `None`: the stored values are right as they are.
+    /// The encoded conversion expression over the old row, or `None` if the stored values need no
+    /// conversion.
     pub value: Option<Bytes>,
-    /// Of the `CHECK` constraints that read the column, as they are with its new type.
+    /// The encoded conditions of the `CHECK` constraints that reference the column, rebound to its
+    /// new type.
     pub conditions: Vec<(ConstraintId, Bytes)>,
 }
 
-/// A constraint that a table gets.
+/// A constraint to add to an existing table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConstraintRequest {
-    /// `None` gives `t_pkey`.
+    /// A primary key. A `name` of `None` generates a name like `t_pkey`.
     PrimaryKey {
         name: Option<String>,
         columns: Vec<ColumnIndex>,
         is_deferrable: bool,
     },
     Unique(UniqueRequest),
-    /// Not validated: the rows there are may violate it.
+    /// A `CHECK` constraint. If `is_validated` is false (`NOT VALID`), existing rows are not
+    /// checked.
     Check {
         check: CheckRequest,
         is_validated: bool,
     },
-    /// Likewise.
+    /// A foreign key. If `is_validated` is false (`NOT VALID`), existing rows are not checked.
     ForeignKey {
         key: ForeignKeyRequest,
         is_validated: bool,
     },
-    /// A key that takes over a unique index of the table, which gets its name.
+    /// A primary key or unique constraint that adopts an existing unique index. The index is
+    /// renamed to the constraint's name.
     UsingIndex {
         name: String,
         index: String,
@@ -485,37 +503,38 @@ pub enum ConstraintRequest {
 pub struct CreateIndexRequest {
     pub schema: String,
     pub table: String,
-    /// `None` gives `t_a_idx`.
+    /// The index name. `None` generates a name like `t_a_idx`.
     pub name: Option<String>,
     pub if_not_exists: bool,
     pub columns: Vec<IndexKeyRequest>,
     pub unique: bool,
-    /// Of a partial index.
+    /// The `WHERE` clause of a partial index.
     pub predicate: Option<IndexExpression>,
     pub include: Vec<String>,
     pub method: IndexMethod,
-    /// The definition whose columns the expressions count: it must still be in force. `None` where they count none.
+    /// The table version that the expressions' column positions refer to. The request fails if the
+    /// table has changed since. `None` if they use no positions.
     pub planned_with: Option<CatalogVersion>,
 }
 
-/// One column of a new index.
+/// One key column or expression of a new index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexKeyRequest {
-    /// Of an expression, what a result column of it would be called.
+    /// The column name. For an expression, the name that it would have as a result column.
     pub column: String,
     pub expression: Option<IndexExpression>,
     pub descending: bool,
     pub nulls_first: bool,
 }
 
-/// What an index is on, if that is no column.
+/// A key expression or partial index predicate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexExpression {
-    /// Encoded, over the columns of the table.
+    /// The encoded expression over the table's columns.
     pub value: Bytes,
     pub ty: SqlType,
     pub typmod: i32,
-    /// The functions of users that it was made from, by their oids.
+    /// The OIDs of the user-defined functions that the expression calls.
     pub calls: Vec<u32>,
 }
 
@@ -735,7 +754,8 @@ impl Wire for DistributionRequest {
     }
 }
 
-/// The byte form of an enum: a tag, then the fields of the variant in the order of the list.
+/// Implements `Wire` for an enum. A variant is encoded as its tag followed by its fields in the
+/// listed order.
 macro_rules! wire_enum {
     ($name:ident { $($tag:literal = $variant:ident $({ $($field:ident),* })? $(($one:ident))?,)* }) => {
         impl Wire for $name {

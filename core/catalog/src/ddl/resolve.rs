@@ -1,9 +1,10 @@
-//! From a request to definitions: ids drawn, names chosen, rules checked.
+//! Resolves a DDL request into definitions: assigns IDs, generates names and validates the request.
 //!
-//! Runs when the ring applies the request, on every instance alike: it reads nothing but the
-//! request and the ring's state, and draws ids from the state's counter.
+//! Every instance runs the resolver when it applies the request from the ring's log, so resolution
+//! must be deterministic. It reads only the request and the ring's state, and allocates IDs from a
+//! counter in that state.
 //!
-//! It also decides whether the user may: the rights in force are those in the ring's state.
+//! Privileges are also checked at this point, against the roles and grants in the ring's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,34 +30,38 @@ use crate::catalog::{Access, Catalog};
 use crate::index_deparse::numbered;
 use crate::tier::Tier;
 
-/// The column that makes rows of a table without a primary key distinct; a random UUID a row.
+/// The name of the hidden key column of a table without a primary key. It holds a random UUID per
+/// row.
 pub const HIDDEN_KEY_COLUMN: &str = "_rowid";
-/// The columns of indexes that are on expressions begin so.
+/// The name prefix of the hidden columns that store index expressions.
 const EXPRESSION_COLUMN: &str = "_expression_";
-/// Names starting so belong to the system.
+/// The relation name prefix reserved for system tables.
 const RESERVED_PREFIX: &str = "_pico_";
 
-/// What requests are resolved against, and what comes of it beside the change.
+/// The context for resolving one DDL request. It also accumulates the allocated OIDs and the
+/// notices.
 pub struct Resolver<'a> {
     pub catalog: &'a Catalog,
     pub tiers: &'a BTreeMap<String, Tier>,
-    /// Rows are in several replica sets.
+    /// Whether rows are currently stored in more than one replica set.
     pub is_spread: bool,
-    /// Whether rows may come to lie in several replica sets at any moment.
+    /// Whether the cluster has more than one replica set, so that rows can become distributed at
+    /// any time.
     pub has_several_sets: bool,
-    /// Who asks.
+    /// The user that issued the request, whose privileges are checked.
     pub by: UserId,
-    /// The version the changed definitions carry.
+    /// The catalog version assigned to the changed definitions.
     pub version: CatalogVersion,
-    /// The next free oid; moved past every id drawn. An unused draw leaves a gap, which is harmless.
+    /// The next unused OID, advanced by each allocation. An allocated but unused OID leaves a
+    /// harmless gap.
     pub next_oid: u32,
-    /// What the client is to be told.
+    /// The notices to send to the client.
     pub notices: Vec<SqlError>,
 }
 
 impl Resolver<'_> {
-    /// The change a request comes to, or why it cannot be. `None`: there is nothing to do, and a notice says
-    /// why. Every error is deterministic.
+    /// Resolves a request into a schema change. Returns `None` if the request is a no-op, in which
+    /// case `notices` may explain why. All errors are deterministic.
     pub fn resolve(&mut self, request: &DdlRequest) -> SqlResult<Option<SchemaOp>> {
         match request {
             DdlRequest::CreateTable(request) => self.create_table(request),
@@ -113,7 +118,7 @@ impl Resolver<'_> {
         if catalog.tables.len() >= TABLES_MAX {
             return Err(SqlError::new(
                 SqlState::ConfigurationLimitExceeded,
-                format!("a cluster has at most {TABLES_MAX} tables"),
+                format!("a cluster can have at most {TABLES_MAX} tables"),
             ));
         }
         self.check_owner(request.owner)?;
@@ -137,7 +142,7 @@ impl Resolver<'_> {
             self.renew_type(column)?;
         }
         let (primary_key, distribution) = self.keys(request, &mut columns)?;
-        // The hidden key is a column like any other.
+        // The hidden key counts toward the column limit.
         check_column_count(columns.len())?;
         let mut table = TableDef {
             id,
@@ -172,7 +177,7 @@ impl Resolver<'_> {
         self.add_checks(&mut table, &request.checks)?;
         let mut parents: Vec<TableDef> = Vec::new();
         for key in &request.foreign_keys {
-            // Several keys may lead to the same table.
+            // Several foreign keys may reference the same table.
             let parent = self.add_foreign_key(&mut table, key)?;
             parents.extend(parent.filter(|p| parents.iter().all(|known| known.id != p.id)));
         }
@@ -183,7 +188,8 @@ impl Resolver<'_> {
         Ok(SchemaOp::of(ops))
     }
 
-    /// The primary key and the distribution; adds the hidden key column where none was declared.
+    /// Returns a new table's primary key and distribution. Appends the hidden key column to
+    /// `columns` if no primary key was declared.
     fn keys(
         &self,
         request: &CreateTableRequest,
@@ -220,7 +226,8 @@ impl Resolver<'_> {
         Ok((primary_key, Distribution::Sharded { columns: by, tier }))
     }
 
-    /// The tier to put a sharded table in.
+    /// Resolves the tier of a sharded table, using the default tier if `name` is `None`. Fails if
+    /// the tier does not exist or has no buckets.
     pub(super) fn tier(&self, name: Option<&str>) -> SqlResult<String> {
         let found = match name {
             Some(name) => self.tiers.get(name).ok_or_else(|| {
@@ -228,7 +235,7 @@ impl Resolver<'_> {
             })?,
             None => self.tiers.values().find(|t| t.is_default).ok_or_else(|| {
                 SqlError::new(SqlState::UndefinedObject, "the cluster has no default tier")
-                    .with_hint("Name one: DISTRIBUTED BY (…) IN TIER name.")
+                    .with_hint("Specify a tier with DISTRIBUTED BY (…) IN TIER name.")
             })?,
         };
         if found.bucket_count == 0 {
@@ -303,7 +310,8 @@ impl Resolver<'_> {
         draft.finish(self).map(Some)
     }
 
-    /// The definition of an index that is no constraint, and the columns that its table gets for it.
+    /// Builds the definition of an index that does not back a constraint. Also returns the hidden
+    /// expression columns that must be added to its table.
     fn index_of(
         &mut self,
         table: &TableDef,
@@ -368,7 +376,8 @@ impl Resolver<'_> {
             check_truncated(table, tables, |id| self.catalog.tables.get(id).cloned())?;
             self.catalog.check(self.by, Access::Write(table))?;
             if self.is_spread {
-                // Under a new version nobody sees that it is empty in one replica set before it is in all.
+                // The new table version keeps statements from seeing the table truncated in one
+                // replica set before it is truncated in all of them.
                 let emptied = TableDef { version: self.version, ..TableDef::clone(table) };
                 ops.push(SchemaOp::AlterTable(Arc::new(emptied)));
             }
@@ -380,7 +389,7 @@ impl Resolver<'_> {
         Ok(SchemaOp::of(ops))
     }
 
-    /// Tells that there is nothing to do.
+    /// Adds a "…, skipping" notice for a statement that `IF [NOT] EXISTS` made a no-op.
     pub(super) fn skip(&mut self, state: SqlState, why: impl std::fmt::Display) {
         self.notices.push(SqlError::new(state, format!("{why}, skipping")));
     }
@@ -410,14 +419,16 @@ impl Resolver<'_> {
         }
     }
 
-    /// The definition of a table that the user may change, with the new version.
+    /// Checks that the user may alter a table, and returns a copy of its definition with the new
+    /// version.
     pub(super) fn table_to_alter(&self, schema: &str, name: &str) -> SqlResult<TableDef> {
         let table = self.table(schema, name)?;
         self.catalog.check(self.by, Access::AlterTable(table))?;
         Ok(TableDef { version: self.version, ..TableDef::clone(table) })
     }
 
-    /// The definition to change of the table that `relation` is an index of.
+    /// Returns the ID of the index `relation` and a copy of its table's definition with the new
+    /// version. Fails if `relation` is not an index or the user may not alter the table.
     pub(super) fn index(&self, name: &str, relation: Relation) -> SqlResult<(TableDef, IndexId)> {
         let Relation::Index(table, index) = relation else {
             let message = format!("\"{name}\" is not an index");
@@ -437,7 +448,9 @@ impl Resolver<'_> {
         }
     }
 
-    /// Checks that the user may make `owner` the owner of something: a view, for one, reads what its owner may read.
+    /// Checks that the user may assign ownership to `owner`, which requires membership in that role
+    /// or superuser status. The check prevents privilege escalation: a view, for example, reads
+    /// with its owner's privileges.
     pub(super) fn check_may_give_to(&self, owner: UserId) -> SqlResult<()> {
         self.check_owner(owner)?;
         let users = &self.catalog.users;
@@ -456,7 +469,8 @@ impl Resolver<'_> {
     }
 }
 
-/// The column that an index on an expression is on: one that there is, or a new one behind the table's.
+/// Returns the position of the hidden column that stores an index expression. Reuses a matching
+/// column, or appends one to `new`, whose positions follow the table's columns.
 fn expression_column(
     table: &TableDef,
     new: &mut Vec<ColumnDef>,
@@ -477,7 +491,8 @@ fn expression_column(
     at as ColumnIndex
 }
 
-/// As PostgreSQL joins them for the name of an index: of those that are equal the later ones are numbered.
+/// Joins an index's column names for its generated name. As in PostgreSQL, repeated names get a
+/// numeric suffix.
 fn index_columns_name(request: &CreateIndexRequest) -> String {
     let keys = request.columns.iter().map(|key| &key.column);
     numbered(keys.chain(&request.include).cloned()).join("_")
@@ -501,7 +516,7 @@ pub(super) fn check_relation_name(name: &str) -> SqlResult<()> {
     Ok(())
 }
 
-/// Refuses more columns than a row may have.
+/// Fails with 54011 if `count` exceeds the maximum number of columns in a table.
 pub(super) fn check_column_count(count: usize) -> SqlResult<()> {
     if count > TABLE_COLUMNS_MAX {
         return Err(SqlError::new(
@@ -545,12 +560,15 @@ pub(super) fn check_column(column: &ColumnDef) -> SqlResult<()> {
     Ok(())
 }
 
-/// Refuses positions outside the table and one named twice.
+/// Rejects column positions that are out of range or duplicated.
 fn check_positions(positions: &[ColumnIndex], columns: &[ColumnDef]) -> SqlResult<()> {
     let mut seen = BTreeSet::new();
     for &k in positions {
         let Some(column) = columns.get(usize::from(k)) else {
-            return Err(SqlError::internal(format!("a key names column {k} of {}", columns.len())));
+            return Err(SqlError::internal(format!(
+                "key references column {k}, but the table has {} columns",
+                columns.len()
+            )));
         };
         if !seen.insert(k) {
             return Err(SqlError::new(
@@ -562,7 +580,7 @@ fn check_positions(positions: &[ColumnIndex], columns: &[ColumnDef]) -> SqlResul
     Ok(())
 }
 
-/// Refuses a key with too many columns or with types that have no order.
+/// Rejects a key that has too many columns or a column whose type has no sort order.
 pub(super) fn check_key(positions: &[ColumnIndex], columns: &[ColumnDef]) -> SqlResult<()> {
     if positions.len() > INDEX_COLUMNS_MAX {
         return Err(SqlError::new(
@@ -587,7 +605,7 @@ pub(super) fn check_key(positions: &[ColumnIndex], columns: &[ColumnDef]) -> Sql
 
 fn check_global(request: &CreateTableRequest) -> SqlResult<()> {
     if request.engine == Engine::Vinyl {
-        return Err(SqlError::unsupported("a global table with the engine vinyl"));
+        return Err(SqlError::unsupported("a global table with the vinyl engine"));
     }
     if request.unlogged {
         return Err(SqlError::unsupported("an unlogged global table"));
@@ -607,7 +625,7 @@ fn check_contains(
         format!("{what} must contain every column of the distribution key"),
     )
     .with_detail(format!(
-        "It lacks the distribution column \"{}\".",
+        "The key does not contain distribution column \"{}\".",
         columns[usize::from(absent)].name
     ))
     .with_hint("Add the column to the key, or choose another DISTRIBUTED BY."))
@@ -617,27 +635,29 @@ pub(super) fn check_index_count(table: &TableDef) -> SqlResult<()> {
     if table.indexes.len() >= INDEXES_MAX {
         return Err(SqlError::new(
             SqlState::ConfigurationLimitExceeded,
-            format!("a table has at most {INDEXES_MAX} indexes"),
+            format!("a table can have at most {INDEXES_MAX} indexes"),
         ));
     }
     Ok(())
 }
 
-/// What new rows have in the hidden key column.
+/// Returns the expression that generates the hidden key of a new row, `gen_random_uuid()`.
 pub(super) fn hidden_key_value() -> SqlResult<Expr> {
     let function = function::named("gen_random_uuid").next();
-    let function = function.ok_or_else(|| SqlError::internal("there is no gen_random_uuid()"))?;
+    let function = function
+        .ok_or_else(|| SqlError::internal("built-in function gen_random_uuid() is missing"))?;
     Ok(Expr::Call { function, args: Vec::new() })
 }
 
-/// Adds the hidden key column at the end, where it moves no declared column.
+/// Appends the hidden key column and returns its position. It comes last so that declared columns
+/// keep their positions.
 pub(super) fn add_hidden_key(columns: &mut Vec<ColumnDef>) -> SqlResult<ColumnIndex> {
     if columns.iter().any(|c| c.name == HIDDEN_KEY_COLUMN) {
         return Err(SqlError::new(
             SqlState::DuplicateColumn,
             format!("column name \"{HIDDEN_KEY_COLUMN}\" conflicts with the hidden key's name"),
         )
-        .with_hint("Declare a primary key, or call the column something else."));
+        .with_hint("Declare a primary key, or rename the column."));
     }
     let key = ColumnDef::plain(HIDDEN_KEY_COLUMN, SqlType::Uuid, -1);
     columns.push(ColumnDef { nullable: false, hidden: true, ..key });

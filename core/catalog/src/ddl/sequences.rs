@@ -1,7 +1,8 @@
 //! `CREATE SEQUENCE`, `ALTER SEQUENCE`, and the sequences of `SERIAL` and identity columns.
 //!
-//! A sequence is a relation of one row; the leader of the row counts it on. Its definition is changed and dropped as
-//! that of any relation. `RESTART` takes the row away and says where to begin.
+//! A sequence is a single-row relation, advanced by the leader of the shard that owns the row. Its
+//! definition is altered and dropped like that of any other relation. `RESTART` deletes the row and
+//! records the next start value in the definition.
 
 use std::sync::Arc;
 
@@ -19,7 +20,8 @@ use super::{
 };
 use crate::catalog::Access;
 
-/// The columns of a sequence's relation, as in PostgreSQL, and the hidden key, which spreads sequences over buckets.
+/// The columns of a sequence relation: the three that PostgreSQL has, and a hidden key that
+/// distributes sequences across buckets.
 const COLUMNS: [(&str, SqlType); 4] = [
     ("last_value", SqlType::Int8),
     ("log_cnt", SqlType::Int8),
@@ -27,14 +29,16 @@ const COLUMNS: [(&str, SqlType); 4] = [
     ("_sequence", SqlType::Oid),
 ];
 
-/// The default of a column that takes its values from a sequence. It names the sequence by its oid.
+/// Returns the default expression of a column that takes its values from a sequence. The expression
+/// refers to the sequence by OID.
 pub fn default_from(sequence: TableId, identity: bool) -> String {
-    // Who may insert into a table may have the values of its identity columns.
+    // An identity column needs only the privilege to insert into its table, and none on the
+    // sequence.
     let function = if identity { "nextval_internal" } else { "nextval" };
     format!("{function}('{sequence}'::regclass)")
 }
 
-/// The sequences that the text of a default names.
+/// Returns the sequences that a default expression references as `'oid'::regclass`.
 pub fn named_in(default: &str) -> impl Iterator<Item = TableId> {
     default.split("'::regclass").filter_map(|before| {
         let (_, oid) = before.rsplit_once('\'')?;
@@ -43,7 +47,8 @@ pub fn named_in(default: &str) -> impl Iterator<Item = TableId> {
 }
 
 impl Resolver<'_> {
-    /// The sequences of a new table's columns; the columns get their defaults.
+    /// Returns the changes that create the sequences of a new table's columns, and sets those
+    /// columns' defaults.
     pub(super) fn column_sequences(
         &mut self,
         table: &mut TableDef,
@@ -58,7 +63,8 @@ impl Resolver<'_> {
         Ok(ops)
     }
 
-    /// The sequence of a column; the column gets its default.
+    /// Returns the definition of a new sequence owned by a column, and sets the column's default to
+    /// use it.
     pub(super) fn column_sequence(
         &mut self,
         table: &mut TableDef,
@@ -66,7 +72,9 @@ impl Resolver<'_> {
         names: &mut Names<'_>,
     ) -> SqlResult<TableDef> {
         let Some(def) = table.columns.get_mut(usize::from(*column)) else {
-            return Err(SqlError::internal(format!("a sequence of column {column}")));
+            return Err(SqlError::internal(format!(
+                "sequence requested for nonexistent column {column}"
+            )));
         };
         let name = match name {
             Some(name) => names.take(name)?,
@@ -185,7 +193,7 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// The sequences that belong to a table's columns.
+    /// Returns the sequences owned by a table's columns.
     pub(super) fn sequences_of(&self, table: TableId) -> impl Iterator<Item = &TableRef> {
         let is_owned = move |relation: &&TableRef| {
             let owner = relation.sequence().and_then(|sequence| sequence.owner);
@@ -194,10 +202,10 @@ impl Resolver<'_> {
         self.catalog.tables.iter().filter(is_owned)
     }
 
-    /// `RESTART IDENTITY` of a table.
+    /// Returns the changes that reset a table's owned sequences, for `TRUNCATE … RESTART IDENTITY`.
     pub(super) fn restart_sequences(&self, table: TableId) -> Vec<SchemaOp> {
         let restarted = |relation: &TableRef| {
-            let sequence = relation.sequence().expect("a sequence");
+            let sequence = relation.sequence().expect("an owned relation is a sequence");
             let sequence = SequenceDef { first: sequence.start, ..sequence.clone() };
             let kind = RelationKind::Sequence(sequence);
             let changed = TableDef { kind, version: self.version, ..TableDef::clone(relation) };

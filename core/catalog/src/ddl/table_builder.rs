@@ -1,24 +1,26 @@
-//! A table whose definition one `ALTER TABLE` changes, action by action, and what that asks of its rows.
+//! Accumulates the actions of one `ALTER TABLE` and plans the work that they require on existing
+//! rows.
 //!
-//! Columns keep their positions until the end, also those that are dropped, and new ones follow them: so the
-//! statement's actions can count on each other's positions. Then the definition closes up.
+//! Until the statement ends, all columns keep their positions, including dropped ones, and new
+//! columns are appended. Every action can therefore refer to columns by the same positions. At the
+//! end, dropped columns are removed and the rest are renumbered.
 //!
 //! ```text
 //!   ALTER TABLE t DROP a, ADD d int DEFAULT 7, ADD CHECK (d > b)
 //!
-//!   draft    a  b  c  d       dropped: a      values: b, c kept; d = 7      check: #3 > #1
+//!   builder  a  b  c  d       dropped: a      values: b, c unchanged; d = 7      check: #3 > #1
 //!   result      b  c  d       check: #2 > #0
 //! ```
 //!
-//! What then is to be done, cheapest first:
+//! The builder chooses the cheapest sufficient schema change:
 //!
-//! | the rows | change |
+//! | existing rows | schema change |
 //! |---|---|
-//! | are right as they are | [`SchemaOp::AlterTable`] |
-//! | get one index | [`SchemaOp::CreateIndex`] |
-//! | have to satisfy something new | [`SchemaOp::ChangeRows`] without a copy |
-//! | look otherwise | [`SchemaOp::ChangeRows`] into a copy, which takes their place |
-//! | may belong elsewhere | the same, gathered from all replica sets, see [`ddl`](super) |
+//! | need no work | [`SchemaOp::AlterTable`] |
+//! | need one new index | [`SchemaOp::CreateIndex`] |
+//! | must satisfy a new constraint | [`SchemaOp::Backfill`] without a shadow copy |
+//! | must be rewritten | [`SchemaOp::Backfill`] into a shadow copy that replaces the table |
+//! | may move to other replica sets | the same, reading from all replica sets; see [`ddl`](super) |
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,26 +36,29 @@ use super::pending_drop::is_column_set_aside;
 use super::resolve::check_column_count;
 use super::{Resolver, RowChange, RowCheck, SchemaOp, ViewAfter};
 
-/// What a column has in the rows that are there.
+/// The source of a column's values in existing rows.
 #[derive(Clone, Debug)]
 pub(super) enum Values {
-    /// What it had.
+    /// The column keeps its current values.
     Kept,
-    /// It is new, and NULL.
+    /// The column is new and is NULL in every existing row.
     Null,
-    /// An encoded expression over the old row.
+    /// The column is computed by an encoded expression over the old row.
     Computed(Bytes),
-    /// The same value in each: the encoded expression, and the value as [`ColumnDef::missing`] has it.
+    /// The column has the same value in every row. Holds the encoded expression and the value in
+    /// the format of [`ColumnDef::missing`].
     Constant(Bytes, Bytes),
-    /// The next value of a new sequence.
+    /// Each row takes the next value of a new sequence.
     Numbered(TableId),
 }
 
 impl Values {
-    /// The values of an encoded expression.
+    /// Classifies an encoded expression as NULL, constant or computed per row, after constant
+    /// folding.
     ///
     /// # Errors
-    /// Those of reading it, and of a value that no row can have.
+    /// Fails if the expression cannot be decoded or its constant value cannot be stored in the
+    /// column.
     pub fn of(expression: Bytes, column: &ColumnDef) -> SqlResult<Values> {
         let value = Expr::from_bytes(expression.clone());
         let value = value.map_err(|error| SqlError::internal(error.to_string()))?.fold();
@@ -69,32 +74,35 @@ impl Values {
     }
 }
 
-/// See the module.
+/// A table definition being modified by one statement, together with the work that the
+/// modifications require on existing rows.
 pub(super) struct Draft {
     pub table: TableDef,
-    /// Of each column.
+    /// The source of each column's values, in the order of `table.columns`.
     values: Vec<Values>,
     dropped: BTreeSet<ColumnIndex>,
     pub new_indexes: Vec<IndexId>,
-    /// The rows must be looked at: they may violate something.
+    /// Whether existing rows must be scanned because they may violate a new constraint.
     pub checks_rows: bool,
-    /// Foreign keys that they have to satisfy from now on.
+    /// The foreign keys that each replica set must validate locally against its existing rows.
     pub new_foreign_keys: Vec<ConstraintId>,
-    /// What only all replica sets can judge, and so is judged last.
+    /// The constraints that can be validated only across all replica sets. They are validated last.
     pub late_check: RowCheck,
-    /// They get another primary key.
+    /// Whether the primary key or its values change.
     pub has_new_key: bool,
-    /// They get the values of generated columns.
+    /// Whether a generated column was added, whose values must be computed for existing rows.
     pub has_new_values: bool,
-    /// They lose values that they had: nothing may fail after that.
+    /// Whether the rewrite discards existing values. If so, no later stage may fail, because the
+    /// values cannot be restored.
     pub loses_values: bool,
-    /// Sequences that the new columns need before they get their values.
+    /// The sequences that must exist before the new columns can be backfilled.
     pub new_sequences: Vec<TableDef>,
-    /// Changes of other relations, at the same moment.
+    /// Changes to other relations that commit atomically with this table's change.
     pub others: Vec<SchemaOp>,
-    /// What may only be done when nothing can fail any more: rows go with it.
+    /// Changes that destroy data and therefore run only after the table's change can no longer
+    /// fail.
     pub last: Vec<SchemaOp>,
-    /// All that read the table, as far as the statement may concern them.
+    /// The views that read the table, if the statement can affect them.
     pub views: Vec<ViewAfter>,
 }
 
@@ -120,7 +128,8 @@ impl Draft {
 
     pub fn add_column(&mut self, column: ColumnDef, values: Values) -> SqlResult<ColumnIndex> {
         self.has_new_values |= column.generated.is_some();
-        // NULL satisfies every CHECK that was there before the column.
+        // The existing `CHECK` constraints do not reference the new column, so only `NOT NULL` can
+        // be violated.
         self.checks_rows |= !column.nullable && matches!(values, Values::Null);
         self.table.columns.push(column);
         self.values.push(values);
@@ -128,19 +137,20 @@ impl Draft {
         Ok(self.values.len() as ColumnIndex - 1)
     }
 
-    /// Gives a column other values than it has.
+    /// Sets the source of a column's values in existing rows.
     pub fn set_values(&mut self, column: ColumnIndex, values: Values) {
         self.values[usize::from(column)] = values;
     }
 
-    /// The foreign keys of a column have to hold for its new values.
+    /// Schedules the valid foreign keys that contain `column` for validation against its new
+    /// values.
     pub fn judge_keys_of(&mut self, column: ColumnIndex) {
         let keys = self.table.constraints.foreign_keys.iter();
         let judged = keys.filter(|key| key.is_validated && key.columns.contains(&column));
         self.new_foreign_keys.extend(judged.map(|key| key.id));
     }
 
-    /// The definition that another table gets at the same moment.
+    /// Returns the new definition that this statement gives another table, if any.
     pub fn other(&self, id: TableId) -> Option<&TableDef> {
         self.others.iter().find_map(|op| match op {
             SchemaOp::AlterTable(table) if table.id == id => Some(&**table),
@@ -148,7 +158,8 @@ impl Draft {
         })
     }
 
-    /// Gives another table a new definition at the same moment.
+    /// Records a new definition of another table, replacing any earlier one from this statement.
+    /// Does nothing for `None`.
     pub fn change_other(&mut self, table: Option<TableDef>) {
         let Some(table) = table else { return };
         let is_older = |op: &SchemaOp| matches!(op, SchemaOp::AlterTable(t) if t.id == table.id);
@@ -156,7 +167,8 @@ impl Draft {
         self.others.push(SchemaOp::AlterTable(table.into()));
     }
 
-    /// Nobody finds the column from here on.
+    /// Marks a column as dropped. It keeps its position until [`TableBuilder::finish`] but can no
+    /// longer be found by name.
     pub fn drop_column(&mut self, column: ColumnIndex) {
         let def = &mut self.table.columns[usize::from(column)];
         def.name.clear();
@@ -173,11 +185,12 @@ impl Draft {
             || !self.dropped.is_empty()
             || self.values.iter().any(is_new)
             || (!self.new_indexes.is_empty() && indexes > 1)
-            // An index is filled by the definition that is in force.
+            // An index build reads rows with the current definition, which lacks the new constant
+            // column.
             || (!self.new_indexes.is_empty() && self.values.iter().any(is_constant))
     }
 
-    /// The new unique indexes that a row of one replica set and one of another may violate together.
+    /// Returns the new unique indexes whose duplicates could be in different replica sets.
     fn late_indexes(&self) -> Vec<IndexId> {
         let is_late = |index: &&IndexDef| {
             self.new_indexes.contains(&index.id) && is_unique_over_sets(&self.table, index)
@@ -185,15 +198,18 @@ impl Draft {
         self.table.indexes.iter().filter(is_late).map(|index| index.id).collect()
     }
 
-    /// The change that the draft comes to.
+    /// Returns the schema change, possibly with several stages, that implements the accumulated
+    /// actions.
     pub fn finish(mut self, resolver: &mut Resolver<'_>) -> SqlResult<SchemaOp> {
         if resolver.has_several_sets {
             self.late_check.indexes = self.late_indexes();
         }
         if self.loses_values && self.late_check.judges_new() {
-            let what = "a new unique or foreign key beside a column that is dropped or converted, \
-                        where rows lie in several replica sets,";
-            return Err(SqlError::unsupported(what).with_hint("Use a statement for each."));
+            let what = "adding a unique or foreign key while dropping or converting a column \
+                        across multiple replica sets";
+            return Err(
+                SqlError::unsupported(what).with_hint("Use a separate statement for each action.")
+            );
         }
         let is_rewritten = self.is_rewritten();
         for (column, values) in self.table.columns.iter_mut().zip(&self.values) {
@@ -219,7 +235,7 @@ impl Draft {
                 })),
                 None => SchemaOp::AlterTable(table),
             };
-            // An index is built by a change of its own.
+            // An index build cannot be batched with other changes, so they run in a later stage.
             let is_index = matches!(op, SchemaOp::CreateIndex { .. });
             if is_index && !self.others.is_empty() {
                 self.last.splice(0..0, self.others.drain(..));
@@ -231,7 +247,7 @@ impl Draft {
         let is_numbered = |values: &Values| matches!(values, Values::Numbered(_));
         let is_staged = is_sharded
             && resolver.has_several_sets
-            // Rows of one replica set only can be numbered.
+            // A sequence can backfill a column only within a single replica set.
             && (self.has_new_key || !self.values.iter().any(is_numbered));
         let gathers = self.has_new_key && is_staged;
         if gathers {
@@ -268,11 +284,15 @@ impl Draft {
         Ok(stages(steps, self.last, check))
     }
 
-    /// Each replica set works out for itself which rows are to be its own, so all have to come to the same.
+    /// Rejects a redistributing rewrite whose result is not deterministic. Each replica set
+    /// computes the new distribution keys independently to select its rows, so all of them must get
+    /// the same values.
     fn check_gathered(&self) -> SqlResult<()> {
-        let in_several = "a table whose rows lie in several replica sets";
+        let in_several = "a table that spans multiple replica sets";
         if self.values.iter().any(|values| matches!(values, Values::Numbered(_))) {
-            let what = format!("a new key and a numbered column at once for {in_several}");
+            let what = format!(
+                "changing the primary key while adding a sequence-backed column to {in_several}"
+            );
             return Err(SqlError::unsupported(what));
         }
         let Distribution::Sharded { columns, .. } = &self.table.distribution else { return Ok(()) };
@@ -283,14 +303,15 @@ impl Draft {
             let mut is_volatile = false;
             value.walk(&mut |part| is_volatile |= part.is_volatile_call());
             if is_volatile {
-                let what = format!("a key with another value each time, or none, for {in_several}");
+                let what = format!("a volatile or hidden new primary key on {in_several}");
                 return Err(SqlError::unsupported(what));
             }
         }
         Ok(())
     }
 
-    /// The columns of a new row over an old one, and which of them sequences number.
+    /// Returns the encoded expressions that compute a new row from an old one, and the columns of
+    /// the new row that are filled from sequences.
     fn new_row(&self) -> (Vec<Bytes>, Vec<(ColumnIndex, TableId)>) {
         let (mut row, mut sequences) = (Vec::new(), Vec::new());
         for (at, (column, values)) in self.table.columns.iter().zip(&self.values).enumerate() {
@@ -312,7 +333,7 @@ impl Draft {
         (row, sequences)
     }
 
-    /// Drops the columns of indexes that are gone.
+    /// Drops the hidden columns that no key or index uses, except columns that are pending drop.
     fn drop_unused(&mut self) {
         let table = &self.table;
         let is_used = |at: ColumnIndex| {
@@ -327,7 +348,8 @@ impl Draft {
         unused.into_iter().for_each(|at| self.drop_column(at));
     }
 
-    /// Takes the dropped columns out of the definition, which counts on without them.
+    /// Removes the dropped columns from the definition and renumbers all column references,
+    /// including those in other tables' foreign keys.
     fn close_up(&mut self, resolver: &Resolver<'_>) -> SqlResult<()> {
         let dropped = std::mem::take(&mut self.dropped);
         if dropped.is_empty() {
@@ -382,13 +404,15 @@ impl Draft {
     }
 }
 
-/// Whether only all replica sets together can tell that an index is unique.
+/// Returns whether an index is unique but lacks part of the distribution key, so that duplicates
+/// can be in different replica sets.
 pub(super) fn is_unique_over_sets(table: &TableDef, index: &IndexDef) -> bool {
     let has = |column: &ColumnIndex| index.columns.iter().any(|key| key.column == *column);
     index.unique && !table.distribution_columns().iter().all(has)
 }
 
-/// One change after the other.
+/// Combines `stages`, then the `last` changes, then the validation stages in `check` into one
+/// sequential schema change.
 fn stages(mut stages: Vec<SchemaOp>, last: Vec<SchemaOp>, check: Vec<SchemaOp>) -> SchemaOp {
     stages.extend(SchemaOp::of(last));
     stages.extend(check);

@@ -1,4 +1,4 @@
-//! The tables there are, found by id and by name.
+//! The catalog's relations, indexed by ID and by name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,19 +9,20 @@ use basalt_types::schema::{RelationKind, TableDef, TableRef};
 
 use super::pending_drop::is_set_aside;
 
-/// What a name in a schema stands for. Tables and indexes share their names.
+/// The object that a relation name refers to. Tables and indexes share one namespace per schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
     Table(TableId),
-    /// A secondary index, or the index of a primary key.
+    /// A secondary index or a primary key index.
     Index(TableId, IndexId),
 }
 
-/// All tables of users.
+/// All user-defined tables, views and sequences.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tables {
     by_id: BTreeMap<TableId, TableRef>,
-    /// Derived from `by_id`, by schema; names are unique among the tables and indexes of one.
+    /// An index over `by_id`, keyed by schema and then by name. Names are unique among a schema's
+    /// tables and indexes.
     by_name: BTreeMap<String, BTreeMap<String, Relation>>,
 }
 
@@ -42,12 +43,13 @@ impl Tables {
         self.by_id.get(&id)
     }
 
-    /// What `name` stands for in a schema, operable or not.
+    /// Looks up a table or index by name, whether or not it is operable.
     pub fn relation(&self, schema: &str, name: &str) -> Option<Relation> {
         self.by_name.get(schema)?.get(name).copied()
     }
 
-    /// The table called `name` in a schema, operable or not.
+    /// Looks up a table by name, whether or not it is operable. Returns `None` if the name refers
+    /// to an index.
     pub fn by_name(&self, schema: &str, name: &str) -> Option<&TableRef> {
         match self.relation(schema, name)? {
             Relation::Table(id) => self.get(id),
@@ -55,7 +57,7 @@ impl Tables {
         }
     }
 
-    /// The tables of a schema, in the order of their names.
+    /// Iterates over the tables of a schema in name order.
     pub fn in_schema(&self, schema: &str) -> impl Iterator<Item = &TableRef> {
         let relations = self.by_name.get(schema).into_iter().flat_map(BTreeMap::values);
         relations.filter_map(|relation| match relation {
@@ -64,7 +66,8 @@ impl Tables {
         })
     }
 
-    /// A name of the table, or of one of its indexes, that another relation has, or that it has twice.
+    /// Returns the first name of the table or its indexes that is already used by another relation
+    /// or occurs twice in the table.
     pub(crate) fn taken_name<'t>(&self, table: &'t TableDef) -> Option<&'t str> {
         let mut own = BTreeSet::new();
         let mut names = names(table);
@@ -75,7 +78,7 @@ impl Tables {
         names.find(|(name, _)| !own.insert(*name) || is_taken(name)).map(|(name, _)| name)
     }
 
-    /// The views whose queries name a relation, but for those that a transaction has dropped.
+    /// Returns the views whose queries reference `relation`, excluding views that are pending drop.
     pub fn views_of(&self, relation: TableId) -> impl Iterator<Item = &TableRef> {
         let names_it = move |view: &&TableRef| {
             view.query().is_some_and(|view| view.sources.contains(&relation)) && !is_set_aside(view)
@@ -83,9 +86,10 @@ impl Tables {
         self.iter().filter(names_it)
     }
 
-    /// Whether statements can change the rows of a relation: it is a table, or a view that leads to one.
+    /// Returns whether DML can modify a relation: it is a table, or a chain of updatable views that
+    /// ends in a table.
     pub fn is_updatable(&self, relation: &TableDef) -> bool {
-        /// Views may refer to each other in a circle.
+        /// Bounds the traversal, because views can reference each other cyclically.
         const DEPTH_MAX: usize = 100;
         let bases = std::iter::successors(Some(relation), |view| {
             self.get(view.view()?.base?).map(|base| &**base)
@@ -93,18 +97,22 @@ impl Tables {
         bases.take(DEPTH_MAX).any(|base| base.kind == RelationKind::Table)
     }
 
-    /// Adds a table, or replaces its definition.
+    /// Adds a table or replaces its definition. Panics if one of its names is used by another
+    /// relation.
     pub fn put(&mut self, table: TableRef) {
         self.remove(table.id);
         let taken = self.by_name.entry(table.schema.clone()).or_default();
         for (name, relation) in names(&table) {
             let other = taken.insert(name.to_owned(), relation);
-            assert!(other.is_none(), "relation name {name} given to {relation:?} and {other:?}");
+            assert!(
+                other.is_none(),
+                "relation name {name} is used by both {relation:?} and {other:?}"
+            );
         }
         self.by_id.insert(table.id, table);
     }
 
-    /// Takes a table away; nothing if there is none.
+    /// Removes a table and its index names. Does nothing if the table does not exist.
     pub fn remove(&mut self, id: TableId) {
         let Some(table) = self.by_id.remove(&id) else { return };
         let Some(taken) = self.by_name.get_mut(&table.schema) else { return };
@@ -116,7 +124,7 @@ impl Tables {
         }
     }
 
-    /// Switches whether statements may use the table; nothing if there is none.
+    /// Sets whether statements may use a table. Does nothing if the table does not exist.
     pub fn set_operable(&mut self, id: TableId, operable: bool) {
         if let Some(table) = self.by_id.get_mut(&id) {
             Arc::make_mut(table).operable = operable;
@@ -130,7 +138,7 @@ pub(super) fn names(table: &TableDef) -> impl Iterator<Item = (&str, Relation)> 
         .iter()
         .map(|index| (index.name.as_str(), Relation::Index(table.id, index.id)));
     let primary = (&*table.primary_key_name, Relation::Index(table.id, table.primary_key_id));
-    // Only tables have indexes that anybody sees.
+    // The primary key index of a view or sequence is internal and does not occupy a name.
     let primary = (table.kind == RelationKind::Table).then_some(primary);
     [(table.name.as_str(), Relation::Table(table.id))].into_iter().chain(primary).chain(secondary)
 }
@@ -146,12 +154,12 @@ impl Wire for Tables {
         let mut tables = Tables::default();
         for table in r.list(TableRef::read)? {
             if names(&table).any(|(name, _)| tables.relation(&table.schema, name).is_some()) {
-                return r.invalid("one name for two relations");
+                return r.invalid("duplicate relation name");
             }
             let mut own: Vec<&str> = names(&table).map(|(name, _)| name).collect();
             own.sort_unstable();
             if own.windows(2).any(|pair| pair[0] == pair[1]) {
-                return r.invalid("one name twice in a table");
+                return r.invalid("duplicate relation name within a table");
             }
             tables.put(table);
         }

@@ -1,7 +1,7 @@
-//! `CREATE TYPE`, `ALTER TYPE`, and the types there are.
+//! User-defined types: their catalog storage, `CREATE TYPE` and `ALTER TYPE`.
 //!
-//! The definition of a table has in it the types of its columns, so that who reads its rows needs nothing else. A change of
-//! a type changes those tables, too.
+//! A table's definition embeds the types of its columns, so that its rows can be decoded without
+//! the catalog. Altering a type therefore also updates every table that uses it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use super::resolve::{check_column, check_column_count};
 use super::{CreateDomainRequest, ObjectName, Resolver, SchemaOp, TypeAlteration, check_name};
 use crate::catalog::Access;
 
-/// All types of users, by schema and name.
+/// All user-defined types, by schema and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Types(BTreeMap<(String, String), Arc<TypeDef>>);
 
@@ -34,13 +34,13 @@ impl Types {
         self.0.get(&(schema.to_owned(), name.to_owned()))
     }
 
-    /// The type whose own oid this is, or that of arrays of it.
+    /// Returns the type with this OID, or the element type if the OID is that of its array type.
     pub fn by_oid(&self, oid: u32) -> Option<&Arc<TypeDef>> {
         let is_it = |def: &&Arc<TypeDef>| def.oid() == oid || def.array_oid() == oid;
         self.0.values().find(is_it)
     }
 
-    /// All types, in the order of their schemas and names.
+    /// Iterates over all types, ordered by schema and name.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<TypeDef>> {
         self.0.values()
     }
@@ -49,7 +49,7 @@ impl Types {
         self.iter().filter(move |def| def.schema == schema)
     }
 
-    /// Adds a type, or replaces its definition.
+    /// Adds a type or replaces its definition.
     pub(crate) fn put(&mut self, def: Arc<TypeDef>) {
         self.remove(def.oid());
         self.0.insert((def.schema.clone(), def.name().to_owned()), def);
@@ -85,7 +85,7 @@ impl Resolver<'_> {
         self.check_owner(owner)?;
         self.check_new_type(&name.schema, &name.name)?;
         if labels.len() > LABELS_MAX {
-            let message = format!("an enum has at most {LABELS_MAX} labels");
+            let message = format!("an enum can have at most {LABELS_MAX} labels");
             return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
         }
         let (oid, array_oid) = (self.draw_oid(), self.draw_oid());
@@ -156,18 +156,22 @@ impl Resolver<'_> {
         Ok(Some(SchemaOp::PutType(def.into())))
     }
 
-    /// Puts a label at a position, or at the end.
+    /// Inserts an enum label at the given position, or at the end for `None`. Fails with 0A000 if
+    /// no sort key is left between its neighbors.
     fn add_label(&mut self, def: &mut EnumDef, name: &str, at: Option<usize>) -> SqlResult<()> {
         let at = at.unwrap_or(def.labels.len());
         let Some(place) = def.place_at(at) else {
-            return Err(SqlError::unsupported("one more value between these two of an enum"));
+            return Err(SqlError::unsupported(
+                "adding another enum value between these two values",
+            ));
         };
         let oid = self.draw_oid();
         def.labels.insert(at, EnumLabel { oid, place, name: name.into() });
         Ok(())
     }
 
-    /// `42710` for a name that is taken: each relation has a type of its name, too.
+    /// Validates the name of a new type. Fails with 42710 if a type or a relation has that name,
+    /// because every relation also defines a type.
     pub(super) fn check_new_type(&self, schema: &str, name: &str) -> SqlResult<()> {
         check_name(name)?;
         let is_taken = self.catalog.types.get(schema, name).is_some()
@@ -179,7 +183,8 @@ impl Resolver<'_> {
         Err(SqlError::new(SqlState::DuplicateObject, message))
     }
 
-    /// Gives a column its type as it is now: whoever asked may have known an older one. `42704` if it is gone.
+    /// Updates a column to the current definition of its type and domain, because the request may
+    /// carry an older one. Fails with 42704 if the type has been dropped.
     pub(super) fn renew_type(&self, column: &mut ColumnDef) -> SqlResult<()> {
         column.ty = self.current_type(column.ty)?;
         if let Some(asked) = &column.domain {
@@ -208,7 +213,7 @@ impl Resolver<'_> {
         })
     }
 
-    /// The type of this name, if the user may change it.
+    /// Looks up a type and checks that the user owns it.
     fn own_type(&self, name: &ObjectName) -> SqlResult<&Arc<TypeDef>> {
         let Some(def) = self.catalog.types.get(&name.schema, &name.name) else {
             let message = format!("type \"{}\" does not exist", name.name);
@@ -256,7 +261,8 @@ impl Resolver<'_> {
         if let SqlType::Enum(ty) = def.ty()
             && let Some(domain) = self.domain_over(ty)
         {
-            let what = format!("to change an enum that domain {} is made of", domain.name());
+            let what =
+                format!("altering an enum that is the base type of domain {}", domain.name());
             return Err(SqlError::unsupported(what));
         }
         ops.insert(0, SchemaOp::PutType(def.into()));
@@ -268,7 +274,8 @@ impl Resolver<'_> {
         self.catalog.types.iter().find(is_over)
     }
 
-    /// `false` if the label is there, and that is no error. `next_to`: whether it comes before this one, or behind it.
+    /// Adds an enum label, before (`true`) or after (`false`) the label in `next_to`. Returns
+    /// `false` if the label exists and `if_not_exists` is set.
     fn add_value(
         &mut self,
         def: &mut TypeDef,
@@ -298,7 +305,8 @@ impl Resolver<'_> {
         Ok(true)
     }
 
-    /// The columns of a type or of arrays of it, with their tables, but for those that are `gone`.
+    /// Returns the columns whose type is `def` or an array of it, each with its table. Skips the
+    /// tables in `dropped` and columns that are pending drop.
     pub(super) fn columns_of_type<'t>(
         &'t self,
         def: &'t TypeDef,
@@ -337,7 +345,8 @@ fn no_label(label: &str) -> SqlError {
     SqlError::new(SqlState::InvalidParameterValue, message)
 }
 
-/// `42602`, as PostgreSQL keeps labels as names.
+/// Fails with 42602 if an enum label exceeds 63 bytes. PostgreSQL has this limit because it stores
+/// labels as names.
 fn check_label(label: &str) -> SqlResult<()> {
     if label.len() <= basalt_base::limits::NAME_BYTES_MAX {
         return Ok(());
@@ -347,7 +356,7 @@ fn check_label(label: &str) -> SqlResult<()> {
         .with_detail("Labels must be 63 bytes or less."))
 }
 
-/// Whether a column is of a type, or of arrays of it.
+/// Returns whether a column's type is `def` or an array of it.
 pub(super) fn is_over(column: &ColumnDef, def: &TypeDef) -> bool {
     match def.domain() {
         Some(domain) => column.domain.as_ref().is_some_and(|known| known.oid == domain.oid),
@@ -355,7 +364,8 @@ pub(super) fn is_over(column: &ColumnDef, def: &TypeDef) -> bool {
     }
 }
 
-/// The definition of a table whose columns are of a type that has changed; `None` where none is.
+/// Returns a table's definition updated for the altered type `def`, or `None` if no column uses the
+/// type.
 pub(super) fn with_type(table: &TableDef, def: &TypeDef) -> Option<TableDef> {
     if !table.columns.iter().any(|column| is_over(column, def)) {
         return None;
@@ -381,7 +391,7 @@ pub(super) fn with_type(table: &TableDef, def: &TypeDef) -> Option<TableDef> {
     Some(table)
 }
 
-/// An expression with an enum as it is defined now.
+/// Rewrites an expression to use the current definition of an enum type.
 fn with_enum(mut expr: Expr, now: EnumType) -> Expr {
     let renew = |ty: &mut SqlType| match ty {
         SqlType::Enum(known) | SqlType::EnumArray(known) if known.def().oid == now.def().oid => {
@@ -404,7 +414,8 @@ fn with_enum(mut expr: Expr, now: EnumType) -> Expr {
     expr
 }
 
-/// The text of a default that is a value of an enum, which may have another label now.
+/// Rewrites the text of a default that is a constant of an altered type, because the type's name or
+/// the enum label may have changed.
 fn renamed_default(text: String, before: SqlType, now: SqlType) -> String {
     if let (SqlType::Composite(before), SqlType::Composite(now)) = (before, now) {
         let literal = text.strip_suffix(before.info().sql_name).filter(|text| text.ends_with("::"));

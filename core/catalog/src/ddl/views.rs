@@ -1,4 +1,4 @@
-//! `CREATE VIEW`, and what a view keeps from being changed.
+//! `CREATE VIEW`, and the restrictions that views place on altering the relations that they read.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ impl Resolver<'_> {
         request: &CreateViewRequest,
     ) -> SqlResult<Option<SchemaOp>> {
         let CreateViewRequest { schema, name, or_replace, columns, view, .. } = request;
-        // Who asks, not who a cached plan was made for.
+        // The owner is the requesting user, because the request's owner may come from a plan that
+        // was cached for another user.
         let owner = self.by;
         let catalog = self.catalog;
         let own_schema = self.new_temporary_schema(schema, owner);
@@ -69,7 +70,8 @@ impl Resolver<'_> {
         Ok(SchemaOp::of(own_schema.chain([SchemaOp::CreateTable(Arc::new(view))]).collect()))
     }
 
-    /// A table like any other, but for its kind.
+    /// Resolves `CREATE MATERIALIZED VIEW`. The view is an ordinary table whose `kind` holds the
+    /// query.
     pub(super) fn create_materialized_view(
         &mut self,
         table: &CreateTableRequest,
@@ -87,12 +89,13 @@ impl Resolver<'_> {
         Ok(SchemaOp::of(ops.map(with_query).collect()))
     }
 
-    /// The views whose queries name a relation.
+    /// Returns the views whose queries reference a relation.
     pub(super) fn views_of(&self, table: TableId) -> impl Iterator<Item = &TableRef> {
         self.catalog.tables.views_of(table)
     }
 
-    /// Refuses to alter a table whose views are not those that the statement was planned with.
+    /// Fails if the table has a dependent view that was created or changed after the statement was
+    /// planned. `planned` lists the views that the planner saw.
     pub(super) fn check_views(&self, table: &TableDef, known: &[ViewAfter]) -> SqlResult<()> {
         let is_known = |view: &TableRef| {
             known.iter().any(|known| known.id == view.id && known.version == view.version)
@@ -103,15 +106,16 @@ impl Resolver<'_> {
         Err(SqlError::table_changed().with_table(&table.schema, &table.name))
     }
 
-    /// Gives the views of a table that gets another name, or whose column does, their new texts.
+    /// Updates the queries of dependent views after a table or column is renamed. Fails with 0A000
+    /// if a query cannot be rewritten for the new name.
     pub(super) fn rename_in_views(&self, draft: &mut Draft) -> SqlResult<()> {
         for ViewAfter { id, query, .. } in draft.views.clone() {
             let Some(view) = self.catalog.tables.get(id) else { continue };
             let Some(query) = query else {
                 let what =
-                    format_args!("a new name for what view \"{}\" reads in this way", view.name);
+                    format_args!("this rename of an object that view \"{}\" references", view.name);
                 return Err(SqlError::unsupported(what)
-                    .with_hint("Drop the view, and create it anew afterwards."));
+                    .with_hint("Drop the view and recreate it afterward."));
             };
             let mut view = TableDef { version: self.version, ..TableDef::clone(view) };
             if let Some(def) = view.kind.query_mut() {
@@ -122,15 +126,17 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// `0A000` for another name of something that the text of a view names.
+    /// Fails with 0A000 if a view references `table`. `operation` describes the attempted rename
+    /// for the error message.
     pub(super) fn check_no_view(&self, table: TableId, what: &str) -> SqlResult<()> {
         let Some(view) = self.views_of(table).next() else { return Ok(()) };
         Err(SqlError::unsupported(format_args!("{what} that view \"{}\" reads", view.name))
-            .with_hint("Drop the view, and create it anew afterwards."))
+            .with_hint("Drop the view and recreate it afterward."))
     }
 }
 
-/// A view may get more columns, at its end.
+/// Checks that `CREATE OR REPLACE VIEW` targets a view and keeps its existing columns. New columns
+/// may only be appended.
 fn check_replaceable(known: &TableDef, columns: &[ColumnDef]) -> SqlResult<()> {
     if known.view().is_none() {
         let message = format!("\"{}\" is not a view", known.name);

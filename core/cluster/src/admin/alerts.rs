@@ -1,4 +1,5 @@
-//! What an operator has to look at, the most urgent first.
+//! Operator alerts: conditions of the cluster and its sessions that need attention, sorted by
+//! severity.
 
 use std::collections::BTreeSet;
 
@@ -10,20 +11,21 @@ use crate::activity::{Activity, BackendState};
 use crate::parameters;
 use crate::topology::{Instance, Replicaset, ReplicasetState};
 
-/// From this share of its memory, in percent, an instance takes no new rows.
+/// Memory usage, as a percentage of the limit, at which an instance rejects new rows.
 const MEMORY_PERCENT_MAX: u64 = 85;
-/// Sessions that keep others waiting for so long, in seconds.
+/// Age in seconds at which a transaction or statement that blocks other sessions raises an alert.
 const BLOCKING_SECONDS_MAX: u64 = 10;
-/// Transactions that are open for so long without doing anything, in seconds.
+/// Age in seconds at which the open transaction of an idle session raises an alert.
 const IDLE_SECONDS_MAX: u64 = 600;
 
-/// How bad it is.
+/// The severity of an alert. The most severe variant sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Urgency {
-    /// Something cannot be used now.
+    /// Part of the cluster is unavailable now.
     Outage,
-    /// One failure more, or some time, and it becomes an outage.
+    /// The condition can become an outage after one more failure, or if it persists.
     Risk,
+    /// The condition is informational and does not affect availability.
     Notice,
 }
 
@@ -37,7 +39,7 @@ impl Urgency {
     }
 }
 
-/// One thing to look at, in a sentence without its full stop.
+/// A condition that needs an operator's attention. The text is one sentence with no final period.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Concern {
     pub urgency: Urgency,
@@ -54,12 +56,12 @@ impl Concern {
     }
 }
 
-/// What is to be said of the cluster.
+/// Returns the alerts for the ring, the replica sets and the instances, most severe first.
 pub fn of_cluster(view: &ClusterView<'_>) -> Vec<Concern> {
     let mut concerns = Vec::new();
     let ring = view.ring;
     if view.groups.get(&GroupId::RING).is_some_and(|facts| facts.leader.is_none()) {
-        let text = "the ring has no leader: tables, users and instances cannot be changed";
+        let text = "the ring has no leader: schema, role and topology changes are unavailable";
         concerns.push(Concern::new(Urgency::Outage, text.to_owned()));
     }
     ring.replicasets.values().for_each(|set| of_replicaset(view, set, &mut concerns));
@@ -74,7 +76,7 @@ fn of_replicaset(view: &ClusterView<'_>, set: &Replicaset, concerns: &mut Vec<Co
     let facts = view.groups.get(&set.id);
     if buckets > 0 && facts.is_some_and(|facts| facts.leader.is_none()) {
         let text =
-            format!("replica set {name} has no leader: nobody can use its {buckets} buckets");
+            format!("replica set {name} has no leader: its {buckets} buckets are unavailable");
         concerns.push(Concern::new(Urgency::Outage, text));
     }
     let factor = view.ring.tiers.get(&set.tier).map_or(0, |tier| tier.replication_factor);
@@ -83,17 +85,17 @@ fn of_replicaset(view: &ClusterView<'_>, set: &Replicaset, concerns: &mut Vec<Co
     if buckets > 0 && online < usize::from(factor) {
         let voters = facts.map_or(members().count(), |facts| facts.voters.len());
         let stops = if online == voters / 2 + 1 && factor > 1 {
-            "; if one more fails, it stops"
+            "; one more failure loses quorum"
         } else {
             ""
         };
-        let text = format!("replica set {name} has {online} of {factor} copies online{stops}");
+        let text = format!("replica set {name} has {online} of {factor} replicas online{stops}");
         concerns.push(Concern::new(Urgency::Risk, text));
     }
     let could_have_buckets = set.state == ReplicasetState::Ready && set.weight > 0;
     if buckets == 0 && could_have_buckets && !view.ring.config_bool(parameters::MOVE_BUCKETS) {
         let text = format!(
-            "replica set {name} has no buckets; ALTER SYSTEM SET {} = true moves some to it",
+            "replica set {name} has no buckets; ALTER SYSTEM SET {} = true enables rebalancing",
             parameters::MOVE_BUCKETS
         );
         concerns.push(Concern::new(Urgency::Notice, text));
@@ -107,26 +109,30 @@ fn of_replicaset(view: &ClusterView<'_>, set: &Replicaset, concerns: &mut Vec<Co
     }
     if view.ring.is_ending(set.id) || buckets == 0 && set.is_leaving() {
         let text = format!(
-            "replica set {name} may hold commit decisions that others need: let its instances run until they stop"
+            "replica set {name} may hold commit decisions that other replica sets need: keep its instances running until they exit on their own"
         );
         concerns.push(Concern::new(Urgency::Notice, text));
     }
     if let Some((_, refused)) = facts.and_then(|facts| facts.refused.as_ref()) {
-        let text = format!("replica set {name} refused a schema change: {}", refused.message);
+        let text = format!("replica set {name} rejected a schema change: {}", refused.message);
         concerns.push(Concern::new(Urgency::Notice, text));
     }
 }
 
-/// Says how many more instances have to join before a replica set gets rows, and which failure domains are taken.
+/// Returns the alert text for an incomplete replica set: how many more instances must join before
+/// it receives buckets, and which failure domains its members already occupy.
 fn waits_for(name: &str, missing: usize, there: &[&Instance]) -> String {
     let instances = if missing == 1 { "instance" } else { "instances" };
     let domains = there.iter().flat_map(|instance| &instance.failure_domain.0);
     let domains: BTreeSet<String> = domains.map(|(key, value)| format!("{key}={value}")).collect();
     let mut text =
-        format!("replica set {name} gets no rows before {missing} more {instances} join");
+        format!("replica set {name} needs {missing} more {instances} before it receives buckets");
     if !domains.is_empty() {
         let domains: Vec<String> = domains.into_iter().collect();
-        text += &format!(", in other failure domains than {}", domains.join(", "));
+        text += &format!(
+            "; new instances must be in failure domains other than {}",
+            domains.join(", ")
+        );
     }
     text
 }
@@ -138,14 +144,16 @@ fn of_instance(view: &ClusterView<'_>, instance: &Instance, concerns: &mut Vec<C
         let text = format!("instance {name} is {}", instance.current.presence.name());
         concerns.push(Concern::new(Urgency::Risk, text));
     } else if let Some(silent) = facts.filter(|facts| !facts.reachable) {
-        let text = format!("instance {name} has been silent for {} s", silent.for_time.as_secs());
+        let text =
+            format!("instance {name} has been unreachable for {} s", silent.for_time.as_secs());
         concerns.push(Concern::new(Urgency::Risk, text));
     }
     if let Some(memory) = facts.map(|facts| facts.memory).filter(|memory| memory.limit > 0) {
         let percent = memory.held.saturating_mul(100) / memory.limit;
         if percent >= MEMORY_PERCENT_MAX {
-            let text =
-                format!("instance {name} uses {percent} % of its memory and takes no new rows");
+            let text = format!(
+                "instance {name} uses {percent} % of its memory limit and rejects new rows"
+            );
             concerns.push(Concern::new(Urgency::Outage, text));
         }
     }
@@ -155,12 +163,13 @@ fn of_instance(view: &ClusterView<'_>, instance: &Instance, concerns: &mut Vec<C
         && is_voter
         && lag > view.ring.config_number(parameters::CATCH_UP_LAG_MAX)
     {
-        let text = format!("instance {name} is {lag} log entries behind its leader");
+        let text = format!("instance {name} lags its leader by {lag} log entries");
         concerns.push(Concern::new(Urgency::Notice, text));
     }
 }
 
-/// What is to be said of sessions. `now`: microseconds since 2000.
+/// Returns the alerts for sessions that block others or are idle in a transaction, most severe
+/// first. `now` is in microseconds since 2000-01-01 UTC.
 pub fn of_sessions(activity: &Activity, now: i64) -> Vec<Concern> {
     let mut concerns = Vec::new();
     for session in super::sessions::long_running(activity, now) {
@@ -168,8 +177,8 @@ pub fn of_sessions(activity: &Activity, now: i64) -> Vec<Concern> {
         let is_idle = session.state != BackendState::Active;
         if blocks > 0 && seconds >= BLOCKING_SECONDS_MAX {
             let text = format!(
-                "session {pid} has run for {seconds} s and keeps {blocks} waiting; SELECT \
-                 pg_terminate_backend({pid}) ends it"
+                "session {pid} has run for {seconds} s and blocks {blocks} other session(s); SELECT \
+                 pg_terminate_backend({pid}) terminates it"
             );
             concerns.push(Concern::new(Urgency::Risk, text));
         } else if is_idle && seconds >= IDLE_SECONDS_MAX {

@@ -1,4 +1,4 @@
-//! `/api/v1/cluster`: the cluster as JSON, for the cluster page and for scripts.
+//! The `/api/v1/cluster` endpoint: the cluster state as JSON, for the cluster page and for scripts.
 
 use basalt_base::GroupId;
 use basalt_catalog::tier::Tier;
@@ -9,7 +9,7 @@ use super::ClusterView;
 use super::alerts::{self, Concern};
 use crate::topology::{Instance, Replicaset};
 
-/// One JSON object; `null` where this instance does not know.
+/// Renders the cluster as one JSON object. Values that this instance does not know are `null`.
 pub fn cluster_json(view: &ClusterView<'_>) -> String {
     let ring = view.ring;
     let facts = view.groups.get(&GroupId::RING);
@@ -89,7 +89,7 @@ fn instance(view: &ClusterView<'_>, i: &Instance) -> Value {
     })
 }
 
-/// Describes the memory of an instance, in bytes.
+/// Renders an instance's memory usage, in bytes.
 fn memory(used: MemoryUse) -> Value {
     let MemoryUse { limit, counted, held, resident } = used;
     json!({ "limit": limit, "counted": counted, "held": held, "resident": resident })

@@ -1,8 +1,9 @@
-//! Prometheus text from plain counters.
+//! Renders metrics in the Prometheus text exposition format, version 0.0.4.
 //!
-//! [`Metrics`] is filled by whoever counts; this file only knows names, help texts and the text
-//! format (exposition format 0.0.4). Names start with `basalt_`, units are in the name, counters end
-//! in `_total`. Labels are few and bounded: a group, a SQLSTATE, a table; never a query or a user.
+//! The instance fills in [`Metrics`]; this module defines only the metric names, help texts and
+//! formatting. Names start with `basalt_` and include their unit, and counters end in `_total`.
+//! Labels have bounded cardinality: a Raft group, a SQLSTATE or a table, but never a query or a
+//! user.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,29 +13,30 @@ use basalt_base::histogram::{BOUNDS_US, Histogram};
 use basalt_base::{GroupId, SqlState};
 use basalt_runtime::memory::MemoryUse;
 
-/// What one instance counts. Counters only grow while the process lives.
+/// The metrics of one instance. Counters increase monotonically until the process restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metrics {
     pub uptime_seconds: u64,
     pub turns: u64,
-    /// Gauges.
+    /// Current memory usage, exported as gauges.
     pub memory: MemoryUse,
 
     pub connections_opened: u64,
     pub connections_closed: u64,
     pub connections_refused: u64,
     pub statements: u64,
-    /// Gauges of transactions over several statements, and of the rows they have locked.
+    /// The number of open multi-statement transactions. This field and `locked_rows` are gauges.
     pub transactions: u64,
     pub locked_rows: u64,
-    /// Time from the turn a statement arrived in to the turn its reply may leave in.
+    /// Statement latency, from the turn in which the statement arrived to the turn in which its
+    /// reply can be sent.
     pub statement_time: Histogram,
-    /// Errors sent to clients, by SQLSTATE.
+    /// The number of errors sent to clients, by SQLSTATE.
     pub errors: BTreeMap<SqlState, u64>,
     pub plan_cache_hits: u64,
     pub plan_cache_misses: u64,
 
-    /// Time from the arrival of a statement that writes to its commit.
+    /// Commit latency, from the arrival of a writing statement until it commits.
     pub commit_time: Histogram,
 
     pub wal_batches: u64,
@@ -46,32 +48,34 @@ pub struct Metrics {
     pub messages_sent: u64,
     pub messages_received: u64,
 
-    /// Each group this instance is a member of; the ring is 0.
+    /// The metrics of each Raft group of which this instance is a member. The ring is group 0.
     pub groups: BTreeMap<GroupId, GroupMetrics>,
-    /// Each table of this replica set, by name; those outside of `public` with their schema.
+    /// The metrics of each table in this replica set, by name. Names outside `public` are
+    /// schema-qualified.
     pub tables: BTreeMap<String, TableMetrics>,
     pub governor_steps: u64,
 }
 
-/// One group, as this member sees it.
+/// The state of the local replica of one Raft group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupMetrics {
     pub term: u64,
     pub committed_index: u64,
     pub applied_index: u64,
     pub is_leader: bool,
-    /// Times this member became leader.
+    /// The number of times that this replica became leader.
     pub elections_won: u64,
 }
 
-/// One table on this instance.
+/// The size of one table's data on this instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TableMetrics {
     pub rows: u64,
     pub bytes: u64,
 }
 
-/// A counter or gauge without labels: kind, name, help, and where its value is.
+/// The definition of a counter or gauge without labels: its type, name, help text and value
+/// accessor.
 struct Plain {
     kind: &'static str,
     name: &'static str,
@@ -89,41 +93,43 @@ const fn gauge(name: &'static str, help: &'static str, value: fn(&Metrics) -> u6
 
 static PLAIN: [Plain; 23] = [
     gauge("uptime_seconds", "Time since the process started.", |m| m.uptime_seconds),
-    counter("turns_total", "Turns of the reactor.", |m| m.turns),
-    gauge("memory_limit_bytes", "Memory this instance may use.", |m| m.memory.limit),
-    gauge("memory_counted_bytes", "Memory of its rows, logs and statements.", |m| m.memory.counted),
-    gauge("memory_held_bytes", "Memory it has allocated.", |m| m.memory.held),
-    gauge("memory_resident_bytes", "Physical memory it takes.", |m| m.memory.resident),
+    counter("turns_total", "Event loop iterations.", |m| m.turns),
+    gauge("memory_limit_bytes", "Memory limit of this instance.", |m| m.memory.limit),
+    gauge("memory_tracked_bytes", "Memory accounted to rows, logs and statements.", |m| {
+        m.memory.counted
+    }),
+    gauge("memory_allocated_bytes", "Memory allocated by this instance.", |m| m.memory.held),
+    gauge("memory_resident_bytes", "Resident set size.", |m| m.memory.resident),
     gauge("connections", "Open client connections.", |m| {
         m.connections_opened.saturating_sub(m.connections_closed)
     }),
     counter("connections_opened_total", "Client connections accepted.", |m| m.connections_opened),
-    counter("connections_refused_total", "Client connections turned away.", |m| {
-        m.connections_refused
-    }),
+    counter("connections_refused_total", "Client connections rejected.", |m| m.connections_refused),
     counter("statements_total", "Statements completed.", |m| m.statements),
-    gauge("transactions", "Open transactions whose rows are led here.", |m| m.transactions),
-    gauge("locked_rows", "Rows that open transactions have changed.", |m| m.locked_rows),
-    counter("plan_cache_hits_total", "Statements whose plan was cached.", |m| m.plan_cache_hits),
-    counter("plan_cache_misses_total", "Statements that had to be planned.", |m| {
-        m.plan_cache_misses
+    gauge("transactions", "Open transactions on the shard led by this instance.", |m| {
+        m.transactions
     }),
-    counter("wal_batches_total", "Batches written to the log.", |m| m.wal_batches),
-    counter("wal_bytes_total", "Bytes written to the log.", |m| m.wal_bytes),
+    gauge("locked_rows", "Rows locked by open transactions.", |m| m.locked_rows),
+    counter("plan_cache_hits_total", "Plan cache hits.", |m| m.plan_cache_hits),
+    counter("plan_cache_misses_total", "Plan cache misses.", |m| m.plan_cache_misses),
+    counter("wal_batches_total", "Batches written to the WAL.", |m| m.wal_batches),
+    counter("wal_bytes_total", "Bytes written to the WAL.", |m| m.wal_bytes),
     counter("snapshots_written_total", "Snapshots written.", |m| m.snapshots_written),
-    counter("snapshots_unreadable_total", "Snapshots that were found damaged.", |m| {
+    counter("snapshots_unreadable_total", "Snapshots found to be corrupt.", |m| {
         m.snapshots_unreadable
     }),
     counter("messages_sent_total", "Messages sent to other instances.", |m| m.messages_sent),
     counter("messages_received_total", "Messages received from other instances.", |m| {
         m.messages_received
     }),
-    counter("governor_steps_total", "Steps begun by the governor here.", |m| m.governor_steps),
+    counter("governor_steps_total", "Governor steps started on this instance.", |m| {
+        m.governor_steps
+    }),
     gauge("groups", "Raft groups this instance is a member of.", |m| m.groups.len() as u64),
-    gauge("tables", "Tables of this replica set.", |m| m.tables.len() as u64),
+    gauge("tables", "Tables in this replica set.", |m| m.tables.len() as u64),
 ];
 
-/// The metrics page. Same metrics, same bytes.
+/// Renders the metrics page. The output is deterministic.
 pub fn render(metrics: &Metrics) -> String {
     let mut out = String::with_capacity(8 << 10);
     for plain in &PLAIN {
@@ -134,14 +140,19 @@ pub fn render(metrics: &Metrics) -> String {
     for (state, count) in &metrics.errors {
         sample(&mut out, "errors_total", &label("sqlstate", state.code()), *count);
     }
-    histogram(&mut out, "statement_seconds", "Time of a statement.", &metrics.statement_time);
     histogram(
         &mut out,
-        "commit_seconds",
-        "Time of a statement that writes until its commit.",
+        "statement_duration_seconds",
+        "Statement latency.",
+        &metrics.statement_time,
+    );
+    histogram(
+        &mut out,
+        "commit_duration_seconds",
+        "Latency of writing statements, from arrival to commit.",
         &metrics.commit_time,
     );
-    histogram(&mut out, "wal_sync_seconds", "Time of a log sync.", &metrics.wal_sync_time);
+    histogram(&mut out, "wal_sync_duration_seconds", "WAL sync latency.", &metrics.wal_sync_time);
     groups(&mut out, &metrics.groups);
     tables(&mut out, &metrics.tables);
     out
@@ -159,19 +170,20 @@ fn put(out: &mut String, text: std::fmt::Arguments<'_>) {
     out.write_fmt(text).expect("writing to a string cannot fail");
 }
 
-/// `{name="value"}`, with what the format wants escaped.
+/// Formats `{name="value"}`, escaping backslashes, quotes and newlines in the value.
 fn label(name: &str, value: &str) -> String {
     let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
     format!("{{{name}=\"{value}\"}}")
 }
 
-/// Seconds with the digits they need.
+/// Formats microseconds as decimal seconds without trailing zeros.
 fn seconds(us: u64) -> String {
     let text = format!("{}.{:06}", us / 1_000_000, us % 1_000_000);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// Appends times by a label, as a gauge in seconds.
+/// Appends a gauge in seconds with one sample per entry of `times`. `label_name` names the label
+/// that distinguishes the samples.
 pub fn seconds_by_label<'a>(
     out: &mut String,
     name: &str,
@@ -186,7 +198,7 @@ pub fn seconds_by_label<'a>(
     }
 }
 
-/// Appends a histogram of times in seconds.
+/// Appends a latency histogram in seconds, with cumulative buckets.
 pub fn histogram(out: &mut String, name: &str, help: &str, histogram: &Histogram) {
     header(out, name, help, "histogram");
     let bucket = format!("{name}_bucket");
@@ -200,16 +212,21 @@ pub fn histogram(out: &mut String, name: &str, help: &str, histogram: &Histogram
     sample(out, &format!("{name}_count"), "", histogram.count);
 }
 
-/// A labelled metric: kind, name, help, and its value in a `T`.
+/// The definition of a labeled metric: its type, name, help text and an accessor for its value in a
+/// `T`.
 type Column<T> = (&'static str, &'static str, &'static str, fn(&T) -> u64);
 
 fn groups(out: &mut String, groups: &BTreeMap<GroupId, GroupMetrics>) {
     let columns: [Column<GroupMetrics>; 5] = [
-        ("gauge", "raft_term", "Term of the group.", |g| g.term),
-        ("gauge", "raft_committed_index", "Last committed entry known.", |g| g.committed_index),
-        ("gauge", "raft_applied_index", "Last applied entry.", |g| g.applied_index),
-        ("gauge", "raft_is_leader", "1 if this member leads.", |g| u64::from(g.is_leader)),
-        ("counter", "raft_elections_won_total", "Times this member became leader.", |g| {
+        ("gauge", "raft_term", "Current Raft term.", |g| g.term),
+        ("gauge", "raft_committed_index", "Highest log index known to be committed.", |g| {
+            g.committed_index
+        }),
+        ("gauge", "raft_applied_index", "Highest applied log index.", |g| g.applied_index),
+        ("gauge", "raft_is_leader", "1 if this replica is the leader, otherwise 0.", |g| {
+            u64::from(g.is_leader)
+        }),
+        ("counter", "raft_elections_won_total", "Elections won by this replica.", |g| {
             g.elections_won
         }),
     ];
@@ -223,8 +240,8 @@ fn groups(out: &mut String, groups: &BTreeMap<GroupId, GroupMetrics>) {
 
 fn tables(out: &mut String, tables: &BTreeMap<String, TableMetrics>) {
     let columns: [Column<TableMetrics>; 2] = [
-        ("gauge", "table_rows", "Rows of the table here.", |t| t.rows),
-        ("gauge", "table_bytes", "Memory of the table here.", |t| t.bytes),
+        ("gauge", "table_rows", "Rows of the table on this instance.", |t| t.rows),
+        ("gauge", "table_bytes", "Memory used by the table on this instance.", |t| t.bytes),
     ];
     for (kind, name, help, value) in columns {
         header(out, name, help, kind);

@@ -1,7 +1,7 @@
-//! What operators see: the status table, the cluster as JSON, the metrics.
+//! Monitoring output for operators: the status report, the cluster as JSON, and Prometheus metrics.
 //!
-//! Pure renderings of a [`ClusterView`] or a [`Metrics`]; whoever serves the admin socket or HTTP
-//! sends the text.
+//! All functions are pure and render a [`ClusterView`] or [`Metrics`] as text. The host serves that
+//! text over the admin socket or HTTP.
 
 mod alerts;
 mod cluster;
@@ -23,8 +23,9 @@ pub use metrics::Metrics;
 pub use sessions::activity_json;
 pub use status::status_text;
 
-/// The ring's state, and live facts where this instance has them: the ring's leader knows them all,
-/// others may know none. A missing fact is shown as `-` or `null`, never guessed.
+/// The ring's replicated state, together with the live status of instances and Raft groups. The
+/// ring leader has all live status; other instances may have none. Missing values are shown as `-`
+/// or `null` and are never guessed.
 #[derive(Clone, Copy)]
 pub struct ClusterView<'a> {
     pub ring: &'a RingState,
@@ -32,13 +33,13 @@ pub struct ClusterView<'a> {
     pub groups: &'a BTreeMap<GroupId, GroupFacts>,
 }
 
-/// What an instance is in a group.
+/// The role of an instance in a Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     Leader,
     Voter,
     Learner,
-    /// Known not to be a member.
+    /// The instance is known not to be a member of the group.
     None,
 }
 
@@ -54,7 +55,8 @@ impl Part {
 }
 
 impl ClusterView<'_> {
-    /// The instance's part in a group; `None` where the group's members are not known here.
+    /// Returns the instance's role in a Raft group, or `None` if the group's membership is not
+    /// known locally.
     fn part(&self, group: GroupId, id: InstanceId) -> Option<Part> {
         let facts = self.groups.get(&group)?;
         Some(if facts.leader == Some(id) {
@@ -68,20 +70,21 @@ impl ClusterView<'_> {
         })
     }
 
-    /// Entries the instance is behind the leader of a group; 0 for the leader.
+    /// Returns the number of log entries by which the instance lags the group's leader: 0 for the
+    /// leader itself, and `None` if the lag is unknown.
     fn lag(&self, group: GroupId, id: InstanceId) -> Option<u64> {
         let facts = self.groups.get(&group)?;
         if facts.leader == Some(id) { Some(0) } else { facts.lag.get(&id).copied() }
     }
 
-    /// The leader of a group: as seen live, or, where nothing of the group is known, as the ring recorded it
-    /// last.
+    /// Returns the leader of a Raft group according to its live status. Without live status for the
+    /// group, returns the leader last recorded in the ring.
     fn leader(&self, group: GroupId) -> Option<InstanceId> {
         let recorded = || self.ring.replicasets.get(&group)?.current_master;
         self.groups.get(&group).map_or_else(recorded, |facts| facts.leader)
     }
 
-    /// How many buckets a replica set owns.
+    /// Returns the number of buckets that a replica set owns.
     fn bucket_count(&self, set: GroupId) -> u64 {
         let owned = self.ring.sharded_buckets().filter(|(.., range)| range.owner == set);
         owned.map(|(_, first, range)| u64::from(range.last) - u64::from(first) + 1).sum()
@@ -89,7 +92,8 @@ impl ClusterView<'_> {
 }
 
 impl ClusterView<'_> {
-    /// How many buckets a replica set is to have once they have all moved; as many as now while none moves.
+    /// Returns the number of buckets that a replica set will own when rebalancing completes.
+    /// Returns its current count if it does not take part in rebalancing.
     fn bucket_share(&self, set: &Replicaset) -> u64 {
         let is_ready = |set: &&Replicaset| set.state == ReplicasetState::Ready;
         let sets = self.ring.replicasets.values().filter(|other| other.tier == set.tier);

@@ -1,28 +1,30 @@
-//! What the sessions of all instances do, as JSON for the cluster page.
+//! Session activity across all instances, as JSON for the cluster page.
 //!
-//! Whoever reaches the HTTP port can read it, so neither queries nor users nor addresses are in it.
+//! The output omits query texts, user names and client addresses, because any client that can reach
+//! the HTTP port can read it.
 
 use serde_json::{Value, json};
 
 use super::alerts::{Concern, of_sessions};
 use crate::activity::{Activity, Backend, BackendState, LOAD_PERIOD, Load};
 
-/// Sessions are shown from this age of their transaction or statement, in seconds.
+/// Age in seconds at which a session's transaction or statement counts as long-running.
 const LONG_SECONDS: u64 = 5;
-/// Most sessions that are shown: the oldest.
+/// The maximum number of long-running sessions reported. The oldest are kept.
 const SHOWN_MAX: usize = 20;
 
-/// A session that has been at the same transaction or statement for long.
+/// A session whose current transaction or statement has run for at least [`LONG_RUNNING_SECONDS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LongRunning {
     pub pid: i32,
     pub state: BackendState,
     pub seconds: u64,
-    /// Sessions that wait for a lock of it.
+    /// The number of sessions that wait for a lock held by this session.
     pub blocks: usize,
 }
 
-/// The oldest first. `now`: microseconds since 2000.
+/// Returns up to [`LONG_RUNNING_MAX`] long-running sessions, oldest first. `now` is in microseconds
+/// since 2000-01-01 UTC.
 pub fn long_running(activity: &Activity, now: i64) -> Vec<LongRunning> {
     let blocking = activity.blocking_pids();
     let began = |backend: &Backend| match backend.state {
@@ -44,7 +46,8 @@ pub fn long_running(activity: &Activity, now: i64) -> Vec<LongRunning> {
     sessions
 }
 
-/// One JSON object.
+/// Renders session counts, session alerts, long-running sessions and per-instance load as one JSON
+/// object. `now` is in microseconds since 2000-01-01 UTC.
 pub fn activity_json(activity: &Activity, now: i64) -> String {
     let active = activity.backends.iter().filter(|b| b.state == BackendState::Active).count();
     let loads = activity.loads.iter().map(|(id, loads)| (id.0.to_string(), load(loads)));
@@ -68,7 +71,7 @@ fn session(session: &LongRunning) -> Value {
     })
 }
 
-/// A list for each figure, the last period last.
+/// Renders load samples as one array per statistic, oldest sample first.
 fn load(loads: &[Load]) -> Value {
     let list = |figure: fn(&Load) -> u64| loads.iter().map(figure).collect::<Vec<_>>();
     json!({

@@ -1,4 +1,4 @@
-//! `basalt status`: the cluster on one screen.
+//! The `basalt status` report: an overview of the cluster that fits on one screen.
 
 use basalt_base::{GroupId, InstanceId};
 use basalt_runtime::memory::MemoryUse;
@@ -8,7 +8,8 @@ use super::alerts::{self, Concern};
 use super::table::Table;
 use crate::topology::{Instance, Replicaset, ReplicasetState};
 
-/// The cluster in four parts: a summary, what needs attention, replica sets, instances. Ends with a newline.
+/// Renders the report in four sections: summary, alerts, replica sets and instances. The text ends
+/// with a newline.
 pub fn status_text(view: &ClusterView<'_>) -> String {
     let Some(cluster) = &view.ring.cluster else {
         return "no cluster yet\n".into();
@@ -20,7 +21,7 @@ pub fn status_text(view: &ClusterView<'_>) -> String {
     let mut line = |label: &str, text: String| out.push_str(&format!("{label:<12} {text}\n"));
     line("version", cluster.version.to_string());
     let is_led = view.groups.get(&GroupId::RING).is_none_or(|facts| facts.leader.is_some());
-    let when = if is_led { "" } else { " when the ring was last led" };
+    let when = if is_led { "" } else { " as of the last ring leader" };
     line("instances", format!("{online} of {total} online{when}"));
     line("ring", ring(view));
     line("schema", schema(view));
@@ -37,7 +38,7 @@ fn needs(concerns: &[Concern]) -> String {
     format!("Needs attention:\n{lines}")
 }
 
-/// `1500`, or `900 → 1000` while buckets move.
+/// Formats a replica set's bucket count, such as `1500`, or `900 → 1000` during rebalancing.
 fn buckets(view: &ClusterView<'_>, set: &Replicaset) -> String {
     let (has, wanted) = (view.bucket_count(set.id), view.bucket_share(set));
     if has == wanted { has.to_string() } else { format!("{has} → {wanted}") }
@@ -48,8 +49,8 @@ fn ring(view: &ClusterView<'_>) -> String {
         return format!("applied {}", view.ring.applied);
     };
     let voters: Vec<String> = facts.voters.iter().map(|id| name(view, *id)).collect();
-    let leader = facts.leader.map_or("nobody".to_owned(), |id| name(view, id));
-    format!("{leader} leads, voters {}", voters.join(" "))
+    let leader = facts.leader.map_or("none".to_owned(), |id| name(view, id));
+    format!("leader {leader}, voters {}", voters.join(" "))
 }
 
 fn schema(view: &ClusterView<'_>) -> String {
@@ -57,7 +58,7 @@ fn schema(view: &ClusterView<'_>) -> String {
     let text = format!("{tables} tables, catalog version {}", view.ring.catalog.version);
     match &view.ring.ddl.pending {
         Some(pending) => format!(
-            "{text}, in progress: {} ({} waiting)",
+            "{text}, in progress: {} ({} queued)",
             pending.change.op,
             view.ring.ddl.queue.len()
         ),
@@ -105,7 +106,8 @@ fn instance_table(view: &ClusterView<'_>) -> String {
     table.render()
 }
 
-/// The share of the limit that is in use.
+/// Formats allocated memory as a percentage of the limit. Returns an empty string if the limit is
+/// 0.
 fn memory(used: MemoryUse) -> String {
     let percent = used.held.saturating_mul(100).checked_div(used.limit);
     percent.map_or(String::new(), |percent| format!("{percent} %"))

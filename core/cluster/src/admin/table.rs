@@ -1,6 +1,6 @@
-//! Text in columns, as wide as their longest cell.
+//! Plain-text tables in which each column is as wide as its longest cell.
 
-/// A header and rows; each row has one cell a column.
+/// A text table with a header row. Every row has one cell per column.
 pub struct Table {
     rows: Vec<Vec<String>>,
 }
@@ -11,11 +11,12 @@ impl Table {
     }
 
     pub fn row(&mut self, cells: Vec<String>) {
-        assert_eq!(cells.len(), self.rows[0].len(), "cells of {cells:?}");
+        assert_eq!(cells.len(), self.rows[0].len(), "wrong number of cells: {cells:?}");
         self.rows.push(cells);
     }
 
-    /// Lines with two spaces between columns and none at the end; an empty cell is shown as `-`.
+    /// Renders the table with two spaces between columns and no trailing spaces. Empty cells are
+    /// shown as `-`.
     pub fn render(mut self) -> String {
         for cell in self.rows.iter_mut().flatten().filter(|c| c.is_empty()) {
             cell.push('-');

@@ -1,4 +1,4 @@
-//! Golden pages: the status table, the JSON, the metrics.
+//! Golden tests for the status report, the cluster JSON and the metrics page.
 
 use std::time::Duration;
 
@@ -107,9 +107,9 @@ fn the_worst_is_told_first_and_a_healthy_cluster_needs_nothing() {
     assert_eq!(
         told,
         [
-            ("outage", "instance default_1_1 uses 89 % of its memory and takes no new rows"),
-            ("outage", "replica set default_1 has no leader: nobody can use its 3000 buckets"),
-            ("risk", "instance default_1_1 has been silent for 1 s"),
+            ("outage", "instance default_1_1 uses 89 % of its memory limit and rejects new rows"),
+            ("outage", "replica set default_1 has no leader: its 3000 buckets are unavailable"),
+            ("risk", "instance default_1_1 has been unreachable for 1 s"),
         ]
     );
 }
@@ -129,7 +129,7 @@ fn a_replica_set_that_waits_for_instances_elsewhere_says_so() {
     assert_eq!(
         notices(&ring),
         [
-            "replica set default_2 gets no rows before 2 more instances join, in other failure domains than DC=a"
+            "replica set default_2 needs 2 more instances before it receives buckets; new instances must be in failure domains other than DC=a"
         ]
     );
 }
@@ -164,7 +164,7 @@ fn a_session_that_keeps_others_waiting_is_shown_without_what_it_says() {
     };
     assert_eq!(
         activity_json(&activity, 61_000_000),
-        r#"{"sessions":1,"active":0,"attention":[{"urgency":"risk","text":"session 10 has run for 61 s and keeps 1 waiting; SELECT pg_terminate_backend(10) ends it"}],"long_running":[{"pid":10,"state":"idle in transaction","seconds":61,"blocks":1}],"load_seconds":5,"load":{"1":{"statements":[50],"mean_us":[80],"p99_us":[200]}}}"#
+        r#"{"sessions":1,"active":0,"attention":[{"urgency":"risk","text":"session 10 has run for 61 s and blocks 1 other session(s); SELECT pg_terminate_backend(10) terminates it"}],"long_running":[{"pid":10,"state":"idle in transaction","seconds":61,"blocks":1}],"load_seconds":5,"load":{"1":{"statements":[50],"mean_us":[80],"p99_us":[200]}}}"#
     );
 }
 
@@ -189,7 +189,8 @@ fn metrics_are_prometheus_text() {
     assert_eq!(text, include_str!("golden/metrics.txt"), "\n--- got ---\n{text}");
 }
 
-/// Every line is a comment or `name{labels} number`, and each name is announced once, before use.
+/// Checks that every line is a comment or `name{labels} number`, and that each metric has exactly
+/// one `# TYPE` line, before its samples.
 #[test]
 fn every_metric_is_announced_before_it_is_used() {
     let text = render(&Metrics::default());
@@ -197,7 +198,7 @@ fn every_metric_is_announced_before_it_is_used() {
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# TYPE ") {
             let name = rest.split(' ').next().unwrap();
-            assert!(announced.insert(name.to_owned()), "{name} announced twice");
+            assert!(announced.insert(name.to_owned()), "{name} declared twice");
         } else if !line.starts_with('#') {
             let name = line.split(['{', ' ']).next().unwrap();
             let base = ["_bucket", "_sum", "_count"].iter().find_map(|s| name.strip_suffix(s));

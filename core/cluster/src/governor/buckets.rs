@@ -1,13 +1,16 @@
-//! Buckets: each replica set of a tier has as many as its weight asks for.
+//! Bucket rebalancing: gives each replica set of a tier a share of the buckets proportional to its
+//! weight.
 //!
 //! ```text
-//!   weights 1, 1, 1      3000 │ 0 │ 0         ──► 1000 │ 1000 │ 1000    some at a time, from who has most too many
-//!   weights 1, 1, 0      1000 │ 1000 │ 1000   ──► 1500 │ 1500 │ 0       the last one is to end
+//!   weights 1, 1, 1   3000 │ 0 │ 0         ──► 1000 │ 1000 │ 1000   in steps, largest surplus first
+//!   weights 1, 1, 0   1000 │ 1000 │ 1000   ──► 1500 │ 1500 │ 0      the third is being drained
 //! ```
 //!
-//! One whose leader has no memory for more rows keeps what it has, and the others share the rest.
+//! A replica set whose leader is nearly out of memory keeps its buckets but receives no more, and
+//! the others share the rest.
 //!
-//! The bucket of the global tables stays where it is until its replica set is to end, and leaves it last.
+//! The bucket that holds the global tables moves only when its replica set is drained, and it moves
+//! last.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,7 +22,8 @@ use super::view::GovernorView;
 use crate::parameters;
 use crate::topology::ReplicasetState;
 
-/// Bytes of rows that move in one step, unless a single bucket has more: nobody reads or writes them meanwhile.
+/// The target number of bytes moved per step, exceeded only if a single bucket is larger. It is
+/// small because the moving rows cannot be read or written during the step.
 const STEP_BYTES: u64 = 1 << 20;
 
 pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
@@ -27,7 +31,7 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     if !ring.config_bool(parameters::MOVE_BUCKETS) || ring.ddl.pending.is_some() {
         return;
     }
-    // Rows of all tiers lie where those of the default one do.
+    // The rows of all tiers are placed according to the default tier's bucket map.
     let Some(tier) = ring.tiers.values().find(|tier| tier.is_default) else { return };
     let mut counts = Counts::new();
     for set in ring.replicasets.values().filter(|set| set.tier == tier.name) {
@@ -44,10 +48,12 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
         }
     }
     let all = u32::from(tier.bucket_count);
-    // Whoever has no room leaves more to the others, of whom another may then lack some and have no room either.
+    // Excluding a full replica set raises the others' shares, which can make another full replica
+    // set a destination. Repeat until no destination is full.
     let weights = loop {
         let weights = total_weight(&counts);
-        // Who is to end gives, whatever it holds.
+        // A replica set with weight 0 is never excluded, because it must be drained even if it is
+        // full.
         let is_out = |(set, (weight, count)): &(&GroupId, &(Option<u32>, u32))| {
             let is_to_take = weight.is_some_and(|w| w > 0 && *count < share(all, w, weights));
             is_to_take && has_no_room(view, **set)
@@ -59,7 +65,7 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
         return;
     }
     let wanted = |weight: u32| share(all, weight, weights);
-    // Who cannot be asked keeps what it has.
+    // A replica set that is unavailable or excluded keeps its buckets.
     let has_too_many = |(set, (weight, count)): (&GroupId, &(Option<u32>, u32))| {
         weight.map(|weight| (count.saturating_sub(wanted(weight)), *set))
     };
@@ -93,25 +99,28 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     }
 }
 
-/// The weight of each replica set that can be asked, and how many buckets it has.
+/// The weight and bucket count of each replica set. The weight is `None` if the replica set cannot
+/// take part in rebalancing.
 type Counts = BTreeMap<GroupId, (Option<u32>, u32)>;
 
 fn total_weight(counts: &Counts) -> u32 {
     counts.values().filter_map(|(weight, _)| *weight).sum()
 }
 
-/// How many of all buckets a weight asks for.
+/// Returns the number of buckets, rounded up, that a replica set with `weight` should own out of
+/// `all`.
 fn share(all: u32, weight: u32, weights: u32) -> u32 {
     (all * weight).div_ceil(weights)
 }
 
-/// Whether the leader of a replica set would refuse rows.
+/// Returns whether a replica set's leader is too low on memory to accept more rows.
 fn has_no_room(view: &GovernorView<'_>, set: GroupId) -> bool {
     let leader = view.groups.get(&set).and_then(|facts| facts.leader);
     leader.and_then(|id| view.instances.get(&id)).is_some_and(|facts| facts.memory.is_nearly_full())
 }
 
-/// How many of the buckets that a replica set owns move in one step, by their average size.
+/// Returns how many buckets to move out of `from` in one step, based on their average size and
+/// capped by `governor_buckets_at_once`.
 fn step_buckets(view: &GovernorView<'_>, from: GroupId, owned: u32) -> u32 {
     let leader = view.groups.get(&from).and_then(|facts| facts.leader);
     let bytes =

@@ -1,13 +1,15 @@
-//! Leaders: each failure domain leads about as many replica sets as every other.
+//! Leader balancing: keeps the number of replica set leaders about equal across failure domains.
 //!
-//! Leaders do all the work of statements, and a data centre that is lost interrupts the replica sets that it led. Left
-//! alone, they gather where the cluster was founded, or where nothing has failed for longest.
+//! Leaders execute all statements, and losing a data center interrupts every replica set whose
+//! leader was in it. Without balancing, leaders accumulate in the domain where the cluster was
+//! bootstrapped or that has gone longest without a failure.
 //!
 //! ```text
-//!   replica sets led in a, b, c     3 │ 0 │ 0  ──►  2 │ 1 │ 0  ──►  1 │ 1 │ 1
+//!   leaders in domains a, b, c     3 │ 0 │ 0  ──►  2 │ 1 │ 0  ──►  1 │ 1 │ 1
 //! ```
-//! A transfer aborts the open transactions of its replica set (`40001`), and may fail. So unlike the other steps this one is
-//! planned only now and then, for one replica set at a time.
+//! A leadership transfer aborts the replica set's open transactions (`40001`) and can fail. Unlike
+//! other governor steps, it is therefore planned only periodically, and for one replica set at a
+//! time.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -20,13 +22,15 @@ use crate::parameters;
 use crate::ring::RingState;
 use crate::topology::{FailureDomain, ReplicasetState};
 
-/// The time between two transfers; `None` where leaders are to stay where they are.
+/// Returns the interval between leadership transfers, or `None` if leader balancing is disabled.
 pub fn balancing_period(ring: &RingState) -> Option<Duration> {
     let seconds = ring.config_number(parameters::BALANCE_LEADERS_PERIOD);
     (seconds > 0).then(|| Duration::from_secs(seconds))
 }
 
-/// The transfer that evens out the leaders most, if any does. The `last` one has failed if it is due again, and is passed over.
+/// Returns the leadership transfer that most reduces the imbalance between failure domains, or
+/// `None` if no transfer helps. Never repeats the `last` transfer, because it must have failed if
+/// it is still needed.
 pub fn balance_leaders(view: &GovernorView<'_>, last: Option<&Step>) -> Option<Step> {
     let period = balancing_period(view.ring)?;
     let domain_of = |id: InstanceId| view.ring.instances.get(&id).map(|i| &i.failure_domain);
@@ -41,10 +45,11 @@ pub fn balance_leaders(view: &GovernorView<'_>, last: Option<&Step>) -> Option<S
     let transfers = led.flat_map(|(group, facts, from)| {
         let candidates = facts.voters.iter().filter(move |id| may_lead(view, facts, **id, period));
         candidates.filter_map(move |to| {
-            // Where an instance names no domain, nobody knows what it fails with.
+            // Skip instances without a failure domain, because their correlated failures are
+            // unknown.
             let domain = domain_of(*to).filter(|domain| !domain.0.is_empty())?;
             let difference = count(from).checked_sub(count(domain))?;
-            // With a difference of one, the two domains would only change places.
+            // With a difference of one, a transfer would only swap the two domains' counts.
             (difference > 1).then_some((difference, group, Reverse(*to)))
         })
     });
@@ -52,7 +57,9 @@ pub fn balance_leaders(view: &GovernorView<'_>, last: Option<&Step>) -> Option<S
     transfers.filter(|transfer| Some(&step(transfer)) != last).max().as_ref().map(step)
 }
 
-/// Whether a voter is there to stay, has been reachable for a whole period, and has nearly all of the log.
+/// Returns whether a voter can become leader: it is Online, is not being expelled, has been
+/// reachable for a full `period` and has caught up, and its group has no membership change in
+/// progress.
 fn may_lead(view: &GovernorView<'_>, group: &GroupFacts, id: InstanceId, period: Duration) -> bool {
     let stays = view.ring.instances.get(&id).is_some_and(|i| i.is_member() && i.is_online());
     let is_steady = view.instances.get(&id).is_some_and(|i| i.reachable && i.for_time >= period);

@@ -1,13 +1,14 @@
-//! Members of groups: who learns, who votes, who leaves, who leads.
+//! Raft group membership: adding learners, promoting and demoting voters, and removing members.
 //!
-//! One configuration change at a time per group, in the order: learners in, then one joint change
-//! that promotes those that caught up, and takes the vote or the membership from those that are to
-//! lose it. A change is held back if it could not commit or would leave a group that cannot: the
-//! voters after it must have a majority that is reachable.
+//! Each group has at most one configuration change in progress. New members are first added as
+//! learners. A single joint consensus change then promotes the learners that have caught up, and
+//! demotes or removes the outgoing members. A change is postponed unless the voters both before and
+//! after it have a reachable quorum, because otherwise it could not commit or would leave the group
+//! unavailable.
 //!
-//! Every instance follows the ring: it cannot serve anybody without the catalog. The few that are
-//! chosen vote in it; all others are its learners, which its leader feeds. In its replica set,
-//! every instance votes.
+//! Every instance is a member of the ring, because it cannot serve clients without the catalog. Up
+//! to five instances are voters, and the rest are learners that replicate from the ring leader. In
+//! its own replica set, every instance is a voter.
 //!
 //! ```text
 //!   instances        1      2        3          4            5              6
@@ -24,10 +25,10 @@ use super::{MembershipChange, Step};
 use crate::placement::{VoterCandidate, choose_ring_voters};
 use crate::topology::{Instance, Presence, ReplicasetState};
 
-/// Who is to be in a group.
+/// The desired membership of a Raft group.
 struct Wanted {
     voters: BTreeSet<InstanceId>,
-    /// Members that follow without a vote.
+    /// The members that replicate the log but do not vote.
     learners: BTreeSet<InstanceId>,
 }
 
@@ -48,7 +49,8 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
         }
         let Some(facts) = view.groups.get(&set.id) else { continue };
         let voters: BTreeSet<InstanceId> = view.ring.members(set.id).map(|i| i.id).collect();
-        // The last instance of a set is not removed from it: the group ends with it.
+        // The last instance of a replica set is never removed from its group, which ceases to exist
+        // along with it.
         if !voters.is_empty() {
             let wanted = Wanted { voters, learners: BTreeSet::new() };
             plan_group(view, set.id, facts, &wanted, steps);
@@ -80,8 +82,8 @@ fn ring_members(view: &GovernorView<'_>, facts: &GroupFacts) -> Wanted {
     Wanted { voters, learners }
 }
 
-/// Whether an instance that is being expelled still leads a replica set that goes on without it. It needs the ring to learn
-/// where its successors are.
+/// Returns whether an instance that is being expelled still leads a replica set that has other
+/// members. It must stay in the ring to learn the addresses of its successors.
 fn has_lead_to_hand_over(view: &GovernorView<'_>, instance: &Instance) -> bool {
     let set = instance.replicaset;
     view.is_reachable(instance.id)
@@ -89,8 +91,9 @@ fn has_lead_to_hand_over(view: &GovernorView<'_>, instance: &Instance) -> bool {
         && view.ring.members(set).next().is_some()
 }
 
-/// Whether an instance that is being expelled is one of the last of a replica set that has not ended yet. After a restart it
-/// tells others of its decisions only once it has caught up with the ring.
+/// Returns whether an instance that is being expelled is among the last members of a replica set
+/// that is still retiring. It must stay in the ring, because after a restart it serves its commit
+/// decisions only once it has caught up with the ring.
 fn is_of_ending_set(view: &GovernorView<'_>, instance: &Instance) -> bool {
     instance.current.presence != Presence::Expelled && view.ring.is_ending(instance.replicaset)
 }
@@ -107,7 +110,8 @@ fn plan_group(
         return;
     }
     let mut change = choose_change(view, facts, wanted);
-    // The leader goes last, after it has handed over to somebody who stays.
+    // The leader is removed or demoted last, after it has transferred leadership to a remaining
+    // voter.
     let leader_leaves = change.remove.remove(&leader) || change.demote.remove(&leader);
     if change.is_empty() && leader_leaves {
         steps.extend(hand_over(view, facts, wanted).map(|to| Step::TransferLeader { group, to }));
@@ -116,13 +120,14 @@ fn plan_group(
     }
 }
 
-/// The next change on the way from the facts to what is wanted; empty if there is none to make now.
+/// Returns the next membership change toward `target`. The change is empty if none is needed or
+/// possible now.
 fn choose_change(view: &GovernorView<'_>, facts: &GroupFacts, wanted: &Wanted) -> MembershipChange {
     let mut change = MembershipChange::default();
     let is_new = |id: &InstanceId| !facts.voters.contains(id) && !facts.learners.contains(id);
     let newcomers = wanted.voters.union(&wanted.learners).filter(|id| is_new(id));
     change.add_learners.extend(newcomers.filter(|id| view.is_reachable(**id)));
-    // Where nobody can vote yet, those that do go on until somebody can.
+    // If no instance is eligible to vote yet, the current voters keep their votes.
     if !change.is_empty() || wanted.voters.is_empty() {
         return change;
     }
@@ -132,7 +137,8 @@ fn choose_change(view: &GovernorView<'_>, facts: &GroupFacts, wanted: &Wanted) -
     change.promote.extend(ready);
     let complete =
         wanted.voters.iter().all(|id| facts.voters.contains(id) || change.promote.contains(id));
-    // A voter that is merely to be replaced loses its vote to the one that replaces it, not before.
+    // A voter that is replaced rather than expelled keeps its vote until its replacement is
+    // promoted.
     let expelled = |id: &InstanceId| view.ring.instances.get(id).is_none_or(|i| !i.is_member());
     let strangers = facts.voters.union(&facts.learners).filter(|id| !wanted.contains(**id));
     let is_due = |id: &&InstanceId| complete || expelled(id);
@@ -141,7 +147,7 @@ fn choose_change(view: &GovernorView<'_>, facts: &GroupFacts, wanted: &Wanted) -
     change
 }
 
-/// Whether the voters before and after the change each have a reachable majority.
+/// Returns whether the voter sets before and after the change both have a reachable quorum.
 fn can_commit(view: &GovernorView<'_>, facts: &GroupFacts, change: &MembershipChange) -> bool {
     let after: BTreeSet<InstanceId> = facts
         .voters
@@ -155,7 +161,8 @@ fn can_commit(view: &GovernorView<'_>, facts: &GroupFacts, change: &MembershipCh
     majority(&facts.voters) && majority(&after)
 }
 
-/// The voter that takes the lead from one that loses its vote: it keeps its own, answers, and is least behind.
+/// Chooses a successor for a leader that is about to lose its vote: the reachable, caught-up voter
+/// with the least lag among the voters that remain. Returns `None` if there is none.
 fn hand_over(view: &GovernorView<'_>, facts: &GroupFacts, wanted: &Wanted) -> Option<InstanceId> {
     let lag = |id: &InstanceId| facts.lag.get(id).copied().unwrap_or(u64::MAX);
     facts

@@ -1,26 +1,29 @@
-//! The governor: compares what the ring wants with what there is, and says what to do next.
+//! The governor: a reconciliation loop that moves the cluster's actual state toward the desired
+//! state stored in the ring.
 //!
-//! Runs on the ring's leader only. [`plan`] is a pure function of a [`GovernorView`]: the ring's state
-//! plus facts the leader sees (who answers, who leads and votes where, which schema each shard has).
-//! It is *level-triggered*: nothing is remembered between calls, so a lost step, a new leader or a
-//! crash only means that the same step comes out again, and carrying out a step twice is harmless.
+//! The governor runs only on the ring leader. [`plan`] is a pure function of a [`GovernorView`],
+//! which combines the ring's state with the leader's observations: which instances are reachable,
+//! each group's leader and members, and each shard's schema version. Planning is *level-triggered*
+//! and keeps no state between calls. After a lost step, a leader change or a crash, the same step
+//! is planned again, and every step is idempotent.
 //!
 //! ```text
-//!   join        Offline/Offline ─ reachable ─► target Online ─► learner in its group and in the ring
-//!               ─ caught up ─► voter in its group (joint change) ─► current Online ─► ring voter, if chosen
-//!   silence     Online/Online ─ > timeout ─► Offline/Offline; its votes stay until somebody takes over
-//!   expel       target Expelled ─► leadership away ─► out of the groups ─► current Expelled
-//!   drain       weight 0 ─► MoveBuckets until the replica set has none ─► its instances are expelled
-//!   end         the last ones: ring learners ─ no commit decisions, or away too long ─► set Expelled ─► as expel
-//!   DDL         pending ─► PushSchema to each shard not yet there ─► DdlCommit, or DdlAbort on refusal
-//!               rows to be checked by all shards together ─► CheckRows ─► DdlCommit, or DdlAbort
+//!   join      Offline/Offline ─ reachable ─► target Online ─► learner in its group and the ring
+//!             ─ caught up ─► voter in its group ─► current Online ─► ring voter, if chosen
+//!   failure   Online/Online ─ timeout ─► Offline/Offline; it remains a voter until replaced
+//!   expel     target Expelled ─► transfer leadership ─► remove from groups ─► current Expelled
+//!   drain     weight 0 ─► MoveBuckets until the replica set has none ─► expel its instances
+//!   retire    last instances become ring learners ─ no commit decisions left, or down too long
+//!             ─► replica set Expelled ─► continue as for expel
+//!   DDL       pending ─► PushSchema to each lagging shard ─► DdlCommit, or DdlAbort if rejected
+//!             cross-shard constraints ─► ValidateGlobally ─► DdlCommit or DdlAbort
 //! ```
 //!
-//! Replica-set failover is not here: that is Raft, and needs no governor. The governor only [spreads the leaders](balance_leaders)
-//! over failure domains afterwards.
+//! Failover within a replica set is handled by Raft and does not involve the governor, which only
+//! [rebalances leaders](balance_leaders) across failure domains afterward.
 //!
-//! The caller carries out steps and calls again after something changed, at most once a turn. A
-//! proposal in flight will be planned again; the caller skips a step equal to one still in flight.
+//! The caller executes the steps and plans again when something has changed, at most once per turn.
+//! A step that is still in flight is planned again, so the caller must skip duplicates.
 
 mod buckets;
 mod leaders;
@@ -39,18 +42,18 @@ pub use view::{GovernorView, GroupFacts, InstanceFacts, RESTART_GRACE, silence_t
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Steps of one plan at most; the rest comes with the next.
+/// The maximum number of steps in one plan. Any remaining steps appear in the next plan.
 pub const STEPS_MAX: usize = 200;
 
-/// One change of a group's members, done as a single joint configuration change.
+/// A change to a Raft group's membership, applied as a single joint consensus change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MembershipChange {
     pub add_learners: BTreeSet<InstanceId>,
-    /// Learners that become voters.
+    /// The learners to promote to voters.
     pub promote: BTreeSet<InstanceId>,
-    /// Voters that become learners.
+    /// The voters to demote to learners.
     pub demote: BTreeSet<InstanceId>,
-    /// Voters or learners that leave.
+    /// The voters or learners to remove from the group.
     pub remove: BTreeSet<InstanceId>,
 }
 
@@ -62,11 +65,12 @@ impl MembershipChange {
     }
 }
 
-/// Something to do now.
+/// An action that the governor asks its caller to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     ProposeRing(RingEntry),
-    /// To the group's leader; the ring's own is this instance.
+    /// Asks the group's leader to change its membership. For the ring, that leader is the local
+    /// instance.
     ChangeMembership {
         group: GroupId,
         change: MembershipChange,
@@ -75,18 +79,18 @@ pub enum Step {
         group: GroupId,
         to: InstanceId,
     },
-    /// To the group's leader, which appends it to its log unless it is there already.
+    /// Asks the group's leader to append a schema change to its log, unless the log already has it.
     PushSchema {
         group: GroupId,
         change: SchemaChange,
     },
-    /// For the ring's leader itself: checks the rows of all replica sets against the pending schema change of this version,
-    /// and proposes to commit or abort it.
+    /// Runs on the ring leader: validates the rows of all replica sets against the pending schema
+    /// change with this version, then proposes to commit or abort it.
     CheckRows {
         version: CatalogVersion,
         check: RowCheck,
     },
-    /// To the leader of `from`. Inclusive.
+    /// Asks the leader of `from` to move the buckets `first..=last` to `to`.
     MoveBuckets {
         from: GroupId,
         to: GroupId,
@@ -95,7 +99,7 @@ pub enum Step {
     },
 }
 
-/// What to do next, at most [`STEPS_MAX`] steps, most urgent first.
+/// Returns the next steps to execute, most urgent first and at most [`STEPS_MAX`].
 pub fn plan(view: &GovernorView<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
     if view.ring.cluster.is_none() {
@@ -112,7 +116,7 @@ pub fn plan(view: &GovernorView<'_>) -> Vec<Step> {
 impl fmt::Display for MembershipChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = [
-            ("learn", &self.add_learners),
+            ("add learner", &self.add_learners),
             ("promote", &self.promote),
             ("demote", &self.demote),
             ("remove", &self.remove),
@@ -127,18 +131,20 @@ impl fmt::Display for MembershipChange {
     }
 }
 
-/// As `_pico_property` and the tests show a step.
+/// Formats a step as a one-line summary for operators and golden tests.
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Step::ProposeRing(entry) => write!(f, "propose {}", view::describe(entry)),
             Step::ChangeMembership { group, change } => write!(f, "group {group}{change}"),
-            Step::TransferLeader { group, to } => write!(f, "group {group} lead {to}"),
+            Step::TransferLeader { group, to } => {
+                write!(f, "group {group} transfer leadership to {to}")
+            }
             Step::CheckRows { version, check } => {
-                write!(f, "check rows of table {} for schema {version}", check.table)
+                write!(f, "validate constraints of table {} for schema {version}", check.table)
             }
             Step::MoveBuckets { from, to, first, last } => {
-                write!(f, "buckets {first} to {last} of {from} to {to}")
+                write!(f, "move buckets {first}..={last} from {from} to {to}")
             }
             Step::PushSchema { group, change } => write!(
                 f,

@@ -1,8 +1,10 @@
-//! Schema changes: push to each shard, then commit, or abort if one refuses.
+//! Drives the pending schema change: pushes it to every shard, then commits it, or aborts it if a
+//! shard rejects it.
 //!
-//! Only the shards that own buckets decide. A replica set without buckets keeps no rows, so it cannot have
-//! a reason against a change, and must not hold it up when it is away: it is told everything at once when
-//! it is back, and has to be where the catalog is before it takes a bucket.
+//! Only shards that own buckets take part in the decision. A replica set without buckets has no
+//! rows, so it has no reason to reject a change and must not block one while it is down. It
+//! receives the full schema when it returns, and must reach the catalog's schema version before it
+//! can receive buckets.
 
 use basalt_base::{CatalogVersion, GroupId};
 use basalt_catalog::ddl::{PendingDdl, RowCheck, SchemaChange, SchemaOp};
@@ -16,7 +18,8 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     let pending = view.ring.ddl.pending.as_ref();
     match pending.and_then(|pending| decision(view, pending)) {
         Some(Step::ProposeRing(entry)) => return steps.push(Step::ProposeRing(entry)),
-        // Meanwhile those without buckets may come up.
+        // Keep pushing during validation, because shards without buckets may come up in the
+        // meantime.
         decision => steps.extend(decision),
     }
     for group in shards(view) {
@@ -27,19 +30,21 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     }
 }
 
-/// The groups that keep tables: of every replica set that was founded and not given up.
+/// Returns the groups that store table definitions: all replica sets that have had an instance and
+/// are not expelled.
 fn shards<'a>(view: &'a GovernorView<'a>) -> impl Iterator<Item = GroupId> + 'a {
     let sets = view.ring.replicasets.values();
     sets.filter(|s| s.founder.is_some() && s.state != ReplicasetState::Expelled).map(|s| s.id)
 }
 
-/// The groups that keep rows.
+/// Returns the groups that may store rows and therefore must accept a schema change.
 fn deciders<'a>(view: &'a GovernorView<'a>) -> impl Iterator<Item = GroupId> + 'a {
     shards(view).filter(|set| view.ring.owns_buckets(*set))
 }
 
-/// Commit when all deciders have the change, unless all rows are to be checked then; abort when one refused it, else
-/// nothing yet.
+/// Returns the step that decides the pending change: an abort if a participant rejected it, or,
+/// once all participants have applied it, a commit or the global validation that precedes the
+/// commit. Returns `None` while the outcome is open.
 fn decision(view: &GovernorView<'_>, pending: &PendingDdl) -> Option<Step> {
     let version = pending.change.version;
     if pending.can_abort()
@@ -63,7 +68,8 @@ fn refusal(
     (*refused == version).then(|| error.clone())
 }
 
-/// What brings a shard forward: the pending change if it is where that starts, else everything.
+/// Returns the change to push to a shard: the pending change if the shard is at its base version,
+/// and otherwise the full schema. Returns `None` if the shard is up to date.
 fn next_change(view: &GovernorView<'_>, facts: &GroupFacts) -> Option<SchemaChange> {
     let version = view.ring.catalog.schema_version;
     match &view.ring.ddl.pending {

@@ -1,4 +1,4 @@
-//! States of instances and replica sets, and the cluster's version.
+//! Plans state transitions of instances and replica sets, and upgrades of the cluster version.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     steps.extend(cluster_version(view).map(Step::ProposeRing));
 }
 
-/// The next state of an instance, if it is time for one.
+/// Returns the entry for an instance's next state transition, or `None` if none is due.
 fn instance_state(view: &GovernorView<'_>, instance: &Instance) -> Option<RingEntry> {
     use Presence::{Expelled, Offline, Online};
     let propose = |current, target, reason: &str| RingEntry::SetInstanceState {
@@ -54,7 +54,8 @@ fn instance_state(view: &GovernorView<'_>, instance: &Instance) -> Option<RingEn
         .then(|| propose(Some(Online), None, &instance.target_reason))
 }
 
-/// Whether an instance answers, follows the ring, and votes in its group, with nearly all of both logs.
+/// Returns whether an instance is ready to be marked Online: it is reachable, votes in its replica
+/// set, and has caught up with both the ring's log and the replica set's log.
 fn is_serving(view: &GovernorView<'_>, instance: &Instance) -> bool {
     let follows_ring =
         view.groups.get(&GroupId::RING).is_some_and(|ring| view.has_caught_up(ring, instance.id));
@@ -65,7 +66,9 @@ fn is_serving(view: &GovernorView<'_>, instance: &Instance) -> bool {
         })
 }
 
-/// Whether an expelled instance is in no group any more. The group of a replica set that has ended dies with its instances.
+/// Returns whether an instance that is being expelled has been removed from all Raft groups. The
+/// group of an expelled replica set is ignored, because it ceases to exist along with its
+/// instances.
 fn has_left(view: &GovernorView<'_>, instance: &Instance) -> bool {
     let absent = |group: GroupId| {
         view.groups.get(&group).is_some_and(|facts| {
@@ -78,8 +81,9 @@ fn has_left(view: &GovernorView<'_>, instance: &Instance) -> bool {
         && (view.ring.has_ended(instance.replicaset) || absent(instance.replicaset))
 }
 
-/// Ready once as many instances are Online as the tier asks for; expelled once its last instance is to go and nobody
-/// needs its commit decisions.
+/// Returns the entry for a replica set's next state, if any. A replica set becomes Ready when its
+/// Online instances reach the tier's replication factor. It becomes Expelled when its last instance
+/// is being expelled and its commit decisions are no longer needed.
 fn replicaset_state(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEntry> {
     let propose = |state, weight| Some(RingEntry::SetReplicasetState { id: set.id, state, weight });
     match set.state {
@@ -96,7 +100,8 @@ fn replicaset_state(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEnt
     }
 }
 
-/// Expels the next instance of a replica set that is leaving, owns no buckets, and is no longer needed by other sets.
+/// Returns the entry that expels the next instance of a drained replica set: one that is leaving,
+/// owns no buckets and is no longer needed by other replica sets.
 fn member_of_drained(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEntry> {
     let is_done = |set: &Replicaset| {
         !view.ring.owns_buckets(set.id)
@@ -110,8 +115,10 @@ fn member_of_drained(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEn
     Some(RingEntry::Expel { id: member.id, force: true, at: view.now.wall })
 }
 
-/// Whether a replica set may hold a commit decision that others will ask for. Once it has ended they abort what they have
-/// prepared, so one that has no leader, or has not reported to this governor, gets [`RESTART_GRACE`] to come back.
+/// Returns whether a replica set may hold a commit decision that an in-doubt participant still
+/// needs. Participants abort their prepared transactions once the replica set is expelled, so a
+/// replica set that has no leader or has not reported to this governor gets [`RESTART_GRACE`] to
+/// recover.
 fn may_be_needed(view: &GovernorView<'_>, set: &Replicaset) -> bool {
     let may_vote = |id: &&InstanceId| {
         view.instances.get(id).is_some_and(|f| f.reachable || f.for_time < RESTART_GRACE)
@@ -128,7 +135,8 @@ fn may_be_needed(view: &GovernorView<'_>, set: &Replicaset) -> bool {
     }
 }
 
-/// Records who leads, once it does.
+/// Returns the entry that records a replica set's leader in the ring, if the recorded leader is out
+/// of date.
 fn replicaset_master(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEntry> {
     let leader: InstanceId = view.groups.get(&set.id)?.leader?;
     let known = view.ring.instances.get(&leader).is_some_and(|i| i.replicaset == set.id);
@@ -138,8 +146,8 @@ fn replicaset_master(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEn
     )
 }
 
-/// Raises the cluster's version by one when every instance understands it, also those that are
-/// away: they could not come back otherwise.
+/// Returns the entry that increments the cluster version, if every member supports the next
+/// version. Offline members count too, because they could not rejoin otherwise.
 fn cluster_version(view: &GovernorView<'_>) -> Option<RingEntry> {
     let version = view.ring.cluster.as_ref()?.version.checked_add(1)?;
     let mut members = view.ring.instances.values().filter(|i| i.is_member()).peekable();

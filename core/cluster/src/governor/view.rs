@@ -1,4 +1,4 @@
-//! What the governor looks at, and words for what it decided.
+//! The governor's input, and short descriptions of the ring entries that it proposes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,50 +11,58 @@ use crate::entry::RingEntry;
 use crate::parameters;
 use crate::ring::RingState;
 
-/// The ring's state and the facts around it.
+/// The input to planning: the ring's state and the observed status of instances and Raft groups.
 #[derive(Debug)]
 pub struct GovernorView<'a> {
     pub now: Now,
     pub ring: &'a RingState,
-    /// Every instance, this one too; one without facts is not reachable, but not lost either.
+    /// The status of every instance, including the local one. An instance without an entry counts
+    /// as unreachable but not as timed out.
     pub instances: BTreeMap<InstanceId, InstanceFacts>,
-    /// Groups without facts are left alone; [`GroupId::RING`] is one of them.
+    /// The status of every Raft group, including [`GroupId::RING`]. No steps are planned for a
+    /// group without an entry.
     pub groups: BTreeMap<GroupId, GroupFacts>,
 }
 
-/// How long the last instances of a replica set may be away before it ends without the commit decisions that it
-/// holds. The time begins anew whenever one of them comes or goes, and with each new governor.
+/// How long the last instances of a retiring replica set may be unreachable before it is expelled
+/// and its commit decisions are lost. The period restarts whenever one of them becomes reachable or
+/// unreachable, and when the ring leader changes.
 pub const RESTART_GRACE: Duration = Duration::from_secs(30);
 
-/// What the ring's leader knows about an instance.
+/// The status of an instance, as observed by the ring leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InstanceFacts {
-    /// It answered lately and is not shutting down.
+    /// Whether the instance has responded recently and is not shutting down.
     pub reachable: bool,
-    /// How long this has been so.
+    /// How long `reachable` has had its current value.
     pub for_time: Duration,
-    /// As it last told; no plan is made anew because of it.
+    /// The most recently reported memory usage. A change in this value does not trigger replanning.
     pub memory: MemoryUse,
 }
 
-/// What the leader of a group last told about it; without one, of its schema, what any member did.
+/// The status of a Raft group, as last reported by its leader. If the group has no leader, the
+/// schema version may come from any member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupFacts {
-    /// Who told; `None` once it leads no more, or is stalled or silent.
+    /// The leader that sent the report, or `None` if it has since stepped down, stalled or become
+    /// unreachable.
     pub leader: Option<InstanceId>,
-    /// Voters of the configuration in force; of the incoming half while it is joint.
+    /// The voters in the current configuration, or in the incoming configuration during joint
+    /// consensus.
     pub voters: BTreeSet<InstanceId>,
     pub learners: BTreeSet<InstanceId>,
-    /// A configuration change is in the log and not yet done: no other may start.
+    /// Whether a configuration change is in progress, in which case no other may start.
     pub changing: bool,
-    /// Entries each member other than the leader is behind what was committed a moment ago: under load, the newest
-    /// are always on their way to one far away. Absent where nothing is known.
+    /// The number of log entries by which each follower lags. It is measured against a slightly
+    /// older commit index, because under load the newest entries are always still in flight to a
+    /// distant follower. Followers with unknown lag have no entry.
     pub lag: BTreeMap<InstanceId, u64>,
-    /// The schema version of the group's log. Not used for the ring.
+    /// The schema version in the group's log. Unused for the ring.
     pub schema: CatalogVersion,
-    /// A replica set that has buckets, or transactions that others may ask about.
+    /// Whether the replica set owns buckets or holds transaction state that other replica sets may
+    /// ask for.
     pub is_needed: bool,
-    /// The pushed version it refused, and why.
+    /// The version of the schema change that the group rejected, and the error.
     pub refused: Option<(CatalogVersion, SqlError)>,
 }
 
@@ -63,25 +71,26 @@ impl GovernorView<'_> {
         self.instances.get(&id).is_some_and(|facts| facts.reachable)
     }
 
-    /// Whether the instance was silent for longer than the cluster tolerates.
+    /// Returns whether the instance has been unreachable for longer than the auto-offline timeout.
     pub(super) fn is_lost(&self, id: InstanceId) -> bool {
         let tolerated = silence_tolerated(self.ring);
         self.instances.get(&id).is_some_and(|facts| !facts.reachable && facts.for_time > tolerated)
     }
 
-    /// Whether a member of a group has nearly everything its leader has.
+    /// Returns whether a group member is the leader or lags it by at most
+    /// `governor_catch_up_lag_max` entries.
     pub(super) fn has_caught_up(&self, group: &GroupFacts, id: InstanceId) -> bool {
         let tolerated = self.ring.config_number(parameters::CATCH_UP_LAG_MAX);
         group.leader == Some(id) || group.lag.get(&id).is_some_and(|lag| *lag <= tolerated)
     }
 }
 
-/// How long an instance may be silent before it counts as offline.
+/// Returns how long an instance may be unreachable before the governor marks it Offline.
 pub fn silence_tolerated(ring: &RingState) -> Duration {
     Duration::from_secs(ring.config_number(parameters::AUTO_OFFLINE_TIMEOUT))
 }
 
-/// An entry in a few words.
+/// Returns a one-line summary of a ring entry.
 pub(super) fn describe(entry: &RingEntry) -> String {
     match entry {
         RingEntry::SetInstanceState { id, current, target, reason, .. } => {

@@ -1,4 +1,4 @@
-//! The bytes of ring entries: old logs stay readable.
+//! Tests of the ring entry encoding, which must stay backward compatible.
 
 use basalt_base::codec::CodecError;
 use basalt_base::{CatalogVersion, SqlError, SqlState};
@@ -15,7 +15,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-/// Bytes as the first release wrote them. A line may be added; none may change.
+/// Checks entries against their released encodings. Cases may be added but must never change.
 #[test]
 fn entries_have_these_bytes_for_ever() {
     let golden: Vec<(RingEntry, &str)> = vec![

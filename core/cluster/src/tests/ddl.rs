@@ -1,4 +1,4 @@
-//! Scripts of schema changes: what is decided, what shards are told, what is refused.
+//! Tests of schema changes: resolution, the changes sent to shards, and rejected requests.
 
 use std::fmt::Write as _;
 
@@ -32,7 +32,7 @@ fn drop_index(name: &str) -> DdlRequest {
     drop(ObjectKind::Index, &[name], false)
 }
 
-/// What the client of a finished change is told.
+/// Returns the notices of a schema change that has finished successfully.
 fn notices(state: &RingState, ticket: LogIndex) -> Vec<String> {
     let DdlStatus::Finished(DdlResult::Done(notices)) = state.ddl.status(ticket) else {
         panic!("{:?}", state.ddl.status(ticket));
@@ -69,7 +69,7 @@ fn alter(table: &str, alteration: TableAlteration) -> DdlRequest {
     DdlRequest::AlterTable(AlterTableRequest::one("public", table, false, alteration))
 }
 
-/// `ADD COLUMN` without a default.
+/// Returns an `ADD COLUMN` action without a default.
 fn add(column: ColumnDef) -> TableAlteration {
     let (value, sequence, if_not_exists) = (None, None, false);
     let added = AddedColumn { column, value, sequence, if_not_exists };
@@ -126,7 +126,8 @@ fn a_table_becomes_usable_when_every_shard_has_it() {
     assert_eq!(state.catalog.schema_version.0, 1);
 }
 
-/// A default that is the same for all rows leaves them as they are.
+/// Adding a column with a constant default stores the value in the definition and does not rewrite
+/// rows.
 #[test]
 fn constant_defaults_rewrite_nothing() {
     let mut state = cluster(1, "");
@@ -143,7 +144,7 @@ fn constant_defaults_rewrite_nothing() {
 fn how_a_change_ended_is_forgotten_after_many_others() {
     let mut state = cluster(1, "");
     let Ok(Applied::Ddl(first)) = prepare(&mut state, DdlRequest::CreateTable(table("t0"))) else {
-        panic!("a change that takes time");
+        panic!("expected a pending schema change");
     };
     commit(&mut state).unwrap();
     for n in 1..128 {
@@ -165,7 +166,7 @@ fn a_refused_index_leaves_the_table_and_resets_shards() {
     let error = SqlError::new(SqlState::UniqueViolation, "could not create unique index");
     apply(&mut state, RingEntry::DdlAbort { version, error }).unwrap();
     assert_eq!(show(&state), "catalog 4; t#16384 v1 (a! b c) key t_pkey#16385 [0] by [0]");
-    assert_eq!(state.catalog.schema_version.0, 4, "newer than what any shard may have");
+    assert_eq!(state.catalog.schema_version.0, 4, "the version must be newer than any shard's");
     assert!(commit_again(&mut state, version.0).is_err());
 }
 
@@ -378,8 +379,9 @@ fn dropping_and_creating_an_index_tells_shards_the_whole_definition() {
     assert!(state.catalog.table(None, "t").unwrap().indexes.is_empty());
 }
 
-/// Where rows may lie in several replica sets, somebody has to look at all of them before a unique index or a foreign key
-/// is known to hold. Whoever asked for it may be gone by then.
+/// With multiple replica sets, a new unique index or foreign key needs global validation. The ring
+/// must finish or roll back the change on its own, because the requesting session may be gone by
+/// then.
 #[test]
 fn what_only_all_rows_can_tell_is_valid_or_gone() {
     let mut state = cluster(1, "");
@@ -408,7 +410,7 @@ fn what_only_all_rows_can_tell_is_valid_or_gone() {
         for holds in [false, true] {
             let Ok(Applied::Ddl(ticket)) = prepare(&mut state, request.clone()) else { panic!() };
             commit(&mut state).unwrap();
-            assert_ne!(there(&state), before, "it is in force for new rows");
+            assert_ne!(there(&state), before, "the constraint is enforced for new rows");
             assert!(there(&state).1.iter().all(|is_validated| !is_validated));
             let pending = state.ddl.pending.clone().unwrap();
             let version = pending.change.version;
@@ -421,7 +423,7 @@ fn what_only_all_rows_can_tell_is_valid_or_gone() {
                 assert!(there(&state).1.iter().all(|is_validated| *is_validated));
                 assert_eq!(notices(&state, ticket), [""; 0]);
             } else {
-                let error = SqlError::new(SqlState::UniqueViolation, "two rows are alike");
+                let error = SqlError::new(SqlState::UniqueViolation, "duplicate key");
                 let abort = RingEntry::DdlAbort { version, error: error.clone() };
                 apply(&mut state, abort).unwrap();
                 assert_eq!(there(&state), before);
@@ -433,8 +435,8 @@ fn what_only_all_rows_can_tell_is_valid_or_gone() {
     }
 }
 
-/// All 1,600 columns of a table with a key are the user's; without one, the hidden key is one of them. A table that is
-/// accepted has rows of its shape.
+/// A table with a primary key may declare 1,600 columns. Without one, the hidden key counts toward
+/// the limit. Every accepted table must have a valid row layout.
 #[test]
 fn a_table_has_at_most_as_many_columns_as_a_row() {
     for (declared, has_key, accepted) in [
@@ -477,7 +479,7 @@ fn table_in(schema: &str, name: &str) -> DdlRequest {
 fn schemas_are_spaces_of_names() {
     let mut state = cluster(1, "");
     run(&mut state, create_schema("app")).unwrap();
-    assert_eq!(state.ddl.pending, None, "no shard has anything to do");
+    assert_eq!(state.ddl.pending, None, "the change affects only the catalog");
     run(&mut state, table_in("app", "t")).unwrap();
     run(&mut state, table_in("public", "t")).unwrap();
     assert_eq!(run(&mut state, table_in("app", "t")).unwrap_err().state, SqlState::DuplicateTable);

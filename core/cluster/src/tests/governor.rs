@@ -1,7 +1,8 @@
-//! Scripts of the governor: a small world in which its steps are carried out at once.
+//! Governor tests against a model cluster that executes every step immediately.
 //!
-//! A line of a script is something that happens; `plan` prints the steps and carries them out,
-//! `settle` repeats that, in silence, until nothing is left to do, and prints the cluster.
+//! Each line of a golden script is an event or a command. `plan` prints the planned steps and
+//! executes them. `settle` plans and executes silently until no steps remain, then prints the
+//! cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -24,14 +25,14 @@ struct World {
     ring: RingState,
     up: BTreeMap<InstanceId, bool>,
     groups: BTreeMap<GroupId, GroupFacts>,
-    /// Shards refuse to create tables of this name.
+    /// The name of a table whose creation every shard rejects.
     refuses: Option<String>,
     joined: u64,
-    /// Bytes that each instance holds.
+    /// The number of bytes that each instance stores.
     stored: u64,
-    /// Whose memory is full.
+    /// The instances whose memory is nearly full.
     full: BTreeSet<InstanceId>,
-    /// How long each instance has been up, or down.
+    /// How long every instance has been in its current up or down state.
     for_time: Duration,
 }
 
@@ -63,7 +64,7 @@ impl World {
         apply(&mut self.ring, RingEntry::SetConfig { key, tier: String::new(), value }).unwrap();
     }
 
-    /// Founders start their groups, alone.
+    /// Bootstraps the Raft group of each new replica set, with its founder as the only voter.
     fn found_groups(&mut self) {
         for set in self.ring.replicasets.values() {
             let Some(founder) = set.founder else { continue };
@@ -113,19 +114,22 @@ impl World {
                 assert!(alive(facts), "group {group} cannot commit{change}");
                 facts.learners.extend(&change.add_learners);
                 for id in &change.promote {
-                    assert!(facts.learners.remove(id), "{id} was no learner");
+                    assert!(facts.learners.remove(id), "{id} was not a learner");
                     facts.voters.insert(*id);
                 }
                 for id in &change.demote {
-                    assert!(facts.voters.remove(id), "{id} was no voter");
+                    assert!(facts.voters.remove(id), "{id} was not a voter");
                     facts.learners.insert(*id);
                 }
                 for id in &change.remove {
                     facts.voters.remove(id);
                     facts.learners.remove(id);
                 }
-                assert!(alive(facts), "group {group} is dead after{change}");
-                assert!(facts.voters.contains(&facts.leader.unwrap()), "the leader left");
+                assert!(alive(facts), "group {group} has no quorum after{change}");
+                assert!(
+                    facts.voters.contains(&facts.leader.unwrap()),
+                    "the leader is no longer a voter"
+                );
                 let members = facts.voters.union(&facts.learners);
                 facts.lag = members.map(|id| (*id, 0)).collect();
             }
@@ -160,7 +164,8 @@ impl World {
         }
     }
 
-    /// Raft, in one line: a group led by somebody who is down elects the first voter that is up.
+    /// Models Raft elections: a group with a live quorum and no live leader elects its first live
+    /// voter.
     fn elect(&mut self) {
         for facts in self.groups.values_mut() {
             let live = facts.voters.iter().filter(|id| self.up[id]);
@@ -172,7 +177,7 @@ impl World {
         }
     }
 
-    /// Rounds until there is nothing to do; panics if that never comes.
+    /// Plans and executes steps until none remain. Panics if the governor does not converge.
     fn settle(&mut self) {
         for _ in 0..50 {
             self.elect();
@@ -184,7 +189,7 @@ impl World {
                 self.carry_out(step);
             }
         }
-        panic!("still busy: {:?}", self.plan());
+        panic!("the governor did not converge: {:?}", self.plan());
     }
 
     fn show(&self) -> String {
@@ -241,7 +246,8 @@ impl World {
                     facts.lag.insert(id(), lag);
                 }
             }
-            // The upper half of the buckets moves to a replica set, as if they had been handed over.
+            // Assigns the upper half of the first bucket range to a replica set, as if it had been
+            // migrated.
             "own" => {
                 let set = GroupId(words[1].parse().unwrap());
                 let ((tier, first), range) = self.ring.buckets.first_key_value().unwrap();
@@ -287,7 +293,7 @@ impl World {
     }
 }
 
-/// Runs a script: each line, then what it printed, indented.
+/// Runs a script and returns each command followed by its indented output.
 fn run(factor: u8, script: &str) -> String {
     let mut world = World::new(factor);
     let mut out = String::new();
@@ -298,7 +304,7 @@ fn run(factor: u8, script: &str) -> String {
     out
 }
 
-/// Runs the commands of a golden script and compares everything that is printed.
+/// Runs the commands of a golden script and compares the output with the script.
 fn check(script: &str) {
     let expected: Vec<&str> =
         script.lines().filter(|l| !l.is_empty() && !l.starts_with('#')).collect();
@@ -319,23 +325,23 @@ macro_rules! scripts {
 }
 
 scripts! {
-    a_single_instance_comes_online_by_itself,
-    a_joining_instance_learns_catches_up_and_votes,
-    a_silent_instance_goes_offline_and_keeps_its_votes_until_replaced,
-    an_expelled_leader_hands_over_before_it_leaves,
-    a_table_is_committed_when_the_last_shard_has_it,
-    a_refused_table_is_aborted_and_its_shards_are_reset,
-    a_new_replica_set_gets_the_whole_schema,
-    a_schema_change_waits_for_a_shard_without_a_leader,
-    a_schema_change_does_not_wait_for_a_shard_without_buckets,
-    an_instance_too_many_opens_a_second_replica_set_and_can_be_expelled_with_it,
-    leaders_spread_over_the_failure_domains_that_are_up,
-    the_fourth_of_four_follows_the_ring_without_a_vote,
-    of_five_instances_one_is_expelled_and_another_loses_its_vote_only,
-    an_offline_voter_of_the_ring_stays_its_learner_when_the_fourth_takes_its_vote,
+    single_instance_comes_online,
+    joining_instance_is_promoted_after_catching_up,
+    unreachable_instance_goes_offline_and_stays_voter_until_replaced,
+    expelled_leader_transfers_leadership_before_removal,
+    schema_change_commits_after_all_shards_apply_it,
+    rejected_schema_change_is_aborted_and_shards_resync,
+    new_replica_set_receives_full_schema,
+    schema_change_waits_for_shard_without_leader,
+    schema_change_does_not_wait_for_shard_without_buckets,
+    expelling_last_instance_retires_replica_set_without_buckets,
+    leaders_are_balanced_across_live_failure_domains,
+    fourth_instance_is_ring_learner,
+    expelling_one_of_five_demotes_another_ring_voter,
+    offline_ring_voter_is_demoted_to_learner,
 }
 
-/// Something that happens to a cluster.
+/// A randomly generated cluster event.
 #[derive(Clone, Debug)]
 enum Happening {
     Join(&'static str),
@@ -343,7 +349,7 @@ enum Happening {
     Expel(u64),
     Create(u8),
     Drop(u8),
-    /// Carry out only the first steps of a plan: the rest is lost.
+    /// Executes only the given number of steps from the start of a plan and drops the rest.
     Plan(usize),
 }
 
@@ -387,7 +393,7 @@ fn happen(world: &mut World, happening: &Happening) {
         }
         Happening::Plan(count) => {
             world.elect();
-            // Only a leader governs, and only a live quorum commits what it proposes.
+            // The governor runs only on a leader, and its proposals commit only with a live quorum.
             if world.groups[&GroupId::RING].leader.is_some() {
                 for step in world.plan().into_iter().take(*count) {
                     world.carry_out(step);
@@ -398,7 +404,8 @@ fn happen(world: &mut World, happening: &Happening) {
 }
 
 proptest! {
-    /// Whatever happened, once everyone is up again the cluster comes to rest where it should.
+    /// After any sequence of events, the cluster converges to the expected state once all instances
+    /// are up.
     #[test]
     fn a_healed_cluster_comes_to_rest(all in happenings()) {
         let mut world = World::new(3);
@@ -445,7 +452,7 @@ fn the_more_a_bucket_holds_the_fewer_move_at_once() {
     }
 }
 
-/// Three replica sets, of which the first has all buckets.
+/// Returns a cluster of three replica sets in which the first owns all buckets.
 fn three_sets() -> World {
     let mut world = World::new(1);
     world.settle();
@@ -465,7 +472,7 @@ fn bucket_counts(world: &World) -> Vec<(u64, usize)> {
     counts.into_iter().collect()
 }
 
-/// Moves buckets until there is nothing to do.
+/// Rebalances until no steps remain, and returns the bucket count of each replica set.
 fn spread(world: &mut World) -> Vec<(u64, usize)> {
     world.move_buckets(true);
     for _ in 0..100 {
@@ -487,12 +494,12 @@ fn a_replica_set_without_room_holds_up_no_other() {
     assert_eq!(spread(&mut world), [(1, 1500), (2, 1500)]);
     let entry = RingEntry::Expel { id: InstanceId(2), force: true, at: Wall(5) };
     apply(&mut world.ring, entry).unwrap();
-    assert_eq!(spread(&mut world), [(1, 3000)], "who is to end can give away what it has");
+    assert_eq!(spread(&mut world), [(1, 3000)], "a leaving replica set is still drained");
     world.full.clear();
     assert_eq!(spread(&mut world), [(1, 1500), (3, 1500)]);
 }
 
-/// Where one replica set has no room, another's share grows, and it may have no room for that either.
+/// Excluding a full replica set raises the share of another, which may be full too.
 #[test]
 fn nobody_is_sent_buckets_who_lacks_some_only_because_others_are_full() {
     let mut world = three_sets();
@@ -503,7 +510,7 @@ fn nobody_is_sent_buckets_who_lacks_some_only_because_others_are_full() {
     assert_eq!(spread(&mut world), [(1, 1700), (2, 1000), (3, 300)]);
 }
 
-/// Only the ring tells it where its successor is.
+/// The expelled founder can learn its successor's address only from the ring.
 #[test]
 fn an_expelled_founder_follows_the_ring_until_its_successor_leads() {
     let mut world = World::new(2);
@@ -525,7 +532,7 @@ fn an_expelled_founder_follows_the_ring_until_its_successor_leads() {
     assert_eq!(world.ring.instances[&founder].current.presence, Presence::Expelled);
 }
 
-/// Others would abort a transaction that it has committed.
+/// Otherwise, in-doubt participants would abort a transaction that this replica set has committed.
 #[test]
 fn a_replica_set_with_decisions_does_not_end_while_its_last_instance_restarts() {
     let (last, set) = (InstanceId(2), GroupId(2));

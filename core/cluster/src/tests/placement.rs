@@ -1,4 +1,4 @@
-//! Scripts of joins: who goes where, under which name.
+//! Tests of placement: replica set assignment, instance naming and the choice of ring voters.
 
 use std::fmt::Write as _;
 
@@ -9,7 +9,8 @@ use super::*;
 use crate::placement::{VoterCandidate, check_tiers, choose_ring_voters, voter_count};
 use crate::topology::Instance;
 
-/// Runs `join [tier=T] [domain=D] [name=N] [set=S]` and `expel NAME` lines; answers one line each.
+/// Runs a script of `join [tier=T] [domain=D] [name=N] [set=S]` and `expel NAME` commands, and
+/// returns one line of output per command.
 fn run(factor: u8, first_domain: &str, script: &str) -> String {
     let mut state = cluster(factor, first_domain);
     let mut out = String::new();
@@ -72,7 +73,10 @@ fn nobody_is_sent_where_no_one_is_left_to_take_them_in() {
         (id, state.instances[&id].name.clone())
     };
     let ids = [2, 3, 4, 5].map(|k| joined(&mut state, k));
-    assert_eq!(ids[3].1, "default_2_2", "the first of its set is about to come up");
+    assert_eq!(
+        ids[3].1, "default_2_2",
+        "the founder of the replica set is expected to come online"
+    );
     for (id, _) in &ids {
         set_online(&mut state, *id);
     }
@@ -91,7 +95,7 @@ fn nobody_is_sent_where_no_one_is_left_to_take_them_in() {
     let sixth = state.instance_by_name("default_2_3").unwrap().id;
     apply(&mut state, RingEntry::Expel { id: sixth, force: true, at: Wall(5) }).unwrap();
     assert_eq!(joined(&mut state, 7).1, "default_3_1");
-    // Its founder goes as well, before it has ever been online.
+    // The founder of the new replica set also goes offline, before it has ever been Online.
     let seventh = state.instance_by_name("default_3_1").unwrap().id;
     let (target, reason, at) = (Some(Presence::Online), "join".into(), Wall(6_000_000));
     let entry = RingEntry::SetInstanceState { id: seventh, current: None, target, reason, at };
@@ -192,7 +196,7 @@ fn a_newcomer_whose_only_companion_was_expelled_meanwhile_is_sent_elsewhere() {
 fn one_that_holds_no_rows_is_replaced_though_it_is_alone() {
     let set_of =
         |state: &RingState, id| state.replicasets[&state.instances[&id].replicaset].name.clone();
-    // It says nothing of a set, or names the one it founded, at every start.
+    // On every start, the instance either names no replica set or names the one that it founded.
     for (set, sets) in [
         (None, ["default_2", "default_3", "default_4"]),
         (Some("default_2"), ["default_2", "default_3", "default_4"]),
@@ -216,19 +220,21 @@ fn one_that_holds_no_rows_is_replaced_though_it_is_alone() {
     }
 }
 
-/// What somebody asks for who is to join: it was instance 2, alone or not, or was never here.
+/// A join scenario, in which the joining instance is either the replacement of instance 2 or an
+/// unrelated instance.
 struct Comeback {
     factor: u8,
-    /// The replica set that instance 2 founded, or joined.
+    /// The replica set that instance 2 founded or joined.
     first: &'static str,
-    /// Others in it.
+    /// The number of other instances in that replica set.
     companions: u64,
-    /// What the newcomer asks for.
+    /// The replica set that the joining instance requests.
     set: Option<&'static str>,
-    /// Whether it has the address of instance 2, and whether it says that it was this instance.
+    /// Whether the joining instance has the address of instance 2. `replaces` says whether it names
+    /// instance 2 explicitly.
     has_address: bool,
     replaces: bool,
-    /// Where it goes if nothing comes in between.
+    /// The expected replica set if the join is not interrupted.
     goes_to: &'static str,
 }
 
@@ -239,7 +245,8 @@ impl Comeback {
         Comeback { factor, first, companions: 0, set, has_address, replaces, goes_to }
     }
 
-    /// The first replica set is full, and the other has instance 2 and its companions.
+    /// Builds a cluster in which the first replica set is full and the second holds instance 2 and
+    /// its peers.
     fn state(&self) -> RingState {
         let mut state = cluster(self.factor, "");
         for k in 0..u64::from(self.factor) - 1 {
@@ -282,7 +289,7 @@ fn whatever_part_of_a_join_is_applied_when_it_is_planned_anew_it_ends_in_its_pla
         with(1),
         Comeback { set: None, ..with(1) },
         Comeback { replaces: true, has_address: false, set: None, ..with(2) },
-        // It was never here.
+        // The joining instance is unrelated to instance 2.
         Comeback { has_address: false, set: Some("storage"), goes_to: "storage", ..alone(1) },
         Comeback { has_address: false, set: None, goes_to: "rows", ..alone(3) },
     ];
@@ -372,7 +379,7 @@ fn one_that_was_the_last_of_a_set_stays_with_those_it_was_with_since() {
         }
     }
     assert_eq!(sets, ["rows", "default_2", "default_2"]);
-    // Whoever was never in it is refused.
+    // An instance that was never in the replica set is rejected.
     let stranger = JoinRequest {
         endpoints: join_request(9, "default", FailureDomain::default()).endpoints,
         ..again(9)
@@ -473,7 +480,8 @@ fn candidates() -> impl Strategy<Value = Vec<VoterCandidate>> {
     })
 }
 
-/// Up to eight candidates, each in one of three data centres and one of three racks across them.
+/// Generates up to eight candidates, each in one of three data centers and one of three racks that
+/// span the data centers.
 fn crossed_candidates() -> impl Strategy<Value = Vec<VoterCandidate>> {
     let one = (0..3u8, 0..3u8, any::<bool>(), any::<bool>());
     proptest::collection::vec(one, 1..9).prop_map(|all| {
@@ -490,7 +498,8 @@ fn crossed_candidates() -> impl Strategy<Value = Vec<VoterCandidate>> {
     })
 }
 
-/// Offline members and pairs that share a failure domain: fewer is better, in that order.
+/// Returns the number of offline voters and of voter pairs that share a failure domain. Lower is
+/// better, compared in that order.
 fn harm(
     candidates: &[VoterCandidate],
     set: &std::collections::BTreeSet<InstanceId>,
@@ -506,7 +515,8 @@ fn harm(
 }
 
 proptest! {
-    // A set of the right size is drawn rarely, one that only a careless choice would change even less.
+    // Many cases are needed, because few random voter sets have the right size, and fewer still
+    // would expose an unnecessary change.
     #![proptest_config(ProptestConfig::with_cases(50_000))]
     #[test]
     fn voters_are_only_changed_for_better_ones(all in crossed_candidates()) {

@@ -1,4 +1,5 @@
-//! The state machine: bootstrap, joins, states, users, parameters; determinism and snapshots.
+//! Tests of the ring's state machine: bootstrap, joins, instance states, roles, parameters,
+//! determinism and snapshots.
 
 use basalt_base::{SqlState, TableId, UserId};
 use basalt_catalog::catalog::Access;
@@ -78,7 +79,7 @@ fn an_incarnation_counts_the_times_an_instance_came_up() {
     assert_eq!(
         state.instances[&InstanceId(1)].current,
         PresenceAt { presence: Presence::Online, incarnation: 1 },
-        "the governor has not seen the second one yet"
+        "the governor has not confirmed the second incarnation yet"
     );
 }
 
@@ -155,7 +156,7 @@ fn an_instance_with_an_empty_disk_takes_its_own_place() {
     assert_eq!(id, InstanceId(3));
     assert_eq!(state.instances[&id].replicaset, GroupId(1));
     assert!(!state.instances[&InstanceId(2)].is_member());
-    assert_eq!(predecessor(&state, &again), None, "a second question finds it a member");
+    assert_eq!(predecessor(&state, &again), None, "on a retry, the instance is already a member");
 }
 
 #[test]
@@ -322,7 +323,7 @@ fn the_cluster_version_waits_for_the_slowest_and_never_falls() {
     assert!(matches!(apply(&mut state, to(2)), Ok(Applied::Nothing(_))));
 }
 
-/// Entries that meet and miss each other often: few names, few ids.
+/// Generates entries from a small set of names and IDs, so that they often conflict.
 pub(super) fn entries() -> impl Strategy<Value = RingEntry> {
     let name = prop_oneof![Just("t"), Just("u"), Just("ann"), Just("bob")];
     let id = (1..5u64).prop_map(InstanceId);
@@ -430,9 +431,13 @@ fn who_may_have_rows_that_nobody_else_has_is_not_expelled() {
         apply(&mut state, expel.clone()).unwrap_err().state,
         SqlState::DependentObjectsStillExist
     );
-    assert_eq!(tell(&mut state, 6, &[]), Ok(Applied::Nothing(String::new())), "an old word");
+    assert_eq!(
+        tell(&mut state, 6, &[]),
+        Ok(Applied::Nothing(String::new())),
+        "a stale entry is ignored"
+    );
     assert!(state.owns_buckets(taker));
     assert_eq!(tell(&mut state, 8, &[]), Ok(Applied::Done));
     apply(&mut state, expel).unwrap();
-    assert!(tell(&mut state, 9, &[taker]).is_err(), "nobody takes them any more");
+    assert!(tell(&mut state, 9, &[taker]).is_err(), "the destination has no instances");
 }

@@ -1,11 +1,13 @@
-//! `relacl`: who may do what with a table, as PostgreSQL writes it.
+//! Formats access control lists, such as `pg_class.relacl`, in PostgreSQL's `aclitem` syntax.
 //!
 //! ```text
-//!   {owner=arwdDxt/owner,alice=r/owner,=r/owner}     grantee = rights / grantor; nobody is everybody
+//!   {owner=arwdDxt/owner,alice=r/owner,=r/owner}
 //! ```
 //!
-//! The right to read is `r`; the right to write is `a`, `w`, `d` and `D`: insert, update, delete and truncate. Sequences and
-//! schemas have letters of their own.
+//! Each item is `grantee=privileges/grantor`, and an empty grantee means `PUBLIC`. The read
+//! privilege maps to `r`. The write privilege maps to `a`, `w`, `d` and `D`: insert, update, delete
+//! and truncate. Sequences and schemas use their own letters. See "Privileges" in the PostgreSQL
+//! manual.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +20,8 @@ use basalt_types::schema::TableDef;
 use super::{DATABASE_OWNER, DATABASE_OWNER_NAME, ShownSchema};
 use crate::virtual_table::{array, text};
 
-/// Who was given rights on a table by whom, and whether these are to read and to write.
+/// Returns the read and write privileges granted on a table, as a map from (grantee, grantor) to
+/// (can read, can write).
 pub(super) fn given_on(
     users: &Users,
     table: &TableDef,
@@ -36,7 +39,7 @@ pub(super) fn given_on(
     given
 }
 
-/// What rights are about, by which their letters differ.
+/// The kind of object that an ACL belongs to, which determines its privilege letters.
 #[derive(Clone, Copy)]
 enum Kind {
     Table,
@@ -68,7 +71,7 @@ impl Kind {
     }
 }
 
-/// The rights that were given on an object, as `grantee=letters/grantor`.
+/// Returns the privileges granted on an object as `grantee=letters/grantor` items.
 fn given(users: &Users, object: Object, kind: Kind) -> Vec<Datum> {
     let mut given: BTreeMap<(UserId, UserId), BTreeSet<Privilege>> = BTreeMap::new();
     for (grant, by) in users.grants().filter(|(grant, _)| grant.object == object) {
@@ -81,7 +84,8 @@ fn given(users: &Users, object: Object, kind: Kind) -> Vec<Datum> {
         .collect()
 }
 
-/// The owner's rights and those given to others; NULL if nobody was given one.
+/// Returns an object's ACL: the owner's privileges followed by all grants. Returns NULL if there
+/// are no grants.
 fn acl(users: &Users, owner: UserId, object: Object, kind: Kind) -> Datum {
     let others = given(users, object, kind);
     if others.is_empty() {
@@ -95,18 +99,19 @@ fn of_owner(users: &Users, owner: UserId, kind: Kind) -> Datum {
     text(format!("{owner}={}/{owner}", kind.of_owner()))
 }
 
-/// NULL for a table on which nobody was given a right.
+/// Returns `relacl` for a relation, or NULL if no privileges were granted on it.
 pub(super) fn table_acl(users: &Users, table: &TableDef) -> Datum {
     let kind = if table.sequence().is_some() { Kind::Sequence } else { Kind::Table };
     acl(users, table.owner, Object::Table(Some(table.id)), kind)
 }
 
-/// NULL for a schema on which nobody was given a right.
+/// Returns `nspacl` for a schema, or NULL if no privileges were granted on it.
 pub(super) fn schema_acl(users: &Users, schema: &ShownSchema<'_>) -> Datum {
     acl(users, schema.owner, Object::Schema(Some(NamespaceId(schema.oid))), Kind::Schema)
 }
 
-/// The rights that things get when they are made; those for all schemas begin with the owner's.
+/// Returns `defaclacl`, the default privileges for new objects. An entry that applies to all
+/// schemas starts with the owner's privileges.
 pub(super) fn shown_default_acl(users: &Users, default_acl: DefaultAcl) -> Datum {
     let kind = match default_acl.kind {
         DefaultAclKind::Tables => Kind::Table,
@@ -117,7 +122,8 @@ pub(super) fn shown_default_acl(users: &Users, default_acl: DefaultAcl) -> Datum
     array(own.into_iter().chain(given(users, Object::DefaultAcl(default_acl), kind)))
 }
 
-/// The rights on an object that nobody was given any on, by the kind of the object as `acldefault` takes it.
+/// Implements `acldefault`: returns the ACL of an object with no explicit grants. `kind` is
+/// PostgreSQL's one-letter object type code.
 pub(super) fn default_acl(users: &Users, kind: &str, owner: UserId) -> Datum {
     let (others, own) = match kind {
         "r" => ("", "arwdDxt"),

@@ -1,4 +1,5 @@
-//! `pg_constraint`: keys, conditions and foreign keys. Those with an index share its oid.
+//! `pg_constraint`: primary key, unique, check and foreign key constraints. A constraint that is
+//! backed by an index has the same OID as the index.
 
 use basalt_expr::Expr;
 use basalt_expr::deparse::Style;
@@ -13,7 +14,7 @@ use super::relations::{each_index, numbers};
 use super::{ShownIndex, schema_oid};
 use crate::virtual_table::{View, array, letter, small, text, user_tables};
 
-/// A row, as far as constraints differ.
+/// The fields of a `pg_constraint` row that vary between constraints.
 struct Constraint<'a> {
     oid: u32,
     name: &'a str,
@@ -21,14 +22,16 @@ struct Constraint<'a> {
     is_validated: bool,
     deferral: Deferral,
     schema: &'a str,
-    /// The oid of its table; 0 for that of a domain.
+    /// The OID of the constrained table, or 0 for a domain constraint.
     table: u32,
     domain: u32,
-    /// The index behind it; for a foreign key, that of the referenced table.
+    /// The OID of the supporting index, or 0 for none. For a foreign key, this is the referenced
+    /// table's index.
     index: u32,
     columns: Datum,
     foreign_key: Option<&'a ForeignKeyDef>,
-    /// The condition of a `CHECK`, as `pg_get_expr` shows it.
+    /// The condition of a `CHECK` constraint as `pg_get_expr` prints it, or NULL for other
+    /// constraints.
     condition: Datum,
 }
 
@@ -124,7 +127,8 @@ fn positions(columns: &[ColumnIndex]) -> Datum {
     array(columns.iter().map(|column| small(usize::from(*column) + 1)))
 }
 
-/// The columns that the condition of a `CHECK` reads, in the order in which it names them.
+/// Returns the positions of the columns that a `CHECK` condition references, in order of first
+/// occurrence.
 pub(super) fn check_columns(check: &CheckDef) -> Vec<usize> {
     let mut columns = Vec::new();
     if let Ok(condition) = Expr::from_bytes(check.condition.clone()) {

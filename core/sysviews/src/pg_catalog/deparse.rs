@@ -1,5 +1,5 @@
-//! The texts of `pg_get_indexdef` and `pg_get_constraintdef`, letter by letter PostgreSQL's: tools
-//! parse them.
+//! Deparses definitions for `pg_get_indexdef`, `pg_get_constraintdef` and `pg_get_viewdef`. Index
+//! and constraint definitions must match PostgreSQL's output exactly, because tools parse them.
 
 use basalt_catalog::index_deparse;
 use basalt_cluster::ring::RingState;
@@ -13,8 +13,9 @@ use basalt_types::{SqlType, quote_identifier};
 
 use super::{ShownIndex, shown_indexes};
 
-/// `pg_get_indexdef(oid, column, pretty)`: the whole command for column 0, else what that column is.
-/// `None` if there is no such index or column.
+/// Implements `pg_get_indexdef(oid, column, pretty)`. Returns the whole `CREATE INDEX` command if
+/// `column` is 0, and otherwise the definition of that one-based column. Returns `None` if there is
+/// no such index or column.
 pub fn index_definition(ring: &RingState, oid: u32, column: u16, pretty: bool) -> Option<String> {
     let (table, index) = find_index(ring, oid)?;
     let style = if pretty { Style::Pretty } else { Style::Definition };
@@ -28,7 +29,8 @@ pub fn index_definition(ring: &RingState, oid: u32, column: u16, pretty: bool) -
     }
 }
 
-/// `pg_get_constraintdef(oid, pretty)`: `None` if there is no such constraint. `name` is how a table is referred to.
+/// Implements `pg_get_constraintdef(oid, pretty)`. Returns `None` if there is no such constraint.
+/// `name` formats the name of a referenced table.
 pub fn constraint_definition(
     ring: &RingState,
     oid: u32,
@@ -54,7 +56,8 @@ pub fn constraint_definition(
     })
 }
 
-/// `pg_get_viewdef(oid)`: the query as it is kept, with PostgreSQL's blank before and semicolon behind it.
+/// Implements `pg_get_viewdef(oid)`. Returns the stored query with a leading space and a trailing
+/// semicolon, as PostgreSQL does.
 pub(super) fn view_definition(view: &ViewDef) -> String {
     format!(" {};", view.query)
 }
@@ -66,7 +69,8 @@ fn find_index(ring: &RingState, oid: u32) -> Option<(&TableDef, ShownIndex<'_>)>
     })
 }
 
-/// `CREATE UNIQUE INDEX t_pkey ON public.t USING btree (a, b DESC) INCLUDE (c) WHERE (d > 0)`.
+/// Deparses an index, such as `CREATE UNIQUE INDEX t_pkey ON public.t USING btree (a, b
+/// DESC)`, including any `INCLUDE` and `WHERE` clauses.
 pub(super) fn create_index(table: &TableDef, index: &ShownIndex<'_>, style: Style) -> String {
     let unique = if index.unique { "UNIQUE " } else { "" };
     let class = |key: &IndexColumn| match table.columns[usize::from(key.column)].ty {
@@ -104,7 +108,7 @@ fn index_key(table: &TableDef, key: &IndexColumn, style: Style) -> String {
     index_deparse::key(table, key.column, style) + order
 }
 
-/// `FOREIGN KEY (a) REFERENCES p(id) ON DELETE CASCADE`.
+/// Deparses a foreign key, such as `FOREIGN KEY (a) REFERENCES p(id) ON DELETE CASCADE`.
 fn foreign_key(table: &TableDef, key: &ForeignKeyDef, parent: &TableDef, name: &str) -> String {
     let names = |table: &TableDef, columns: &[ColumnIndex]| {
         let name = |at: &ColumnIndex| quote_identifier(&table.columns[usize::from(*at)].name);
@@ -135,7 +139,7 @@ fn foreign_key(table: &TableDef, key: &ForeignKeyDef, parent: &TableDef, name: &
     text
 }
 
-/// `CHECK ((a > 0))`.
+/// Deparses a check constraint, such as `CHECK ((a > 0))`.
 fn check_constraint(table: &TableDef, check: &CheckDef, pretty: bool) -> String {
     let style = if pretty { Style::Pretty } else { Style::Definition };
     let condition = condition(table, check, style);
@@ -143,7 +147,7 @@ fn check_constraint(table: &TableDef, check: &CheckDef, pretty: bool) -> String 
     format!("CHECK ({condition}){not_valid}")
 }
 
-/// The condition of a domain's `CHECK`.
+/// Deparses the condition of a domain's `CHECK` constraint, with `VALUE` for the checked value.
 pub(super) fn domain_condition(check: &CheckDef, style: Style) -> String {
     match Expr::from_bytes(check.condition.clone()) {
         Ok(condition) => Deparser { column: &|_| "VALUE".to_owned(), style }.text(&condition),
@@ -151,7 +155,7 @@ pub(super) fn domain_condition(check: &CheckDef, style: Style) -> String {
     }
 }
 
-/// The condition of a `CHECK` with the names that the columns have now.
+/// Deparses the condition of a table's `CHECK` constraint, using the current column names.
 pub(super) fn condition(table: &TableDef, check: &CheckDef, style: Style) -> String {
     match Expr::from_bytes(check.condition.clone()) {
         Ok(condition) => index_deparse::over_columns(table, &condition, style),
@@ -159,7 +163,7 @@ pub(super) fn condition(table: &TableDef, check: &CheckDef, style: Style) -> Str
     }
 }
 
-/// `PRIMARY KEY (a, b)` or `UNIQUE (a)`.
+/// Deparses a key constraint, such as `PRIMARY KEY (a, b)` or `UNIQUE (a)`.
 fn key_constraint(table: &TableDef, index: &ShownIndex<'_>) -> String {
     let kind = if index.primary { "PRIMARY KEY" } else { "UNIQUE" };
     let columns: Vec<String> = index

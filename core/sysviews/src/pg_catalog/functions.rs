@@ -1,9 +1,11 @@
-//! SQL functions that look at the catalog: what is visible, how things are called and defined, who
-//! may do what, and how large tables are here.
+//! System information functions that read the catalog: visibility, object names and definitions,
+//! privileges, and table sizes on this instance.
 //!
-//! [`RingFunctions`] answers the rows of `expr/functions/catalog.rs` that are not about the session.
-//! What Basalt does not have (partitions, triggers) is NULL, as in PostgreSQL for an object without one. The names `regclass` and its
-//! relatives stand for are in [`names`], descriptions of functions in [`procedures`], rights in [`rights`].
+//! [`RingFunctions`] implements the catalog functions that do not depend on session state.
+//! Functions for features that Basalt lacks, such as partitions and triggers, return NULL, as
+//! PostgreSQL does for an object that does not use the feature. [`names`] implements `regclass` and
+//! the other OID alias types, [`procedures`] the function descriptions, and [`rights`] the
+//! privilege inquiry functions.
 
 mod names;
 mod privileges;
@@ -25,22 +27,23 @@ use super::{DATABASE_OWNER, DATABASE_OWNER_NAME, schema_oid, with_names};
 use crate::system_tables::bucket_ranges;
 use crate::virtual_table;
 
-/// The catalog as one session's functions see it.
+/// Evaluates catalog functions for one session, using its user and search path.
 #[derive(Clone, Copy)]
 pub struct RingFunctions<'a> {
     pub ring: &'a RingState,
     pub user: UserId,
-    /// Schemas of the session, `pg_catalog` before them unless it is named.
+    /// The session's search path. `pg_catalog` is searched first unless the path lists it
+    /// explicitly.
     pub search_path: &'a [String],
-    /// When this instance was started, in microseconds since 2000-01-01 UTC.
+    /// The start time of this instance, in microseconds since 2000-01-01 UTC.
     pub started: i64,
-    /// Bytes the rows and indexes of a table take on this instance.
+    /// Returns the size in bytes of a table's rows and indexes on this instance.
     pub table_bytes: &'a dyn Fn(TableId) -> u64,
 }
 
 impl CatalogFunctions for RingFunctions<'_> {
     fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
-        // What an object is called does not matter here.
+        // Arguments of OID alias types, such as `regclass`, are reduced to their OID.
         let oid = |arg: &Datum| match arg {
             Datum::Object { oid, .. } => Datum::Oid(*oid),
             other => other.clone(),
@@ -54,7 +57,8 @@ impl CatalogFunctions for RingFunctions<'_> {
 }
 
 impl RingFunctions<'_> {
-    /// `None` for a function that is not about the catalog.
+    /// Evaluates the catalog function `name`. Returns `None` if no catalog function matches the
+    /// name and arguments.
     fn answer(&self, name: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
         Some(match (name, args) {
             ("current_schema", []) => {
@@ -80,7 +84,7 @@ impl RingFunctions<'_> {
                 let def = self.ring.catalog.functions.by_oid(*oid);
                 Ok(Datum::Bool(def.is_none_or(|def| self.function_is_visible(def))))
             }
-            // The objects of these kinds that there are all live in pg_catalog.
+            // All objects of these kinds are in `pg_catalog`, so they are always visible.
             (
                 "pg_collation_is_visible"
                 | "pg_conversion_is_visible"
@@ -105,7 +109,7 @@ impl RingFunctions<'_> {
                 let text = constraint_definition(self.ring, *oid, pretty, name);
                 Ok(text_or_null(text.map(|text| self.with_visible_types(text))))
             }
-            // Expressions are kept as SQL text already, with oids for names.
+            // Expressions are already stored as SQL text, but with OIDs in place of relation names.
             ("pg_get_expr", [Datum::Text(expr), _, ..]) => {
                 let named = with_names(expr, |oid| self.shown_relation(oid));
                 Ok(Datum::text(self.with_visible_types(named)))
@@ -143,7 +147,7 @@ impl RingFunctions<'_> {
                 Ok(default_acl(&self.ring.catalog.users, kind, UserId(*owner)))
             }
             ("pg_relation_is_publishable", [_]) => Ok(Datum::Bool(false)),
-            // A bit for each event: INSERT, UPDATE and DELETE.
+            // The result is a bitmask of the supported commands: INSERT, UPDATE and DELETE.
             ("pg_relation_is_updatable", [Datum::Oid(oid), _]) => {
                 Ok(Datum::Int4(if self.has_changeable_rows(*oid) { 8 | 4 | 16 } else { 0 }))
             }
@@ -167,7 +171,7 @@ impl RingFunctions<'_> {
                 Ok(self.size(oid))
             }
             ("pg_indexes_size", [oid]) => Ok(self.size_of_indexes(oid)),
-            // There is one database, in one tablespace.
+            // There is only one database, and it is in one tablespace.
             ("pg_database_size" | "pg_tablespace_size", [_]) => Ok(self.size_of_all()),
             ("pg_tablespace_location", [_]) => Ok(Datum::text("")),
             _ => {
@@ -180,7 +184,8 @@ impl RingFunctions<'_> {
         })
     }
 
-    /// An expression in which the types that users made have their schemas where their names alone would not find them.
+    /// Rewrites the casts in an expression so that a user-defined type is schema-qualified exactly
+    /// when it is not visible in the search path.
     fn with_visible_types(&self, mut expr: String) -> String {
         for def in self.ring.catalog.types.iter() {
             if !expr.contains("::") {
@@ -206,13 +211,14 @@ impl RingFunctions<'_> {
         expr
     }
 
-    /// Whether rows can be changed by its name. Not yet told of views.
+    /// Returns whether the relation is a table or an updatable view.
     fn has_changeable_rows(&self, oid: u32) -> bool {
         let relation = self.ring.catalog.by_id(TableId(oid));
         relation.is_some_and(|relation| self.ring.catalog.tables.is_updatable(relation))
     }
 
-    /// What `COMMENT ON` said of an object, of the catalog with this name if there is one.
+    /// Returns the comment on an object, or NULL if it has none. If `class` is given, it names the
+    /// system catalog that must contain the object.
     fn comment(&self, oid: u32, class: Option<&Datum>) -> Datum {
         let class = class.map(|name| match name {
             Datum::Text(name) => virtual_table::find(None, name).map_or(0, |catalog| catalog.oid),
@@ -223,7 +229,8 @@ impl RingFunctions<'_> {
         found.map_or(Datum::Null, |(_, _, text)| Datum::text(text))
     }
 
-    /// The sequence that belongs to a column, with its schema; NULL if there is none.
+    /// Implements `pg_get_serial_sequence`: returns the schema-qualified name of the sequence owned
+    /// by a column, or NULL if there is none.
     fn serial_sequence(&self, table: &str, column: &str) -> SqlResult<Datum> {
         let oid = self.find_relation(table)?;
         let catalog = &self.ring.catalog;
@@ -256,8 +263,9 @@ impl RingFunctions<'_> {
         text_or_null(text.map(|text| self.with_visible_types(text)))
     }
 
-    /// The size of a table with its indexes: they are kept together and counted together, so an
-    /// index has no size of its own. NULL if there is no such relation.
+    /// Returns the size of a table in bytes on this instance. The size includes its indexes, which
+    /// are stored and accounted with it, so an index has size 0. Returns NULL if the relation does
+    /// not exist.
     fn size(&self, oid: &Datum) -> Datum {
         let Datum::Oid(oid) = *oid else { return Datum::Null };
         if self.ring.catalog.by_id(TableId(oid)).is_some() {
@@ -279,7 +287,7 @@ impl RingFunctions<'_> {
         }
     }
 
-    /// Schema and name of a table, an index or a system table.
+    /// Returns the schema and name of a table, index, composite type or system table.
     fn relation_name(&self, oid: u32) -> Option<(&str, &str)> {
         let tables = &self.ring.catalog.tables;
         if let Some(table) = tables.get(TableId(oid)).filter(|table| table.operable) {
@@ -300,25 +308,27 @@ impl RingFunctions<'_> {
         virtual_table::by_oid(oid).map(|t| (t.schema, t.name))
     }
 
-    /// Whether the name alone finds the relation; NULL if there is no such relation.
+    /// Returns whether a relation can be referenced by its unqualified name, or NULL if it does not
+    /// exist.
     fn relation_is_visible(&self, oid: u32) -> Datum {
         let Some((_, name)) = self.relation_name(oid) else { return Datum::Null };
         Datum::Bool(self.unqualified(name) == Some(oid))
     }
 
-    /// `pg_catalog`, unless the search path names it.
+    /// Returns the OID of the session's temporary schema, or 0 if it has none.
     fn own_temporary_schema(&self) -> u32 {
         let own = self.search_path.iter().find(|name| is_temporary(name));
         own.map_or(0, |name| schema_oid(&self.ring.catalog, name))
     }
 
+    /// Returns `pg_catalog`, which is searched implicitly, or `None` if the search path lists it.
     fn implicit_schema(&self) -> Option<&str> {
         let is_named =
             self.search_path.iter().any(|s| s == basalt_catalog::ddl::namespaces::PG_CATALOG);
         (!is_named).then_some(basalt_catalog::ddl::namespaces::PG_CATALOG)
     }
 
-    /// The schemas of the search path that exist and that the user may use.
+    /// Returns the schemas in the search path that exist and that the user has `USAGE` on.
     fn schemas_of_path(&self) -> impl Iterator<Item = &str> {
         let catalog = &self.ring.catalog;
         let path = self.search_path.iter().map(String::as_str);
@@ -328,7 +338,7 @@ impl RingFunctions<'_> {
         })
     }
 
-    /// The relation that a name without a schema means.
+    /// Resolves an unqualified relation name through the search path and returns its OID.
     fn unqualified(&self, name: &str) -> Option<u32> {
         let mut path = self.implicit_schema().into_iter().chain(self.schemas_of_path());
         path.find_map(|schema| self.in_schema(schema, name))

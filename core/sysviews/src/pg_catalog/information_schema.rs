@@ -1,4 +1,4 @@
-//! The SQL standard's view of the same catalog, as PostgreSQL 15 has it.
+//! The `information_schema` views of the SQL standard, with the columns of PostgreSQL 15.
 
 use basalt_base::{TableId, UserId};
 use basalt_catalog::ddl::namespaces::{DATABASE, INFORMATION_SCHEMA};
@@ -265,7 +265,8 @@ const OF_PRIVILEGES: &[VirtualColumn] = &[
     ("with_hierarchy", Text),
 ];
 
-/// The rights on tables and views that the user has, or has given.
+/// Returns the table and view privileges that were granted to or by the current user's roles.
+/// Grants to `PUBLIC` are included only if `include_public` is set.
 pub(super) fn privileges(view: &View<'_>, shows_public: bool) -> Vec<Vec<Datum>> {
     const OWN: &[&str] =
         &["INSERT", "SELECT", "UPDATE", "DELETE", "TRUNCATE", "REFERENCES", "TRIGGER"];
@@ -300,7 +301,8 @@ pub(super) fn privileges(view: &View<'_>, shows_public: bool) -> Vec<Vec<Datum>>
     rows
 }
 
-/// All sequences but those of identity columns, which are a part of their columns.
+/// Returns the rows of `information_schema.sequences`. As in PostgreSQL, the sequences of identity
+/// columns are omitted.
 fn sequences(view: &View<'_>) -> Vec<Vec<Datum>> {
     let own = user_sequences(view).filter(|(_, s)| s.owner.is_none_or(|owner| !owner.identity));
     own.map(|(relation, s)| {
@@ -397,24 +399,25 @@ struct Column<'a> {
     name: &'a str,
     number: usize,
     ty: SqlType,
-    /// The schema of a user's type.
+    /// The schema of the column's type if it is user-defined.
     type_schema: Option<&'a str>,
     typmod: i32,
     nullable: bool,
     default: Option<String>,
-    /// The sequence of an identity column.
+    /// The identity kind and sequence of an identity column.
     identity: Option<(Option<Identity>, &'a SequenceDef)>,
-    /// What generates it.
+    /// The generation expression of a generated column.
     generation: Option<String>,
     updatable: bool,
 }
 
-/// The schema of a type that a user made.
+/// Returns the schema of a user-defined type, or `None` for a built-in type.
 pub(super) fn type_schema<'a>(view: &View<'a>, ty: SqlType) -> Option<&'a str> {
     view.ring.catalog.types.by_oid(ty.info().oid).map(|def| def.schema.as_str())
 }
 
-/// The default of a column, with the names of sequences; none for an identity column.
+/// Returns a column's default expression with sequence OIDs replaced by names. Returns `None` for
+/// an identity column.
 fn shown_default(view: &View<'_>, column: &ColumnDef) -> Option<String> {
     let default = column.default.as_ref().filter(|_| column.identity.is_none())?;
     Some(with_names(default, |oid| {
@@ -423,7 +426,7 @@ fn shown_default(view: &View<'_>, column: &ColumnDef) -> Option<String> {
     }))
 }
 
-/// The sequence of an identity column.
+/// Returns the sequence of an identity column, or `None` for any other column.
 fn identity<'a>(view: &View<'a>, table: &TableDef, column: usize) -> Option<&'a SequenceDef> {
     table.columns[column].identity?;
     let owns = |s: &SequenceDef| {
@@ -474,9 +477,10 @@ fn column(c: &Column<'_>) -> Vec<Datum> {
     row
 }
 
-/// Characters and bytes a value may have; NULL where the type sets no bound.
+/// Returns `character_maximum_length` and `character_octet_length` for a type. Each is NULL if the
+/// type has no such limit.
 pub(super) fn character_lengths(ty: SqlType, typmod: i32) -> (Datum, Datum) {
-    /// Bytes of the longest UTF-8 character.
+    /// The maximum length of a UTF-8 character in bytes.
     const CHARACTER_BYTES_MAX: i32 = 4;
     match ty {
         SqlType::Varchar | SqlType::Bpchar if typmod >= 4 => {
@@ -488,7 +492,7 @@ pub(super) fn character_lengths(ty: SqlType, typmod: i32) -> (Datum, Datum) {
     }
 }
 
-/// Precision, its radix, and scale.
+/// Returns `numeric_precision`, `numeric_precision_radix` and `numeric_scale` for a type.
 pub(super) fn numeric_sizes(ty: SqlType, typmod: i32) -> [Datum; 3] {
     let binary = |bits, scale: Option<i32>| {
         [Datum::Int4(bits), Datum::Int4(2), scale.map_or(Datum::Null, Datum::Int4)]
@@ -520,14 +524,14 @@ pub(super) fn datetime_precision(ty: SqlType) -> Datum {
     }
 }
 
-/// Each primary or unique key of each table.
+/// Returns all primary key and unique constraints, each with its table.
 pub(super) fn each_key<'a>(view: &View<'a>) -> Vec<(&'a TableDef, ShownIndex<'a>)> {
     user_tables(view)
         .flat_map(|t| shown_indexes(t).into_iter().filter(|i| i.is_constraint).map(move |i| (t, i)))
         .collect()
 }
 
-/// Catalog, schema and name of something in the table's schema.
+/// Returns the catalog, schema and name columns for an object in the table's schema.
 fn full_name(table: &TableDef, name: &str) -> [Datum; 3] {
     [text(DATABASE), text(table.schema.as_str()), text(name)]
 }
@@ -559,13 +563,13 @@ fn table_constraints(view: &View<'_>) -> Vec<Vec<Datum>> {
     keys.chain(conditions).chain(foreign).collect()
 }
 
-/// Each foreign key with the table that has it.
+/// Returns all foreign keys, each with its referencing table.
 pub(super) fn each_foreign_key<'a>(view: &View<'a>) -> Vec<(&'a TableDef, &'a ForeignKeyDef)> {
     let of = |table: &'a TableDef| table.constraints.foreign_keys.iter().map(move |k| (table, k));
     user_tables(view).flat_map(of).collect()
 }
 
-/// The referenced table of a foreign key, and its unique index.
+/// Returns the table and the unique index that a foreign key references.
 fn referenced<'a>(view: &View<'a>, key: &ForeignKeyDef) -> Option<(&'a TableDef, ShownIndex<'a>)> {
     let table = view.ring.catalog.by_id(key.references)?;
     let index = shown_indexes(table).into_iter().find(|index| index.oid == key.index.0)?;
@@ -584,7 +588,7 @@ fn referential_constraints(view: &View<'_>) -> Vec<Vec<Datum>> {
     each_foreign_key(view).into_iter().filter_map(row).collect()
 }
 
-/// A `CHECK` constraint, or a column that must not be NULL: the standard knows them as one.
+/// A `CHECK` or `NOT NULL` constraint. The SQL standard treats both as check constraints.
 struct Condition<'a> {
     table: &'a TableDef,
     name: String,

@@ -1,21 +1,24 @@
-//! `pg_catalog` and `information_schema`: enough for psql's `\d`, drivers' start-up and ORMs.
+//! Emulates `pg_catalog` and `information_schema` well enough for psql's `\d` commands, driver
+//! startup queries and ORMs.
 //!
-//! Columns and their order are PostgreSQL 15's, so that `SELECT *` and positional readers work; what
-//! Basalt does not have (large objects, triggers, policies, …) is an empty table, because tools join
-//! with it. Differences: `aclitem[]` columns are `text[]`; `xid` columns are `integer`.
+//! Columns and their order match PostgreSQL 15, so `SELECT *` and positional access work. Catalogs
+//! for features that Basalt lacks, such as large objects, triggers and policies, are empty tables,
+//! because tools join them. Unlike in PostgreSQL, `aclitem[]` columns are `text[]` and `xid`
+//! columns are `integer`.
 //!
-//! - [`relations`] pg_class, pg_attribute, pg_index and the views over them
-//! - [`constraints`] pg_constraint
-//! - [`sequences`] pg_sequence, pg_rewrite, pg_depend
-//! - [`types`] pg_type, pg_proc, pg_collation
-//! - [`operator_classes`] pg_opclass
-//! - [`server`] databases, schemas, roles, settings, access methods
-//! - [`sessions`] who is connected, who waits for whom; [`statistics`] how many and how much
-//! - [`acl`] rights on tables, sequences and schemas, and default privileges
-//! - [`listed`] all other relations, of which there is little to tell, or nothing
-//! - [`information_schema`]
-//! - [`definition`] the texts of `pg_get_indexdef` and `pg_get_constraintdef`
-//! - [`functions`] what `pg_table_is_visible()` and the like answer
+//! - [`relations`]: `pg_class`, `pg_attribute`, `pg_index` and the views over them
+//! - [`constraints`]: `pg_constraint`
+//! - [`sequences`]: `pg_sequence`, `pg_rewrite`, `pg_depend`
+//! - [`types`]: `pg_type`, `pg_proc`, `pg_collation`
+//! - [`operator_classes`]: `pg_opclass`
+//! - [`server`]: databases, schemas, roles, settings and access methods
+//! - [`sessions`]: sessions, locks, prepared statements and cursors
+//! - [`statistics`]: the cumulative statistics views
+//! - [`acl`]: privileges on tables, sequences and schemas, and default privileges
+//! - [`listed`]: stubs for all other relations, which are empty or partly populated
+//! - [`information_schema`]: the views of the SQL standard
+//! - [`definition`]: the output of `pg_get_indexdef` and `pg_get_constraintdef`
+//! - [`functions`]: system information functions such as `pg_table_is_visible()`
 
 mod acl;
 mod constraints;
@@ -41,19 +44,20 @@ use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::virtual_table::{View, VirtualColumn, VirtualTable};
 
-/// Oids of the schemas.
+/// The OID of the `pg_catalog` schema.
 pub const PG_CATALOG_OID: u32 = 11;
 pub const INFORMATION_SCHEMA_OID: u32 = 13_000;
-/// Oid of the one database.
+/// The OID of the only database.
 pub const DATABASE_OID: u32 = 5;
 const HEAP: u32 = 2;
 const BTREE: u32 = 403;
 const GIN: u32 = 2742;
-/// Collations: the database's, and byte order.
+/// The OID of the database's default collation. `C_COLLATION` is the byte-order collation.
 const DEFAULT_COLLATION: u32 = 100;
 const C_COLLATION: u32 = 950;
 
-/// Every table of both schemas.
+/// Returns all virtual tables in `pg_catalog` and `information_schema`, except the `_pico_*`
+/// tables.
 pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
     relations::TABLES
         .iter()
@@ -67,7 +71,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain(&information_schema::TABLES)
 }
 
-/// Whether PostgreSQL has a table, no view, with this oid in its catalog.
+/// Returns whether `oid` is a system relation that is a table, rather than a view, in PostgreSQL.
 pub fn is_table(oid: u32) -> bool {
     tables().any(|table| table.oid == oid && !relations::is_view(table))
 }
@@ -81,13 +85,14 @@ const fn table(
     VirtualTable { schema: PG_CATALOG, name, oid, columns, rows }
 }
 
-/// The schemas there are, those of the system first.
+/// Returns all schemas, starting with the system schemas.
 pub(super) fn schemas(catalog: &Catalog) -> impl Iterator<Item = ShownSchema<'_>> {
     let built_in = [(PG_CATALOG, PG_CATALOG_OID), (INFORMATION_SCHEMA, INFORMATION_SCHEMA_OID)];
     let built_in = built_in.map(|(name, oid)| ShownSchema { oid, name, owner: ADMIN });
     let own = catalog.namespaces.iter();
     let own = own.map(|n| {
-        // As in PostgreSQL, so that dumps say nothing of it.
+        // PostgreSQL reports this owner for `public`, and matching it keeps `pg_dump` from emitting
+        // an ownership change.
         let has_usual_owner = n.name == PUBLIC_SCHEMA && n.owner == ADMIN;
         let owner = if has_usual_owner { DATABASE_OWNER } else { n.owner };
         ShownSchema { oid: n.id.0, name: &n.name, owner }
@@ -95,18 +100,18 @@ pub(super) fn schemas(catalog: &Catalog) -> impl Iterator<Item = ShownSchema<'_>
     built_in.into_iter().chain(own)
 }
 
-/// The role that owns `public` and stands for the owner of the database.
+/// The OID of `pg_database_owner`, the predefined role that owns the `public` schema.
 pub(super) const DATABASE_OWNER: UserId = UserId(6_171);
 pub(super) const DATABASE_OWNER_NAME: &str = "pg_database_owner";
 
-/// A schema as the catalog shows it.
+/// A schema as it appears in `pg_namespace`.
 pub(super) struct ShownSchema<'a> {
     pub oid: u32,
     pub name: &'a str,
     pub owner: UserId,
 }
 
-/// 0 if there is none.
+/// Returns the OID of the schema `name`, or 0 if it does not exist.
 fn schema_oid(catalog: &Catalog, name: &str) -> u32 {
     match name {
         PG_CATALOG => PG_CATALOG_OID,
@@ -115,7 +120,8 @@ fn schema_oid(catalog: &Catalog, name: &str) -> u32 {
     }
 }
 
-/// The text of a default with names in the place of oids: `nextval('t_id_seq'::regclass)`. An oid without a name stays.
+/// Replaces the OIDs in a default expression's `regclass` literals with relation names, as in
+/// `nextval('t_id_seq'::regclass)`. An OID for which `name` returns `None` is left unchanged.
 pub(super) fn with_names(default: &str, name: impl Fn(u32) -> Option<String>) -> String {
     const CAST: &str = "'::regclass";
     let mut parts = default.split(CAST).peekable();
@@ -134,7 +140,7 @@ pub(super) fn with_names(default: &str, name: impl Fn(u32) -> Option<String>) ->
     shown
 }
 
-/// A relation's name as it is found with the usual search path.
+/// Returns a relation's quoted name, which is schema-qualified unless the relation is in `public`.
 pub(super) fn name_in_public(relation: &TableDef) -> String {
     let name = quote_identifier(&relation.name);
     match relation.schema.as_str() {
@@ -143,23 +149,23 @@ pub(super) fn name_in_public(relation: &TableDef) -> String {
     }
 }
 
-/// An index as the catalog shows it.
+/// An index as it appears in the system catalogs, which treat the primary key as an index too.
 pub struct ShownIndex<'a> {
     pub oid: u32,
     pub name: &'a str,
     pub primary: bool,
     pub unique: bool,
-    /// Whether it is the index of the primary key, or of a `UNIQUE` constraint.
+    /// Whether the index backs the primary key or a `UNIQUE` constraint.
     pub is_constraint: bool,
     pub is_deferrable: bool,
     pub columns: Vec<IndexColumn>,
-    /// The column with the condition of a partial index.
+    /// The hidden column that stores the predicate of a partial index.
     pub predicate: Option<ColumnIndex>,
     pub include: &'a [ColumnIndex],
     pub method: IndexMethod,
 }
 
-/// The oid of an index's access method.
+/// Returns the OID of an index access method.
 fn access_method(method: IndexMethod) -> u32 {
     match method {
         IndexMethod::Tree => BTREE,
@@ -167,7 +173,7 @@ fn access_method(method: IndexMethod) -> u32 {
     }
 }
 
-/// The indexes of a table, the primary key's first unless it is hidden.
+/// Returns a table's user-visible indexes, starting with the primary key unless it is hidden.
 pub fn shown_indexes(table: &TableDef) -> Vec<ShownIndex<'_>> {
     let mut shown = Vec::with_capacity(table.indexes.len() + 1);
     let hidden = |k: &ColumnIndex| table.columns[usize::from(*k)].hidden;
@@ -202,7 +208,7 @@ pub fn shown_indexes(table: &TableDef) -> Vec<ShownIndex<'_>> {
     shown
 }
 
-/// `typalign`: where a value of the type may start.
+/// Returns `pg_type.typalign`, the storage alignment of a type in PostgreSQL.
 fn alignment(ty: SqlType) -> char {
     match (ty, ty.info().len) {
         (SqlType::Name | SqlType::Uuid, _) | (_, 1 | -2) => 'c',
@@ -213,7 +219,7 @@ fn alignment(ty: SqlType) -> char {
     }
 }
 
-/// `typstorage`: whether a long value would be kept elsewhere.
+/// Returns `pg_type.typstorage`, the TOAST strategy of a type in PostgreSQL.
 fn storage(ty: SqlType) -> char {
     match (ty, ty.info().len) {
         (SqlType::Numeric | SqlType::Inet | SqlType::Cidr, _) => 'm',

@@ -1,4 +1,5 @@
-//! `pg_opclass`: how an index orders each type by default, or finds its parts. An index names one for each column.
+//! `pg_opclass`: the B-tree and GIN operator classes. `pg_index` references one for each key
+//! column.
 
 use basalt_catalog::roles::ADMIN;
 use basalt_types::SqlType::{Bool, Name, Oid};
@@ -27,7 +28,7 @@ pub(super) static TABLE: VirtualTable = table(
 
 const ANY_ARRAY: u32 = 2277;
 
-/// Operator classes of btree: oid, name, family, and oid of the type.
+/// The B-tree operator classes, as (OID, name, family OID, input type OID).
 static CLASSES: &[(u32, &str, u32, u32)] = &[
     (10_003, "bool_ops", 424, 16),
     (10_006, "bytea_ops", 428, 17),
@@ -58,14 +59,15 @@ const ARRAY_GIN: u32 = 10_064;
 const JSONB_GIN: u32 = 10_090;
 const JSONB_GIN_PATHS: u32 = 10_091;
 
-/// Operator classes of GIN, in the same way, and the oid of the type of the parts.
+/// The GIN operator classes, as (OID, name, family OID, input type OID, key type OID).
 static GIN_CLASSES: &[(u32, &str, u32, u32, u32)] = &[
     (ARRAY_GIN, "array_ops", 2_745, ANY_ARRAY, 2_283),
     (JSONB_GIN, "jsonb_ops", 4_036, 3_802, 25),
     (JSONB_GIN_PATHS, "jsonb_path_ops", 4_037, 3_802, 23),
 ];
 
-/// The class by which an index has a column of this type; 0 for none.
+/// Returns the OID of the operator class for a key column of type `ty` in an index of this method,
+/// or 0 if there is none.
 pub(super) fn operator_class(ty: SqlType, method: IndexMethod) -> u32 {
     match (method, ty) {
         (IndexMethod::Tree, _) => {}

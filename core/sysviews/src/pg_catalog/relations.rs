@@ -1,4 +1,5 @@
-//! Tables, columns, indexes and constraints.
+//! The system catalogs that describe relations: `pg_class`, `pg_attribute`, `pg_index` and related
+//! tables and views.
 
 use basalt_base::TableId;
 use basalt_catalog::ddl::namespaces::{PG_CATALOG, PUBLIC_NAMESPACE, TEMPORARY_PREFIX};
@@ -223,7 +224,7 @@ pub(super) static TABLES: [VirtualTable; 10] = [
     ),
 ];
 
-/// What `pg_class` says about a relation, as far as it differs between relations.
+/// The fields of a `pg_class` row that vary between relations.
 struct Class<'a> {
     oid: u32,
     name: &'a str,
@@ -233,7 +234,8 @@ struct Class<'a> {
     kind: char,
     columns: usize,
     checks: usize,
-    /// PostgreSQL observes foreign keys by triggers on both tables, and psql looks for the keys where there are some.
+    /// Reported as `relhastriggers`. PostgreSQL enforces foreign keys with triggers on both tables,
+    /// and psql looks for foreign keys only if that flag is set.
     has_foreign_keys: bool,
     has_index: bool,
     is_populated: bool,
@@ -328,7 +330,7 @@ fn classes(view: &View<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-/// The composite types of users.
+/// Returns all user-defined composite types.
 fn composites<'a>(
     view: &View<'a>,
 ) -> impl Iterator<Item = (&'a CompositeDef, &'a TypeDef)> + use<'a> {
@@ -338,7 +340,8 @@ fn composites<'a>(
     })
 }
 
-/// Computed tables that PostgreSQL has as tables are shown as such.
+/// Returns whether a virtual table is reported as a view. Those that are tables in PostgreSQL are
+/// reported as tables.
 pub(super) fn is_view(table: &VirtualTable) -> bool {
     table.schema != PG_CATALOG || table.oid >= 12_000
 }
@@ -349,7 +352,8 @@ fn class(c: &Class<'_>) -> Vec<Datum> {
         Datum::Oid(c.oid),
         text(c.name),
         Datum::Oid(c.schema),
-        // Rows have a type: some tools take a relation without one for no table.
+        // `reltype` must be nonzero, because some tools do not treat a relation without a row type
+        // as a table.
         Datum::Oid(if matches!(c.kind, 'r' | 'v' | 'm' | 'c') { c.oid } else { 0 }),
         Datum::Oid(0),
         Datum::Oid(c.owner),
@@ -387,15 +391,15 @@ fn class(c: &Class<'_>) -> Vec<Datum> {
     ]
 }
 
-/// What `pg_attribute` says about a column, as far as it differs between columns.
+/// The fields of a `pg_attribute` row that vary between columns.
 struct Attribute<'a> {
     relation: u32,
     name: &'a str,
     ty: SqlType,
-    /// Its oid, if the column is of a domain.
+    /// The OID of the column's domain, if it has one.
     domain: Option<u32>,
     typmod: i32,
-    /// From 1.
+    /// The one-based column number.
     number: usize,
     not_null: bool,
     has_default: bool,
@@ -517,7 +521,8 @@ fn attribute(a: &Attribute<'_>) -> Vec<Datum> {
     ]
 }
 
-/// Hidden columns before others look like dropped ones: pg_dump wants numbers without a gap.
+/// Returns the number of columns reported for a table. Trailing hidden columns are omitted. Other
+/// hidden columns are reported as dropped, because `pg_dump` requires consecutive column numbers.
 fn attribute_count(table: &TableDef) -> usize {
     table.columns.iter().rposition(|c| !c.hidden).map_or(0, |last| last + 1)
 }
@@ -539,11 +544,11 @@ fn dropped_attribute(relation: u32, number: usize) -> Vec<Datum> {
     row
 }
 
-/// The place of `attisdropped` in a row of `pg_attribute`.
+/// The position of `attisdropped` in a `pg_attribute` row.
 const DROPPED: usize = 18;
 
-/// The expression is SQL text already, so `pg_get_expr` has nothing to do. A default has no oid of
-/// its own: one is made from its table's and its column's number.
+/// Returns the rows of `pg_attrdef`. `adbin` holds SQL text, so `pg_get_expr` does not need to
+/// deparse it. Defaults have no stored OID; see [`default_oid`].
 fn defaults(view: &View<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     for table in user_tables(view) {
@@ -563,13 +568,15 @@ fn defaults(view: &View<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-/// The oid that the default of the column at `k` has, see [`defaults`].
+/// Derives the OID of a column's default from the table's OID and the zero-based column position
+/// `k`.
 pub(super) fn default_oid(table: &TableDef, k: usize) -> u32 {
     let number = u32::try_from(k + 1).unwrap_or(u32::MAX);
     table.id.0.wrapping_add(number << 21)
 }
 
-/// A default with the schema of its type, if that is a user's: `'sad'::public.mood`.
+/// Schema-qualifies the trailing cast of a default if its type is user-defined, as in
+/// `'sad'::public.mood`.
 fn with_schema(view: &View<'_>, ty: SqlType, default: &str) -> String {
     let name = ty.info().sql_name;
     let def = view.ring.catalog.types.by_oid(ty.info().oid);
@@ -579,7 +586,7 @@ fn with_schema(view: &View<'_>, ty: SqlType, default: &str) -> String {
     }
 }
 
-/// Each shown index of each table.
+/// Returns all user-visible indexes, each with its table.
 pub(super) fn each_index<'a>(
     view: &View<'a>,
 ) -> impl Iterator<Item = (&'a TableDef, ShownIndex<'a>)> + use<'a> {
@@ -701,7 +708,7 @@ fn pg_matviews(view: &View<'_>) -> Vec<Vec<Datum>> {
     user_relations(view).filter(is_materialized).map(row).collect()
 }
 
-/// Whether a catalog is one of all databases.
+/// Returns whether a system catalog is shared across databases in PostgreSQL.
 pub(super) fn is_shared(class: u32) -> bool {
     matches!(class, PG_AUTHID | PG_DATABASE)
 }

@@ -1,4 +1,5 @@
-//! Sequences, and what depends on what: `pg_sequence`, `pg_sequences`, `pg_rewrite`, `pg_depend`.
+//! The system catalogs for sequences and dependencies: `pg_sequence`, `pg_sequences`, `pg_rewrite`
+//! and `pg_depend`.
 
 use basalt_catalog::ddl::sequences::named_in;
 use basalt_types::Datum;
@@ -9,7 +10,7 @@ use super::relations::default_oid;
 use super::{shown_indexes, table};
 use crate::virtual_table::{View, VirtualTable, letter, text, user_relations, user_sequences};
 
-/// The oid of `pg_class`, as `pg_depend` names the kind of an object.
+/// The OID of `pg_class`. `pg_depend` identifies an object's kind by the OID of its system catalog.
 const PG_CLASS: u32 = 1259;
 const PG_ATTRDEF: u32 = 2604;
 const PG_CONSTRAINT: u32 = 2606;
@@ -98,7 +99,8 @@ fn sequences(view: &View<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-/// `last_value` is NULL: only the leader of a sequence knows it, and `SELECT last_value FROM s` asks there.
+/// Returns the rows of `pg_sequences`. `last_value` is NULL because only the leader of the
+/// sequence's shard knows it; use `SELECT last_value FROM s` instead.
 fn sequence_view(view: &View<'_>) -> Vec<Vec<Datum>> {
     let users = &view.ring.catalog.users;
     let mut rows = Vec::new();
@@ -120,7 +122,8 @@ fn sequence_view(view: &View<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-/// The rules of views: in PostgreSQL a view is a table with a rule that replaces it by its query.
+/// Returns the rows of `pg_rewrite`: one `_RETURN` rule per view, because PostgreSQL implements a
+/// view as a table with a rewrite rule.
 fn rules(view: &View<'_>) -> Vec<Vec<Datum>> {
     let views = user_relations(view).filter(|relation| relation.query().is_some());
     let rule = |relation: &TableDef| {
@@ -138,22 +141,26 @@ fn rules(view: &View<'_>) -> Vec<Vec<Datum>> {
     views.map(rule).collect()
 }
 
-/// A view has no defaults, so its rule has the oid of the first.
+/// Returns the OID of a view's rule. A view has no column defaults, so the rule reuses the OID that
+/// its first default would have.
 fn rule_oid(view: &TableDef) -> u32 {
     default_oid(view, 0)
 }
 
-/// The primary keys that a view may need: where rows are grouped by one, the other columns of its table may be named.
+/// Returns the OIDs of the primary keys that a view may depend on. A query that groups by a primary
+/// key may select the table's other columns.
 fn needed_keys<'a>(view: &'a View<'_>, query: &'a ViewDef) -> impl Iterator<Item = u32> + 'a {
-    // The words may be in a literal, too: a dependency too many does no harm.
+    // This can also match a string literal, but a spurious dependency is harmless.
     let is_grouped = query.query.to_ascii_uppercase().contains("GROUP BY");
     let sources = query.sources.iter().filter(move |_| is_grouped);
     let tables = sources.filter_map(move |source| view.ring.catalog.by_id(*source));
     tables.flat_map(|table| shown_indexes(table)).filter(|key| key.primary).map(|key| key.oid)
 }
 
-/// Sequences depend on the columns they belong to: `i` where the column is an identity, else `a`. Defaults depend on the
-/// sequences that they name, and the rules of views on what they read: so `pg_dump` knows what has to be made first.
+/// Returns the rows of `pg_depend`, from which `pg_dump` derives the order of object creation. An
+/// owned sequence depends on its column, with type `i` for an identity column and `a` otherwise. A
+/// default depends on the sequences that it references, and a view's rule on the objects that the
+/// view reads.
 fn dependencies(view: &View<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     for (relation, s) in user_sequences(view) {

@@ -1,4 +1,5 @@
-//! The server around the tables: databases, schemas, roles, settings, access methods.
+//! The system catalogs for server-level objects: databases, schemas, roles, settings and access
+//! methods.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use super::{
 };
 use crate::virtual_table::{EXTENSIONS, View, VirtualTable, array, extension_oid, letter, text};
 
-/// UTF8 in PostgreSQL's numbering of encodings.
+/// PostgreSQL's encoding ID for UTF8.
 const UTF8: i32 = 6;
 
 pub(super) static TABLES: [VirtualTable; 15] = [
@@ -285,7 +286,8 @@ fn languages(_: &View<'_>) -> Vec<Vec<Datum>> {
     vec![row(12, "internal"), row(14, "sql")]
 }
 
-/// The role that owns `public`: nobody has made it, and nobody can be it.
+/// Returns `pg_database_owner`, the predefined role that owns `public`. It is not stored in the
+/// catalog and cannot be assumed.
 fn database_owner() -> User {
     User {
         id: DATABASE_OWNER,
@@ -300,7 +302,7 @@ fn database_owner() -> User {
     }
 }
 
-/// Whether a role may make others; superusers may.
+/// Returns `rolcreaterole`: whether a role may create other roles. Superusers always may.
 fn creates_roles(view: &View<'_>, user: &User) -> bool {
     view.ring.catalog.users.holds(user.id, Privilege::Create, Object::User(None))
 }
@@ -309,7 +311,8 @@ pub(super) fn can_login(user: &User) -> bool {
     user.kind == UserKind::User && user.login
 }
 
-/// The settings of a role, as `search_path=app`; NULL for none.
+/// Returns a role's settings as an array of items such as `search_path=app`, or NULL if it has
+/// none.
 fn config(user: &User) -> Datum {
     if user.settings.is_empty() {
         return Datum::Null;
@@ -343,7 +346,7 @@ fn roles(view: &View<'_>) -> Vec<Vec<Datum>> {
     [&database_owner()].into_iter().chain(view.ring.catalog.users.iter()).map(row).collect()
 }
 
-/// As [`roles`]; the password is NULL, for superusers too.
+/// Returns the rows of `pg_authid`. The password column is always NULL, even for superusers.
 fn authids(view: &View<'_>) -> Vec<Vec<Datum>> {
     let row = |u: &User| {
         vec![
@@ -391,7 +394,7 @@ fn groups(view: &View<'_>) -> Vec<Vec<Datum>> {
     roles.map(|u| vec![text(u.name.as_str()), Datum::Oid(u.id.0), members(u.id.0)]).collect()
 }
 
-/// Role, member, grantor.
+/// Returns all direct role memberships as (role OID, member OID, grantor OID).
 pub(super) fn memberships_of<'a>(
     view: &View<'a>,
 ) -> impl Iterator<Item = (u32, u32, u32)> + use<'a> {

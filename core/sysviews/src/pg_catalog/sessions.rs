@@ -1,8 +1,9 @@
-//! Sessions of clients and the locks they hold or wait for, of all instances; what the own session has prepared.
+//! The system views for sessions and locks across all instances, and for the current session's
+//! prepared statements and cursors.
 //!
-//! What others do is shown to superusers and to members of the role in question only. Locks are those that there
-//! are: a transaction locks the rows that it changes, shown as PostgreSQL shows it, by a lock on the transaction's
-//! id that whoever wants the row waits for.
+//! The details of a session are visible only to superusers and members of the session's role. Row
+//! locks are reported as in PostgreSQL: a transaction that has locked rows holds a lock on its own
+//! transaction ID, and a transaction that needs one of those rows waits for that lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -132,7 +133,7 @@ fn prepared_statements(view: &View<'_>) -> Vec<Vec<Datum>> {
             Datum::Timestamp(of.prepared_at),
             array(of.parameters.iter().map(|ty| text(ty.info().sql_name))),
             Datum::Bool(false),
-            // Nobody counts how often they ran.
+            // Plan counts are not tracked.
             Datum::Null,
             Datum::Null,
         ]
@@ -169,7 +170,7 @@ fn sessions(view: &View<'_>) -> Vec<Vec<Datum>> {
     view.activity.backends.iter().map(|backend| session(view, backend, &others)).collect()
 }
 
-/// Whether the user who asks may know what a session does.
+/// Returns whether the current user may see the details of a session.
 fn may_see(view: &View<'_>, backend: &Backend) -> bool {
     let catalog = &view.ring.catalog;
     catalog.is_superuser(view.user) || catalog.users.is_member(view.user, backend.user)
@@ -185,7 +186,7 @@ fn copy_progress(view: &View<'_>, backend: &Backend) -> Option<Vec<Datum>> {
             text(command),
             text("PIPE"),
         ]);
-        // The total is known of files only.
+        // `bytes_total` is 0, because PostgreSQL also knows it only for files.
         let counts = [copy.bytes, 0, copy.rows, copy.rows_excluded];
         row.extend(counts.map(|count| Datum::Int8(count.cast_signed())));
     }
@@ -197,7 +198,7 @@ fn without_gssapi(backend: &Backend) -> Vec<Datum> {
     vec![Datum::Int4(backend.pid), Datum::Bool(false), Datum::Null, Datum::Bool(false)]
 }
 
-/// What instances other than its own know of a session.
+/// The waits and lock holders reported by all instances, indexed for joining with sessions.
 struct Others<'a> {
     waits: BTreeMap<i32, &'a Wait>,
     holders: BTreeSet<TransactionId>,
@@ -253,12 +254,14 @@ fn session(view: &View<'_>, backend: &Backend, others: &Others<'_>) -> Vec<Datum
 
 /// A row of `pg_locks`.
 struct Lock {
-    /// Who holds it or wants it; `None` for a session outside of transactions.
+    /// The transaction that holds or awaits the lock, or `None` if the session is not in a
+    /// transaction.
     by: Option<TransactionId>,
     pid: Option<i32>,
     on: LockedObject,
     mode: &'static str,
-    /// Since when it is waited for; `None`: it is held.
+    /// The start of the wait in microseconds since 2000-01-01 UTC, or `None` if the lock is
+    /// granted.
     waits_since: Option<i64>,
 }
 

@@ -1,6 +1,7 @@
-//! Statistics that monitoring reads. What nobody counts is NULL, where PostgreSQL would have a number.
+//! The cumulative statistics views used by monitoring tools. Counters that Basalt does not track
+//! are NULL.
 //!
-//! Numbers of a database are sums over the instances that are online, since each started.
+//! Database-wide counters are summed over the online instances, each counting since it started.
 
 use basalt_base::TableId;
 use basalt_catalog::ddl::namespaces::DATABASE;
@@ -51,7 +52,7 @@ const OF_BLOCKS: &[VirtualColumn] = &[
     ("tidx_blks_read", Int8),
     ("tidx_blks_hit", Int8),
 ];
-/// Where `n_live_tup` stands.
+/// The position of `n_live_tup` in [`TABLE_STAT_COLUMNS`].
 const LIVE_ROWS: usize = 11;
 
 pub(super) static TABLES: [VirtualTable; 7] = [
@@ -92,7 +93,7 @@ pub(super) static TABLES: [VirtualTable; 7] = [
     ),
     table(PG_STAT_ALL_TABLES, "pg_stat_all_tables", OF_TABLES, tables),
     table(PG_STAT_USER_TABLES, "pg_stat_user_tables", OF_TABLES, tables),
-    // Nobody looks for rows in what is computed.
+    // System tables are virtual, so they have no statistics.
     table(12_152, "pg_stat_sys_tables", OF_TABLES, no_rows),
     table(12_170, "pg_statio_all_tables", OF_BLOCKS, blocks),
     table(12_175, "pg_statio_sys_tables", OF_BLOCKS, no_rows),
@@ -117,7 +118,8 @@ fn database(view: &View<'_>) -> Vec<Vec<Datum>> {
     vec![row]
 }
 
-/// Rows are in memory: there are no blocks to count.
+/// Returns the rows of `pg_statio_*_tables`. All block counters are NULL because rows are stored in
+/// memory.
 fn blocks(view: &View<'_>) -> Vec<Vec<Datum>> {
     let row = |id: TableId, schema: &str, name: &str| {
         let mut row = vec![Datum::Oid(id.0), text(schema), text(name)];

@@ -1,8 +1,9 @@
-//! Relations of which there is little to tell here, or nothing: tools join them, so all are there with their columns.
+//! Stub system relations, which are empty or only partly populated. They exist with all their
+//! columns because tools join them.
 //!
-//! `listed.txt` has the columns, which are PostgreSQL 15's. Those in [`ROWS`] have rows, of the columns that a row
-//! names; the others are NULL. What PostgreSQL does and Basalt does not (policies, publications, foreign tables, …) has
-//! none.
+//! `listed.txt` defines their columns, which match PostgreSQL 15. The relations in [`ROWS`] have
+//! rows, in which any column that is not set is NULL. Relations for features that Basalt lacks,
+//! such as policies, publications and foreign tables, are empty.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
@@ -29,7 +30,7 @@ use crate::virtual_table::{
     user_relations, user_sequences, user_tables, user_views,
 };
 
-/// The values of a row by the names of their columns.
+/// A sparse row: pairs of column name and value.
 type Row = Vec<(&'static str, Datum)>;
 
 static TABLES: LazyLock<Vec<VirtualTable>> = LazyLock::new(|| {
@@ -41,7 +42,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
     TABLES.iter()
 }
 
-/// Reads `schema.name oid: column type, …`.
+/// Parses one paragraph of `listed.txt`, in the form `schema.name oid: column type, …`.
 fn relation(paragraph: &'static str) -> VirtualTable {
     let halves = |text: &'static str, sign: char| {
         text.split_once(sign).unwrap_or_else(|| panic!("listed.txt: {text:?} in {paragraph}"))
@@ -52,20 +53,20 @@ fn relation(paragraph: &'static str) -> VirtualTable {
     let column = |column: &'static str| -> VirtualColumn {
         let (name, ty) = halves(column.trim(), ' ');
         let found = SqlType::ALL.into_iter().find(|known| known.info().name == ty);
-        (name, found.unwrap_or_else(|| panic!("listed.txt: no type {ty}")))
+        (name, found.unwrap_or_else(|| panic!("listed.txt: unknown type {ty}")))
     };
     let columns: Vec<VirtualColumn> = columns.split(',').map(column).collect();
     let rows = ROWS.iter().find(|(known, _)| *known == full_name);
     VirtualTable {
         schema,
         name,
-        oid: oid.parse().unwrap_or_else(|_| panic!("listed.txt: no oid {oid}")),
+        oid: oid.parse().unwrap_or_else(|_| panic!("listed.txt: invalid OID {oid}")),
         columns: columns.leak(),
         rows: rows.map_or(no_rows, |(_, rows)| *rows),
     }
 }
 
-/// Rows with the values of all columns.
+/// Expands sparse rows to the full column list of `table`, with NULL for the missing columns.
 fn filled(table: &str, rows: Vec<Row>) -> Vec<Vec<Datum>> {
     let is_it = |t: &&VirtualTable| table == format!("{}.{}", t.schema, t.name);
     let columns = TABLES.iter().find(is_it).map_or(&[][..], |table| table.columns);
@@ -187,7 +188,7 @@ fn default_acls(view: &View<'_>) -> Vec<Row> {
     (1..).zip(default_acl.collect::<BTreeSet<_>>()).map(row).collect()
 }
 
-/// Passwords are shown to nobody.
+/// Returns the rows of `pg_shadow`. The password column is always NULL.
 fn shadow(view: &View<'_>) -> Vec<Row> {
     let users = view.ring.catalog.users.iter().filter(|user| super::server::can_login(user));
     let row = |user: &User| {
@@ -205,7 +206,7 @@ fn shadow(view: &View<'_>) -> Vec<Row> {
 
 fn shared_descriptions(view: &View<'_>) -> Vec<Row> {
     let users = &view.ring.catalog.users;
-    // That on a role that is gone is still there.
+    // The comment on a dropped role stays in the catalog, so it must be filtered out.
     let is_there = |class, oid| class != PG_AUTHID || users.get(UserId(oid)).is_some();
     let shared = view.ring.catalog.comments.iter();
     let shared = shared.filter(|(class, oid, _)| is_shared(*class) && is_there(*class, *oid));
@@ -216,7 +217,8 @@ fn shared_descriptions(view: &View<'_>) -> Vec<Row> {
     shared.map(row).collect()
 }
 
-/// Whoever has the sockets knows whether they are encrypted; it is not told here.
+/// Returns the rows of `pg_stat_ssl`. Only `pid` is set, because only the host knows whether a
+/// connection uses TLS.
 fn connections(view: &View<'_>) -> Vec<Row> {
     view.activity.backends.iter().map(|backend| vec![("pid", Datum::Int4(backend.pid))]).collect()
 }
@@ -293,7 +295,7 @@ fn collations(_: &View<'_>) -> Vec<Row> {
     ["default", "C", "POSIX"].into_iter().map(row).collect()
 }
 
-/// The rights on tables that are rights on their columns, too.
+/// Expands the table privileges that also apply to columns into one row per column.
 fn column_privileges(view: &View<'_>, shows_public: bool) -> Vec<Row> {
     let mut rows = Vec::new();
     for given in privileges(view, shows_public) {
@@ -321,7 +323,7 @@ fn column_privileges(view: &View<'_>, shows_public: bool) -> Vec<Row> {
     rows
 }
 
-/// What a type is called, and as what the catalog has it.
+/// Returns the `data_type` and `udt_*` columns that describe a type.
 fn type_names(view: &View<'_>, ty: SqlType) -> Row {
     let shown = match ty.info().category {
         'A' => "ARRAY",
@@ -342,7 +344,7 @@ fn domains(view: &View<'_>) -> Vec<Row> {
         let (length, octets) = character_lengths(domain.ty, domain.typmod);
         let [precision, radix, scale] = numeric_sizes(domain.ty, domain.typmod);
         let mut row = type_names(view, domain.ty);
-        // Unlike a column, one over arrays is called as they are.
+        // A domain over an array reports the array type's name, whereas a column reports `ARRAY`.
         if domain.ty.element().is_some() {
             row[0].1 = text(domain.ty.info().sql_name);
         }
@@ -417,12 +419,13 @@ fn composite_types(view: &View<'_>) -> Vec<Row> {
     composites.map(row).collect()
 }
 
-/// What tells functions of one name apart.
+/// Returns the `specific_name` that distinguishes a function from its overloads.
 fn specific_name(function: &FunctionDef) -> Datum {
     text(format!("{}_{}", function.name, function.oid))
 }
 
-/// The functions of users; `pg_proc` has the others.
+/// Returns the rows of `information_schema.routines`, which lists only user-defined functions.
+/// Built-in functions appear in `pg_proc`.
 fn routines(view: &View<'_>) -> Vec<Row> {
     use basalt_types::function_def::FunctionVolatility::Immutable;
     let yes_or_no = |yes| text(if yes { "YES" } else { "NO" });
@@ -494,7 +497,8 @@ fn parameters(view: &View<'_>) -> Vec<Row> {
     rows
 }
 
-/// The element types of arrays in columns, domains and parameters.
+/// Returns the rows of `information_schema.element_types`: the element types of array-typed
+/// columns, domains, parameters and function results.
 fn element_types(view: &View<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     let mut add = |schema: &str, object: Datum, kind: &str, place: usize, ty: SqlType| {

@@ -1,7 +1,8 @@
-//! Types, the functions that read and write them, and collations.
+//! The system catalogs for types, functions and collations.
 //!
-//! `pg_proc` lists the functions that statements can call, and those that `pg_type` points to: drivers ask whether
-//! `typinput` is `array_in`, or join `typreceive` with `pg_proc`.
+//! `pg_proc` lists the functions that statements can call and also the I/O functions that `pg_type`
+//! references, because drivers check whether `typinput` is `array_in` or join `typreceive` with
+//! `pg_proc`.
 
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::roles::ADMIN;
@@ -123,13 +124,13 @@ pub(super) static TABLES: [VirtualTable; 4] = [
     ),
 ];
 
-/// Input, output, receive and send functions of a type, by PostgreSQL's oids.
+/// The PostgreSQL OIDs of a type's input, output, receive and send functions.
 struct Io {
     input: u32,
     output: u32,
     receive: u32,
     send: u32,
-    /// What the four names have in front of `in`, `out`, `recv`, `send`.
+    /// The common prefix of the four function names, which end in `in`, `out`, `recv` and `send`.
     prefix: &'static str,
 }
 
@@ -139,12 +140,12 @@ const DOMAIN_RECEIVE: u32 = 2598;
 const ARRAY_SUBSCRIPTS: u32 = 6179;
 const JSONB_SUBSCRIPTS: u32 = 6098;
 const ENUM_IO: Io = Io { input: 3504, output: 3505, receive: 3506, send: 3507, prefix: "enum_" };
-/// Types that only functions have.
+/// The OID of `anyenum`. It and the following pseudo-types occur only in function signatures.
 const ANY_ENUM: u32 = 3500;
 const CSTRING: u32 = 2275;
 const INTERNAL_TYPE: u32 = 2281;
 const ANY_ARRAY: u32 = 2277;
-/// Internal language, as all of these functions.
+/// The OID of the `internal` language, which all built-in functions report.
 const INTERNAL: u32 = 12;
 
 fn io(ty: SqlType) -> Io {
@@ -196,7 +197,8 @@ fn io(ty: SqlType) -> Io {
     Io { input, output, receive, send, prefix }
 }
 
-/// Vectors are types of their own, with arrays over them.
+/// Returns whether a type is an array type. `int2vector` and `oidvector` are not, because they are
+/// base types with their own array types.
 fn is_array(ty: SqlType) -> bool {
     ty.element().is_some() && !ty.is_vector()
 }
@@ -323,7 +325,7 @@ struct TypeRow {
     owner: u32,
     name: String,
     len: i16,
-    /// The relation that has the fields of a composite type.
+    /// The OID of the relation that holds a composite type's fields, or 0 for other types.
     relation: u32,
     by_value: bool,
     kind: char,
@@ -388,17 +390,17 @@ fn no_function() -> Datum {
     named(0, "-")
 }
 
-/// A function that reads or writes values of a type.
+/// An input, output, receive or send function of a type.
 pub struct IoFunction {
     pub oid: u32,
     pub name: String,
-    /// Types of its arguments, with commas between.
+    /// The comma-separated names of the argument types.
     pub arguments: String,
     argument_oids: Vec<u32>,
     pub returns: u32,
 }
 
-/// The input, output, receive and send functions of every type.
+/// Returns the input, output, receive and send functions of all built-in types.
 pub fn io_functions_of_types() -> impl Iterator<Item = IoFunction> {
     let types = SqlType::ALL.into_iter().filter(|ty| !is_array(*ty));
     let own = types.flat_map(|ty| io_functions(&io(ty), ty.info().sql_name, ty.info().oid));
@@ -407,7 +409,8 @@ pub fn io_functions_of_types() -> impl Iterator<Item = IoFunction> {
 }
 
 fn io_functions(io: &Io, type_name: &str, ty: u32) -> [IoFunction; 4] {
-    // These are told the element type or a modifier, too.
+    // The input and receive functions of these types also take an element type OID and a type
+    // modifier.
     let more = io.prefix == ARRAY_IO.prefix
         || [
             "varchar",
@@ -455,7 +458,7 @@ fn functions(view: &View<'_>) -> Vec<Vec<Datum>> {
     rows.chain(others).chain(own).collect()
 }
 
-/// A function that a user has written.
+/// Returns the `pg_proc` row of a user-defined SQL function.
 fn written_in_sql(catalog: &Catalog, def: &FunctionDef) -> Vec<Datum> {
     const SQL: u32 = 14;
     const RECORD: u32 = 2249;
@@ -499,7 +502,7 @@ fn written_in_sql(catalog: &Catalog, def: &FunctionDef) -> Vec<Datum> {
     row
 }
 
-/// A row of `pg_proc`, as far as functions differ.
+/// The fields of a `pg_proc` row that vary between functions.
 struct FunctionRow<'n> {
     oid: u32,
     name: &'n str,
@@ -539,7 +542,7 @@ fn function_row(f: &FunctionRow<'_>) -> Vec<Datum> {
     row
 }
 
-/// A function that statements call.
+/// Returns the `pg_proc` row of a built-in function that statements can call.
 fn callable(f: &'static Function) -> Vec<Datum> {
     const ANY_OID: u32 = 2276;
     let oid = |ty: &SqlType| match *ty {

@@ -1,8 +1,9 @@
-//! Names and oids: `to_regclass`, `'t'::regclass`, `oid::regtype` and the like.
+//! The OID alias types: `to_regclass`, `'t'::regclass`, `oid::regtype` and similar.
 //!
-//! A value of such a type is an oid with the name it is shown by. The `…in` functions find it by its name, the `…out`
-//! functions by its oid. A number or `-` in place of a name is taken as the oid itself or as 0; an oid of nothing is
-//! shown as a number.
+//! A value of such a type is an OID together with its display name. The `…in` functions look the
+//! object up by name, and the `…out` functions by OID. As input, a number is taken as the OID
+//! itself and `-` as 0. An OID that matches no object is displayed as a number. See "Object
+//! Identifier Types" in the PostgreSQL manual.
 
 use std::sync::Arc;
 
@@ -18,11 +19,12 @@ use super::procedures::{argument_name, function_name};
 use crate::pg_catalog::{DATABASE_OWNER, DATABASE_OWNER_NAME, schema_oid, schemas, types};
 
 impl RingFunctions<'_> {
-    /// `None` for a function that is not about names.
+    /// Evaluates a `to_reg…`, `reg…in` or `reg…out` function. Returns `None` for any other
+    /// function.
     pub(super) fn named(&self, function: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
         if let Some(kind) = function.strip_prefix("to_reg") {
             let [Datum::Text(text)] = args else { return None };
-            // A number is no name here.
+            // Unlike the input functions, the `to_reg…` functions do not accept a numeric OID.
             return Some(or_null(self.find(kind, text)).map(|oid| self.object(kind, oid)));
         }
         let kind = function.strip_prefix("reg")?;
@@ -52,12 +54,13 @@ impl RingFunctions<'_> {
                 find_signature(text).or_else(|error| self.find_user_function(text).ok_or(error))
             }
             "namespace" => self.find_schema(text),
-            "operator" => Err(SqlError::unsupported("to find an operator by its name")),
+            "operator" => Err(SqlError::unsupported("looking up an operator by name")),
             _ => self.find_role(text),
         }
     }
 
-    /// What is under an oid; NULL for none.
+    /// Builds a value of the OID alias type `reg<kind>` by looking up the object's display name.
+    /// Returns NULL if `oid` is `None`.
     fn object(&self, kind: &str, oid: Option<u32>) -> Datum {
         let Some(oid) = oid else { return Datum::Null };
         let name = match kind {
@@ -88,7 +91,8 @@ impl RingFunctions<'_> {
         Datum::Object { oid, name: name.into() }
     }
 
-    /// The oid of the table or index that `text` names as SQL would, or 42P01.
+    /// Resolves a possibly qualified and quoted relation name to its OID. Fails with 42P01 if the
+    /// relation does not exist.
     pub(super) fn find_relation(&self, text: &str) -> SqlResult<u32> {
         let parts = split(text)?;
         let found = match parts.as_slice() {
@@ -102,7 +106,8 @@ impl RingFunctions<'_> {
         })
     }
 
-    /// The oid of the schema that `text` names, or 3F000.
+    /// Resolves a possibly quoted schema name to its OID. Fails with 3F000 if the schema does not
+    /// exist.
     pub(super) fn find_schema(&self, text: &str) -> SqlResult<u32> {
         let parts = split(text)?;
         let [name] = parts.as_slice() else { return Err(invalid_name(text)) };
@@ -112,7 +117,8 @@ impl RingFunctions<'_> {
         }
     }
 
-    /// The oid of a function that a user has written, by its name or with the types of its parameters.
+    /// Resolves the name or signature of a user-defined function to its OID. Returns `None` if
+    /// there is no match or a bare name is ambiguous.
     fn find_user_function(&self, text: &str) -> Option<u32> {
         let (name, types) = match text.trim().strip_suffix(')').and_then(|t| t.split_once('(')) {
             Some((name, types)) => {
@@ -137,11 +143,12 @@ impl RingFunctions<'_> {
         };
         let mut fitting = known.into_iter().filter(has_types);
         let found = fitting.next()?;
-        // A name alone is that of one function only.
+        // A name without argument types must match exactly one function.
         (types.is_some() || fitting.next().is_none()).then_some(found.oid)
     }
 
-    /// Whether no function of the same name and parameters comes before it in the search path.
+    /// Returns whether a function is the first one in the search path with its name and parameter
+    /// types.
     pub(super) fn function_is_visible(&self, def: &FunctionDef) -> bool {
         let functions = &self.ring.catalog.functions;
         let named = self.schemas_of_path().flat_map(|schema| functions.named(schema, &def.name));
@@ -149,7 +156,8 @@ impl RingFunctions<'_> {
         first.is_some_and(|first| first.oid == def.oid)
     }
 
-    /// The oid of a type that a user made, or of arrays of it.
+    /// Resolves the name of a user-defined type, optionally followed by `[]`, to the OID of the
+    /// type or its array type.
     fn find_user_type(&self, text: &str) -> Option<u32> {
         let (element, is_array) = match text.trim().strip_suffix("[]") {
             Some(element) => (element, true),
@@ -164,7 +172,8 @@ impl RingFunctions<'_> {
         Some(if is_array { def.array_oid() } else { def.oid() })
     }
 
-    /// The name of a type that a user made, with its schema only where the name alone would not find it.
+    /// Returns the display name of a user-defined type, which is schema-qualified only if the type
+    /// is not visible in the search path.
     fn shown_type(&self, oid: u32) -> Option<String> {
         let def = self.ring.catalog.types.by_oid(oid)?;
         let name = match self.type_is_visible(oid) {
@@ -174,7 +183,8 @@ impl RingFunctions<'_> {
         Some(if oid == def.oid() { name } else { format!("{name}[]") })
     }
 
-    /// Whether a type's name alone finds it: those from the start are in `pg_catalog`. NULL for no type.
+    /// Returns whether a type can be referenced by its unqualified name, or NULL if it does not
+    /// exist. Built-in types are in `pg_catalog` and are always visible.
     pub(super) fn type_is_visible(&self, oid: u32) -> Datum {
         let types = &self.ring.catalog.types;
         let Some(def) = types.by_oid(oid) else {
@@ -192,7 +202,8 @@ impl RingFunctions<'_> {
         }
     }
 
-    /// The name of a relation, with its schema only where the name alone would not find it.
+    /// Returns the display name of a relation, which is schema-qualified only if the relation is
+    /// not visible in the search path.
     pub(super) fn shown_relation(&self, oid: u32) -> Option<String> {
         let (schema, name) = self.relation_name(oid)?;
         if self.unqualified(name) == Some(oid) {
@@ -239,7 +250,8 @@ fn find_function(text: &str) -> SqlResult<u32> {
     }
 }
 
-/// `now()`, `array_in(cstring,oid,integer)`.
+/// Resolves the signature of a built-in function, such as `now()` or
+/// `array_in(cstring,oid,integer)`, to its OID.
 fn find_signature(text: &str) -> SqlResult<u32> {
     let Some((name, arguments)) = text.split_once('(') else {
         let message = "expected a left parenthesis";
@@ -255,7 +267,8 @@ fn find_signature(text: &str) -> SqlResult<u32> {
     };
     let parts = split(name)?;
     let name = in_pg_catalog(&parts).ok_or_else(missing)?;
-    // Types have several names; those that only functions have stand for themselves.
+    // Normalize type aliases. Pseudo-types that occur only in function signatures are kept as
+    // written.
     let one_name = |given: &str| match find_type(given).ok().and_then(SqlType::from_oid) {
         Some(ty) => ty.info().sql_name.to_owned(),
         None => given.trim().to_lowercase(),
@@ -268,7 +281,8 @@ fn find_signature(text: &str) -> SqlResult<u32> {
     called.chain(others).find(|oid| signature(*oid).as_ref() == Some(&wanted)).ok_or_else(missing)
 }
 
-/// `int4`, `integer`, `pg_catalog.int4`, `character varying(10)`, `_int4`, `integer[]`.
+/// Resolves the name of a built-in type to its OID. Accepts forms such as `int4`, `integer`,
+/// `pg_catalog.int4`, `character varying(10)`, `_int4` and `integer[]`.
 fn find_type(text: &str) -> SqlResult<u32> {
     let (element, is_array) = match text.trim().strip_suffix("[]") {
         Some(element) => (element.trim_end(), true),
@@ -308,7 +322,8 @@ fn find_type(text: &str) -> SqlResult<u32> {
     if oid == 0 { Err(missing()) } else { Ok(oid) }
 }
 
-/// The name without its schema, if that is `pg_catalog` or left out.
+/// Returns the object name if `parts` is unqualified or qualified with `pg_catalog`, and `None`
+/// otherwise.
 fn in_pg_catalog(parts: &[String]) -> Option<&str> {
     match parts {
         [name] => Some(name),
@@ -317,7 +332,8 @@ fn in_pg_catalog(parts: &[String]) -> Option<&str> {
     }
 }
 
-/// The parts of a dotted name as SQL reads them: folded to lower case unless quoted. 42602 otherwise.
+/// Splits a dotted SQL name into its identifiers, folding unquoted ones to lowercase. Fails with
+/// 42602 on invalid syntax.
 fn split(text: &str) -> SqlResult<Vec<String>> {
     let mut parts = Vec::new();
     let mut rest = text.trim();
@@ -341,7 +357,8 @@ fn split(text: &str) -> SqlResult<Vec<String>> {
     }
 }
 
-/// A quoted name after its opening quote, and what follows the closing one.
+/// Parses a quoted identifier that starts after its opening quote. Returns the unescaped identifier
+/// and the text after the closing quote.
 fn quoted_part(text: &str) -> Option<(String, &str)> {
     let mut part = String::new();
     let mut rest = text;

@@ -1,8 +1,9 @@
-//! `has_table_privilege` and its relatives.
+//! The privilege inquiry functions, such as `has_table_privilege`.
 //!
-//! The privileges are a comma-separated list, of which one is enough. PostgreSQL's `SELECT` is the
-//! right to read, `INSERT`, `UPDATE`, `DELETE` and `TRUNCATE` the right to write; what Basalt has no
-//! right for (`REFERENCES`, `TRIGGER`) belongs to the owner. `WITH GRANT OPTION` is the owner's, too.
+//! Each takes a comma-separated list of privileges and returns true if the user holds any of them.
+//! PostgreSQL's `SELECT` maps to the read privilege, and `INSERT`, `UPDATE`, `DELETE` and
+//! `TRUNCATE` map to the write privilege. Privileges that Basalt cannot grant (`REFERENCES`,
+//! `TRIGGER` and `WITH GRANT OPTION`) require ownership.
 
 use basalt_base::{NamespaceId, SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::catalog::Access;
@@ -21,14 +22,14 @@ const SCHEMA: [&str; 2] = ["CREATE", "USAGE"];
 const DATABASE_RIGHTS: [&str; 4] = ["CREATE", "CONNECT", "TEMPORARY", "TEMP"];
 const ROLE: [&str; 3] = ["USAGE", "MEMBER", "SET"];
 
-/// One word of the list.
+/// One item in the privilege list of an inquiry function.
 struct Right {
     name: &'static str,
     to_grant: bool,
 }
 
 impl RingFunctions<'_> {
-    /// `None` for a function that is not about rights.
+    /// Evaluates a privilege inquiry function. Returns `None` for any other function.
     pub(super) fn right(&self, function: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
         if function == "has_column_privilege" {
             let (others, [column, list]) = args.split_last_chunk()?;
@@ -47,7 +48,7 @@ impl RingFunctions<'_> {
         };
         let has = |user| match function {
             "has_table_privilege" => self.on_table(user, object, parse(list, &TABLE)?),
-            // Rights are on whole tables.
+            // Privileges are granted only on whole tables, not on columns.
             "has_any_column_privilege" => self.on_table(user, object, parse(list, &COLUMN)?),
             "has_sequence_privilege" => self.on_sequence(user, object, parse(list, &SEQUENCE)?),
             "has_schema_privilege" => self.on_schema(user, object, list),
@@ -64,7 +65,8 @@ impl RingFunctions<'_> {
         (known.contains(&function) || function == "pg_has_role").then(|| user.and_then(has))
     }
 
-    /// Errors: 42P01, 42703 for names; a number of nothing is no error.
+    /// Returns whether a column exists. An unknown table name fails with 42P01 and an unknown
+    /// column name with 42703, but an unknown OID or column number is not an error.
     fn has_column(&self, table: &Datum, column: &Datum) -> SqlResult<bool> {
         let oid = match table {
             Datum::Text(name) => self.find_relation(name)?,
@@ -94,7 +96,7 @@ impl RingFunctions<'_> {
         };
         let catalog = &self.ring.catalog;
         let Some(table) = catalog.by_id(TableId(oid)) else {
-            // Anyone reads system tables, nobody writes them.
+            // System tables are read-only and readable by all roles.
             let reads = rights.iter().any(|r| r.name == "SELECT" && !r.to_grant);
             return Ok(self.relation_name(oid).map_or(Datum::Null, |_| Datum::Bool(reads)));
         };
@@ -141,7 +143,7 @@ impl RingFunctions<'_> {
             _ => return Ok(Datum::Null),
         };
         let Some(schema) = catalog.namespaces.by_id(NamespaceId(oid)) else {
-            // Anyone uses those of the system, nobody creates anything in them.
+            // All roles may use the system schemas, but cannot create objects in them.
             let holds = |right: &Right| right.name == "USAGE" && !right.to_grant;
             return Ok(Datum::Bool(catalog.is_superuser(user) || rights.iter().any(holds)));
         };
@@ -153,7 +155,7 @@ impl RingFunctions<'_> {
         Ok(Datum::Bool(rights.iter().any(|r| catalog.check(user, access(r)).is_ok())))
     }
 
-    /// Everyone may connect, and make temporary tables.
+    /// Implements `has_database_privilege`. All roles may connect and create temporary tables.
     fn on_database(&self, user: UserId, object: &Datum, list: &str) -> SqlResult<Datum> {
         let rights = parse(list, &DATABASE_RIGHTS)?;
         match object {
@@ -190,7 +192,7 @@ impl RingFunctions<'_> {
     }
 }
 
-/// The rights in a list, or 22023 for one that is not among `known`.
+/// Parses a comma-separated privilege list. Fails with 22023 if a privilege is not in `known`.
 fn parse(list: &str, known: &[&'static str]) -> SqlResult<Vec<Right>> {
     let one = |word: &str| {
         let upper = word.trim().to_uppercase();

@@ -1,4 +1,5 @@
-//! How functions are described: `pg_get_functiondef` and its relatives. NULL for an oid of no function.
+//! `pg_get_functiondef` and the related functions that describe a function. They return NULL for an
+//! unknown OID.
 
 use basalt_catalog::ddl::Functions;
 use basalt_expr::function::{self, ANY, ANY_ARRAY, Function, SAME_ARRAY, Volatility};
@@ -6,7 +7,8 @@ use basalt_types::{Datum, SqlType, quote_identifier};
 
 use crate::pg_catalog::types;
 
-/// `None` for a function that does not describe one, and in it for an oid of none.
+/// Evaluates `pg_get_functiondef` or a related function. Returns `None` if `name` is not one of
+/// them, and `Some(None)` if the result is NULL.
 pub(super) fn describe(own: &Functions, name: &str, args: &[Datum]) -> Option<Option<String>> {
     let [Datum::Oid(oid)] = args else { return None };
     if let Some(def) = own.by_oid(*oid) {
@@ -23,13 +25,13 @@ pub(super) fn describe(own: &Functions, name: &str, args: &[Datum]) -> Option<Op
         "pg_get_function_arguments" | "pg_get_function_identity_arguments" => arguments(*oid),
         "pg_get_function_result" => result(*oid),
         "pg_get_functiondef" => definition(*oid),
-        // Only functions that were written in SQL have one.
+        // Only functions written in SQL have a SQL body.
         "pg_get_function_sqlbody" => None,
         _ => return None,
     })
 }
 
-/// `text, VARIADIC "any"`.
+/// Formats the argument list of a built-in function, such as `text, VARIADIC "any"`.
 fn arguments(oid: u32) -> Option<String> {
     let Some(function) = function::by_oid(oid) else {
         let io = types::io_functions_of_types().find(|f| f.oid == oid)?;
@@ -55,7 +57,8 @@ fn result(oid: u32) -> Option<String> {
     Some(name.to_owned())
 }
 
-/// The statement that would make the function, as PostgreSQL shows its own.
+/// Returns the `CREATE FUNCTION` statement of a built-in function, as PostgreSQL prints it for its
+/// internal functions.
 fn definition(oid: u32) -> Option<String> {
     let (name, arguments, result) = (function_name(oid)?, arguments(oid)?, result(oid)?);
     let properties = function::by_oid(oid).map_or(" IMMUTABLE STRICT", properties);
@@ -77,7 +80,8 @@ fn properties(function: &Function) -> &'static str {
     }
 }
 
-/// The name of a function: of one that expressions call, or of one that reads or writes a type.
+/// Returns the name of a built-in function, which is either callable from SQL or a type's I/O
+/// function.
 pub(super) fn function_name(oid: u32) -> Option<String> {
     let called = function::by_oid(oid).map(|f| f.name.to_owned());
     called.or_else(|| types::io_functions_of_types().find(|f| f.oid == oid).map(|f| f.name))
