@@ -83,7 +83,7 @@ def tamper(file):
     check(status == 64 and "at byte" in said, f"damaged: {status} {said}")
     file.write_text("something else")
     status, said = replay(file)
-    check(status == 64 and "does not begin as a recording does" in said, f"foreign: {status} {said}")
+    check(status == 64 and "invalid magic number" in said, f"foreign: {status} {said}")
 
 
 if __name__ == "__main__":

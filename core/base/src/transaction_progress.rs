@@ -3,29 +3,34 @@
 use crate::codec::{CodecResult, Reader, Writer};
 use crate::{TransactionId, Wire};
 
-/// How far a transaction has come at one replica set. Every request of it carries this, so that a leader goes on only
-/// with what the client was told of.
+/// A transaction's progress on one replica set. Every request carries it, so that the leader
+/// continues only from a state that matches the results that the client has seen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TransactionProgress {
     pub id: TransactionId,
     /// Microseconds since 2000, when it began.
     pub began: i64,
-    /// Statements that count: what those behind them wrote is undone before the next one.
+    /// The number of completed statements. Writes by later statements are undone before the next
+    /// one runs.
     pub done: u64,
-    /// The last of them that the replica set has carried out; 0 if none.
+    /// The number of the last completed statement that this replica set executed, or 0 if none.
     pub last_here: u64,
-    /// Number of the latest attempt to run a statement: of two copies of a request the later one counts. No two
-    /// requests have the same.
+    /// The number of the latest attempt to run a statement. It is unique per request, and a later
+    /// attempt supersedes an earlier one.
     pub attempt: u64,
-    /// The attempt that was answered first. Only the leader that carried it out has the whole transaction: another
-    /// one may have begun it anew with a copy that came late. `None`: nothing was answered, and any leader may begin.
-    /// Nobody may where it is [`NO_ATTEMPT`]: the transaction reads a snapshot that this replica set has no part of.
+    /// The first attempt that this replica set responded to. Only the leader that executed it has
+    /// the complete transaction, because another leader may have started the transaction again from
+    /// a delayed request.
+    ///
+    /// `None` means that there has been no response, so any leader may start the transaction.
+    /// [`NO_ATTEMPT`] means that no leader may, because the transaction reads a global snapshot
+    /// that does not include this replica set.
     pub first_answered: Option<u64>,
-    /// What the attempts from the first of these up to the second, which is none of them, have read does not count: their
-    /// statement was run again, and nobody has seen what they found.
+    /// The half-open range of attempts whose reads must be ignored, because their statement was
+    /// restarted and the client never saw their results.
     pub void: (u64, u64),
     pub has_written: bool,
-    /// Other replica sets have a part of it, too.
+    /// Whether other replica sets also participate in the transaction.
     pub is_elsewhere: bool,
 }
 

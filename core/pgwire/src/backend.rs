@@ -1,31 +1,39 @@
-//! Replies of the server, appended to a buffer.
+//! Encoders for backend (server-to-client) messages.
 //!
-//! Written by hand: a reply of three small messages costs 9 ns here and 119 ns through message
-//! structs. Each function appends one whole message: `tag u8, length i32, body`.
-//! Strings end with a zero byte on the wire, so a zero byte inside one is dropped.
+//! Each function appends one complete message to a buffer, in the layout
+//! `tag u8, length i32, body`. Strings are NUL-terminated on the wire, so a NUL byte inside a
+//! string is dropped.
+//!
+//! The encoders are written by hand because a response of three small messages takes 9 ns this way
+//! and 119 ns through message structs.
+//!
+//! Source: PostgreSQL manual, "Message Formats".
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use bytes::BufMut;
 
 use super::{Format, Severity};
 
-/// Tags of messages that are looked for in what was written.
+/// The tag of `ParameterStatus`. This tag and the next are public so that callers can find these
+/// messages in encoded output.
 pub const PARAMETER_STATUS: u8 = b'S';
 pub const READY_FOR_QUERY: u8 = b'Z';
 
-/// What `ReadyForQuery` says in an open transaction block, and in one that has failed.
+/// The `ReadyForQuery` status inside an open transaction block.
 pub const IN_BLOCK: u8 = b'T';
+/// The `ReadyForQuery` status inside a failed transaction block.
 pub const IN_FAILED_BLOCK: u8 = b'E';
 
-/// What `RowDescription` says about one column of a result.
+/// The description of one result column in a `RowDescription` message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Field<'a> {
     pub name: &'a str,
-    /// Oid of the table and 1-based number of the column it comes from; 0 for an expression.
+    /// The OID of the source table, or 0 if the column is a computed expression.
     pub table_oid: u32,
+    /// The 1-based number of the source column, or 0 if the column is a computed expression.
     pub attnum: i16,
     pub type_oid: u32,
-    /// `typlen`: bytes, or -1 for variable length.
+    /// The type's `typlen`: its size in bytes, or -1 for a variable-length type.
     pub type_len: i16,
     pub typmod: i32,
     pub format: Format,
@@ -33,31 +41,31 @@ pub struct Field<'a> {
 
 #[cfg(test)]
 impl<'a> Field<'a> {
-    /// A computed `int4`, as text.
+    /// Returns the description of a computed `int4` column in text format.
     pub fn of_int4(name: &'a str) -> Field<'a> {
         let (type_oid, type_len, format) = (23, 4, Format::Text);
         Field { name, table_oid: 0, attnum: 0, type_oid, type_len, typmod: -1, format }
     }
 }
 
-/// Appends a message: its tag, a length patched afterwards, and what `body` writes.
+/// Appends a message with the given tag and the bytes that `body` writes, then fills in the length.
 fn message(out: &mut Vec<u8>, tag: u8, body: impl FnOnce(&mut Vec<u8>)) {
     out.put_u8(tag);
     let at = out.len();
     out.put_i32(0);
     body(out);
-    // Only rows may grow without a bound of their own; they are no message of this function's.
-    let len = length(out.len() - at).expect("names and texts of a message are bounded");
+    // Only `DataRow` messages can grow without bound, and they are not encoded by this function.
+    let len = length(out.len() - at).expect("the strings in a message have bounded length");
     out[at..at + 4].copy_from_slice(&len);
 }
 
-/// A length on the wire. Error: 54000 for one that cannot be framed.
+/// Encodes a length field. Fails with SQLSTATE 54000 if `bytes` does not fit in an `i32`.
 fn length(bytes: usize) -> SqlResult<[u8; 4]> {
     match i32::try_from(bytes) {
         Ok(len) => Ok(len.to_be_bytes()),
         Err(_) => Err(SqlError::new(
             SqlState::ProgramLimitExceeded,
-            format!("a message of {bytes} bytes is longer than the protocol can tell"),
+            format!("a message of {bytes} bytes exceeds the protocol limit"),
         )),
     }
 }
@@ -71,10 +79,10 @@ fn c_string(out: &mut Vec<u8>, text: &str) {
     out.put_u8(0);
 }
 
-/// A count on the wire. Error: 54011 for more than its 16 bits hold.
+/// Converts a column or parameter count. Fails with SQLSTATE 54011 if it does not fit in 16 bits.
 fn count(n: usize) -> SqlResult<u16> {
     u16::try_from(n).map_err(|_| {
-        let message = format!("{n} columns or parameters are more than the protocol can tell");
+        let message = format!("{n} columns or parameters exceed the protocol limit");
         SqlError::new(SqlState::TooManyColumns, message)
     })
 }
@@ -83,7 +91,7 @@ pub fn authentication_ok(out: &mut Vec<u8>) {
     out.put_slice(b"R\0\0\0\x08\0\0\0\0");
 }
 
-/// Asks for SASL with one of `mechanisms`.
+/// Appends `AuthenticationSASL`, which asks the client to authenticate with one of `mechanisms`.
 pub fn authentication_sasl(out: &mut Vec<u8>, mechanisms: &[&str]) {
     message(out, b'R', |out| {
         out.put_i32(10);
@@ -108,7 +116,8 @@ pub fn authentication_sasl_final(out: &mut Vec<u8>, data: &str) {
     });
 }
 
-/// Tells the newest version spoken here and the `_pq_.` options not known.
+/// Appends `NegotiateProtocolVersion`, which reports the minor version that the server will use and
+/// the `_pq_.` options that it does not recognize.
 pub fn negotiate_protocol_version(out: &mut Vec<u8>, minor: u16, unknown: &[String]) {
     message(out, b'v', |out| {
         out.put_u16(3);
@@ -134,7 +143,7 @@ pub fn backend_key_data(out: &mut Vec<u8>, pid: u32, secret: &[u8]) {
     });
 }
 
-/// `status`: `I` idle, or [`IN_BLOCK`] or [`IN_FAILED_BLOCK`].
+/// Appends `ReadyForQuery`. `status` is `I` (idle), [`IN_BLOCK`] or [`IN_FAILED_BLOCK`].
 pub fn ready_for_query(out: &mut Vec<u8>, status: u8) {
     out.put_slice(&[READY_FOR_QUERY, 0, 0, 0, 5, status]);
 }
@@ -163,7 +172,8 @@ pub fn empty_query_response(out: &mut Vec<u8>) {
     out.put_slice(b"I\0\0\0\x04");
 }
 
-/// Error: 54011, with nothing appended.
+/// Appends `ParameterDescription`. Fails with SQLSTATE 54011, appending nothing, if there are more
+/// than 65,535 parameters.
 pub fn parameter_description(
     out: &mut Vec<u8>,
     oids: impl ExactSizeIterator<Item = u32>,
@@ -178,7 +188,8 @@ pub fn parameter_description(
     Ok(())
 }
 
-/// Error: 54011, with nothing appended.
+/// Appends `RowDescription`. Fails with SQLSTATE 54011, appending nothing, if there are more than
+/// 65,535 columns.
 pub fn row_description<'a>(
     out: &mut Vec<u8>,
     fields: impl ExactSizeIterator<Item = Field<'a>>,
@@ -199,7 +210,8 @@ pub fn row_description<'a>(
     Ok(())
 }
 
-/// `CommandComplete` with `tag`, followed by a space and `rows` where given.
+/// Appends `CommandComplete` with the command tag `tag`, followed by a space and the row count if
+/// `rows` is given.
 pub fn command_complete(out: &mut Vec<u8>, tag: &str, rows: Option<u64>) {
     message(out, b'C', |out| {
         out.put_slice(tag.as_bytes());
@@ -225,16 +237,17 @@ fn decimal(out: &mut Vec<u8>, mut value: u64) {
     out.put_slice(&digits[at..]);
 }
 
-/// A `DataRow` being written; finish it with [`DataRow::end`], or take it back with
+/// A `DataRow` message under construction. Complete it with [`DataRow::end`], or remove it with
 /// [`DataRow::abandon`] after an error.
 #[derive(Debug)]
 pub struct DataRow {
-    /// Where the length belongs.
+    /// The buffer offset of the message's length field.
     at: usize,
 }
 
 impl DataRow {
-    /// Error: 54011, with nothing appended.
+    /// Starts a row of `columns` values. Fails with SQLSTATE 54011, appending nothing, if there are
+    /// more than 65,535 columns.
     pub fn begin(out: &mut Vec<u8>, columns: usize) -> SqlResult<DataRow> {
         let columns = count(columns)?;
         out.put_u8(b'D');
@@ -248,14 +261,16 @@ impl DataRow {
         out.put_i32(-1);
     }
 
-    /// Error: 54000, with nothing appended.
+    /// Appends an already encoded value. Fails with SQLSTATE 54000, appending nothing, if the value
+    /// is too long for its length field.
     pub fn bytes(&mut self, out: &mut Vec<u8>, value: &[u8]) -> SqlResult<()> {
         out.put_slice(&length(value.len())?);
         out.put_slice(value);
         Ok(())
     }
 
-    /// A value as `write` appends it; nothing remains of it after an error.
+    /// Appends the value that `write` encodes. On error, the partial value is removed from the
+    /// buffer.
     pub fn value(
         &mut self,
         out: &mut Vec<u8>,
@@ -275,29 +290,31 @@ impl DataRow {
         }
     }
 
-    /// Error: 54000; the row is then to be abandoned.
+    /// Completes the row by filling in its length. Fails with SQLSTATE 54000 if the row is too
+    /// long, in which case the caller must abandon it.
     pub fn end(&mut self, out: &mut [u8]) -> SqlResult<()> {
         let len = length(out.len() - self.at)?;
         out[self.at..self.at + 4].copy_from_slice(&len);
         Ok(())
     }
 
-    /// Takes the unfinished row back out of the buffer.
+    /// Removes the incomplete row from the buffer.
     pub fn abandon(self, out: &mut Vec<u8>) {
         out.truncate(self.at - 1);
     }
 }
 
-/// Whose turn it is to send the data of a COPY.
+/// The direction in which COPY data flows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CopyDirection {
-    /// `CopyInResponse`: the client's.
+    /// From client to server (`CopyInResponse`).
     In,
-    /// `CopyOutResponse`
+    /// From server to client (`CopyOutResponse`).
     Out,
 }
 
-/// Error: 54011, with nothing appended.
+/// Appends `CopyInResponse` or `CopyOutResponse`. Fails with SQLSTATE 54011, appending nothing, if
+/// there are more than 65,535 columns.
 pub fn copy_response(
     out: &mut Vec<u8>,
     direction: CopyDirection,
@@ -314,7 +331,7 @@ pub fn copy_response(
     Ok(())
 }
 
-/// Data of a COPY, as `write` appends it.
+/// Appends a `CopyData` message with the bytes that `write` produces.
 pub fn copy_data(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     message(out, b'd', write);
 }
@@ -323,7 +340,7 @@ pub fn copy_done(out: &mut Vec<u8>) {
     out.put_slice(b"c\0\0\0\x04");
 }
 
-/// The values of a `DataRow`, given its body.
+/// Iterates over the column values in the body of a `DataRow` message. `None` is NULL.
 pub fn values_of(body: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
     let mut rest = body.get(2..).unwrap_or_default();
     std::iter::from_fn(move || {
@@ -335,8 +352,8 @@ pub fn values_of(body: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
     })
 }
 
-/// How many bytes and how many messages the first `wanted` messages in `encoded` are; it holds whole
-/// messages only, perhaps fewer than wanted.
+/// Returns the total size in bytes and the number of the first `wanted` messages in `encoded`. The
+/// buffer must hold only complete messages, but may hold fewer than `wanted`.
 pub fn leading_messages(encoded: &[u8], wanted: usize) -> (usize, usize) {
     let (mut at, mut count) = (0, 0);
     while count < wanted {
@@ -348,7 +365,7 @@ pub fn leading_messages(encoded: &[u8], wanted: usize) -> (usize, usize) {
     (at.min(encoded.len()), count)
 }
 
-/// `ErrorResponse` with every field the error has.
+/// Appends an `ErrorResponse` with all fields that are set in `error`.
 pub fn error_response(out: &mut Vec<u8>, severity: Severity, error: &SqlError) {
     let severity = match severity {
         Severity::Error => "ERROR",
@@ -357,12 +374,13 @@ pub fn error_response(out: &mut Vec<u8>, severity: Severity, error: &SqlError) {
     report(out, b'E', severity, error);
 }
 
-/// `NoticeResponse`; `severity` is `WARNING`, `NOTICE`, `INFO`, `LOG` or `DEBUG`.
+/// Appends a `NoticeResponse`. `severity` is `WARNING`, `NOTICE`, `INFO`, `LOG` or `DEBUG`.
 pub fn notice_response(out: &mut Vec<u8>, severity: &str, notice: &SqlError) {
     report(out, b'N', severity, notice);
 }
 
-/// Somebody has notified a channel that the client listens on.
+/// Appends a `NotificationResponse`, which delivers a NOTIFY from session `pid` to a listening
+/// client.
 pub fn notification_response(out: &mut Vec<u8>, pid: i32, channel: &str, payload: &str) {
     message(out, b'A', |out| {
         out.extend_from_slice(&pid.to_be_bytes());
@@ -414,7 +432,7 @@ mod tests {
     };
     use pgwire::messages::{Message, data, extendedquery, response};
 
-    /// Our bytes and those of the other implementation are the same.
+    /// Asserts that our encoder and the `pgwire` crate produce the same bytes.
     fn same(ours: impl FnOnce(&mut Vec<u8>), theirs: &impl Message) {
         let (mut a, mut b) = (Vec::new(), BytesMut::new());
         ours(&mut a);
@@ -533,7 +551,7 @@ mod tests {
         same(|out| error_response(out, Severity::Error, &error), &theirs);
     }
 
-    /// Drivers look for this name before they prepare a statement anew.
+    /// Drivers check for this routine name to decide whether to prepare the statement again.
     #[test]
     fn a_changed_plan_names_its_routine() {
         let theirs = response::ErrorResponse::new(vec![
@@ -560,7 +578,7 @@ mod tests {
         assert_eq!(&out[..], b"before");
     }
 
-    /// Counts that do not fit their 16 bits are refused before anything is written.
+    /// Counts that do not fit in 16 bits are rejected before anything is written.
     #[test]
     fn what_cannot_be_counted_is_refused() {
         let mut out = Vec::new();

@@ -1,16 +1,19 @@
-//! The client's end of the wire, without I/O: requests into a buffer, replies out of bytes.
+//! The client side of the protocol, without I/O. It encodes requests into a buffer and decodes
+//! replies from bytes.
 //!
 //! ```text
-//! let mut client = Client::new(Login { user: "bob", database: "basalt", password: Some("x"), nonce });
-//! client.startup(&mut out);                  // send out; then, for every chunk that comes back:
-//! client.receive(bytes, &mut out)?;          // answers the password challenge by itself
-//! while let Some(event) = client.event() {}  // Ready, one Reply a ReadyForQuery, Closed
+//! let login = Login { user: "bob", database: "basalt", password: Some("x"), nonce };
+//! let mut client = Client::new(login);
+//! client.startup(&mut out);                  // send `out`; then, for each chunk received:
+//! client.receive(bytes, &mut out)?;          // answers the password challenge automatically
+//! while let Some(event) = client.event() {}  // Ready, one Reply per ReadyForQuery, Closed
 //! client::query(&mut out, "SELECT 1");       // or parse, bind, execute, …, sync
 //! ```
 //!
-//! One [`Reply`] gathers everything between two `ReadyForQuery`, so the k-th reply answers the k-th
-//! `Query` or `Sync` however deep the pipeline. Requests are encoded by the crate `pgwire`; replies
-//! are decoded here, because a bad reply must be an error and not a panic.
+//! A [`Reply`] collects all messages between two `ReadyForQuery` messages, so the k-th reply
+//! belongs to the k-th `Query` or `Sync` at any pipeline depth. Requests are encoded by the
+//! `pgwire` crate. Replies are decoded by this module, because a malformed reply must produce an
+//! error instead of a panic.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,63 +28,65 @@ use super::frontend::{Cursor, Format, Frame};
 use super::{protocol_violation, scram};
 use crate::framing::Input;
 
-/// Who logs in.
+/// The credentials and database for a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Login<'a> {
     pub user: &'a str,
     pub database: &'a str,
     pub password: Option<&'a str>,
-    /// Fresh for each connection; printable ASCII without commas.
+    /// The SCRAM client nonce. It must be unique per connection and consist of printable ASCII
+    /// without commas.
     pub nonce: &'a str,
 }
 
-/// What the server said.
+/// An event decoded from the server's messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientEvent {
-    /// Logged in; the first request may be sent.
+    /// Authentication is complete, and the first request may be sent.
     Ready,
-    /// Everything up to a `ReadyForQuery`.
+    /// All messages up to a `ReadyForQuery`.
     Reply(Reply),
-    /// A fatal error: the server closes the connection. Requests in flight got no reply.
+    /// The server reported a fatal error and is closing the connection. Requests in flight get no
+    /// reply.
     Closed(ServerError),
 }
 
-/// The answer to one `Query` or to everything up to one `Sync`.
+/// The response to one `Query`, or to all extended-protocol messages up to one `Sync`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reply {
-    /// One for each statement that ran or was described, in order.
+    /// One result per statement that was executed or described, in order.
     pub results: Vec<ResultSet>,
-    /// What ended the batch early.
+    /// The error that ended the batch, if any.
     pub error: Option<ServerError>,
     pub notices: Vec<ServerError>,
-    /// Channels and payloads that came with it, or since the one before.
+    /// The channel and payload of each notification received since the previous reply.
     pub notifications: Vec<(String, String)>,
-    /// Parameter types, one list for each described statement.
+    /// The parameter type OIDs of each described statement.
     pub parameter_types: Vec<Vec<u32>>,
-    /// `I`, `T` or `E`.
+    /// The transaction status: `I` (idle), `T` (in a transaction block) or `E` (in a failed block).
     pub status: u8,
 }
 
-/// Rows and completion of one statement.
+/// The rows and completion status of one statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResultSet {
-    /// From `RowDescription`, if there was one.
+    /// The columns from `RowDescription`. Empty if the server sent none.
     pub columns: Vec<Column>,
     pub rows: Vec<Vec<Option<Bytes>>>,
     pub end: ResultEnd,
 }
 
-/// How a result ended.
+/// The completion status of a result set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ResultEnd {
-    /// Only described, or cut short by an error.
+    /// Not completed: the statement was only described, or an error interrupted it.
     #[default]
     Open,
-    /// `CommandComplete`.
+    /// Completed, with the command tag from `CommandComplete`.
     Complete(String),
-    /// More rows wait in the portal.
+    /// The row limit was reached, and the portal is suspended (`PortalSuspended`).
     Suspended,
-    /// The statement was empty.
+    /// The query string was empty (`EmptyQueryResponse`).
     Empty,
 }
 
@@ -96,7 +101,7 @@ pub struct Column {
     pub format: Format,
 }
 
-/// An `ErrorResponse` or `NoticeResponse`, by field letter.
+/// The fields of an `ErrorResponse` or `NoticeResponse`, keyed by field type byte.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerError {
     pub fields: BTreeMap<u8, String>,
@@ -115,7 +120,7 @@ impl ServerError {
         self.field(b'C')
     }
 
-    /// The state, where this server knows the code.
+    /// Returns the SQLSTATE, or `None` if the code is not one that Basalt defines.
     pub fn state(&self) -> Option<SqlState> {
         SqlState::from_code(self.code())
     }
@@ -132,7 +137,7 @@ impl std::fmt::Display for ServerError {
 }
 
 impl Reply {
-    /// The tag of the last completed statement.
+    /// Returns the command tag of the last completed statement.
     pub fn tag(&self) -> Option<&str> {
         self.results.iter().rev().find_map(|result| match &result.end {
             ResultEnd::Complete(tag) => Some(tag.as_str()),
@@ -140,12 +145,13 @@ impl Reply {
         })
     }
 
-    /// All rows, those of the first result first.
+    /// Iterates over the rows of all result sets, in order.
     pub fn rows(&self) -> impl Iterator<Item = &Vec<Option<Bytes>>> {
         self.results.iter().flat_map(|result| &result.rows)
     }
 
-    /// The one value of a one-row, one-column answer, as text; `None` for anything else or NULL.
+    /// Returns the text of the only value in a one-row, one-column reply. Returns `None` for NULL
+    /// or any other shape.
     pub fn single_value(&self) -> Option<&str> {
         let mut rows = self.rows();
         match (rows.next().map(Vec::as_slice), rows.next()) {
@@ -154,7 +160,7 @@ impl Reply {
         }
     }
 
-    /// The result that still takes rows.
+    /// Returns the result set that is still receiving rows, starting a new one if necessary.
     fn open(&mut self) -> &mut ResultSet {
         if self.results.last().is_none_or(|result| result.end != ResultEnd::Open) {
             self.results.push(ResultSet::default());
@@ -170,7 +176,7 @@ enum Phase {
     Closed,
 }
 
-/// One connection, seen from the client.
+/// The client-side protocol state of one connection.
 #[derive(Debug)]
 pub struct Client {
     user: String,
@@ -207,28 +213,29 @@ impl Client {
         startup_packet(out, 0, &settings);
     }
 
-    /// The next thing the server said.
+    /// Removes and returns the next event, or `None` if there is none yet.
     pub fn event(&mut self) -> Option<ClientEvent> {
         self.events.pop_front()
     }
 
-    /// Settings the server reported.
+    /// Returns the run-time parameters that the server has reported with `ParameterStatus`.
     pub fn parameters(&self) -> &BTreeMap<String, String> {
         &self.parameters
     }
 
-    /// Notices that came with the login.
+    /// Returns the notices that the server sent during connection startup.
     pub fn greeting(&self) -> &[ServerError] {
         &self.greeting
     }
 
-    /// Names this connection in a [`cancel_request`].
+    /// Returns the key that identifies this connection in a [`cancel_request`], once the server has
+    /// sent it.
     pub fn cancel_key(&self) -> Option<&CancelKey> {
         self.cancel_key.as_ref()
     }
 
-    /// Takes bytes of the server; answers of the login are appended to `out`.
-    /// Error: the server broke the protocol; the connection is of no use any more.
+    /// Processes bytes received from the server, and appends any authentication responses to `out`.
+    /// After an error, such as a protocol violation, the connection is unusable.
     pub fn receive(&mut self, bytes: Bytes, out: &mut BytesMut) -> SqlResult<()> {
         self.input.push(bytes);
         while let Some(frame) = self.input.frame(i32::MAX as usize)? {
@@ -308,7 +315,7 @@ impl Client {
             return Ok(());
         }
         let Some(scram) = &mut self.scram else {
-            return Err(protocol_violation("the server asks for a password"));
+            return Err(protocol_violation("the server requires a password"));
         };
         match step {
             10 => {
@@ -322,7 +329,7 @@ impl Client {
             }
             12 => scram.check(super::frontend::utf8(body.rest)?)?,
             _ => {
-                let message = format!("authentication method {step} is not known");
+                let message = format!("authentication method {step} is not supported");
                 return Err(SqlError::new(SqlState::FeatureNotSupported, message));
             }
         }
@@ -368,10 +375,10 @@ fn read_row(bytes: &Bytes) -> SqlResult<Vec<Option<Bytes>>> {
 }
 
 fn append(out: &mut BytesMut, message: &impl Message) {
-    message.encode(out).expect("a request within the limits of the protocol");
+    message.encode(out).expect("the request is within protocol limits");
 }
 
-/// A startup packet for version 3.`minor`.
+/// Appends a `StartupMessage` for protocol version 3.`minor`.
 pub fn startup_packet(out: &mut BytesMut, minor: u16, parameters: &[(&str, &str)]) {
     let mut packet = startup::Startup::new();
     packet.protocol_number_minor = minor;
@@ -381,28 +388,29 @@ pub fn startup_packet(out: &mut BytesMut, minor: u16, parameters: &[(&str, &str)
     append(out, &packet);
 }
 
-/// Asks for TLS; the server answers with one byte, `S` or `N`.
+/// Appends an `SSLRequest`. The server responds with one byte, `S` or `N`.
 pub fn ssl_request(out: &mut BytesMut) {
     append(out, &SslRequest::new());
 }
 
-/// Asks to cancel what the connection with this key executes. Sent on a connection of its own.
+/// Appends a `CancelRequest` for the statement running on the connection identified by `key`. It
+/// must be sent on a separate connection.
 pub fn cancel_request(out: &mut BytesMut, key: &CancelKey) {
     let secret = SecretKey::Bytes(key.secret.clone());
     append(out, &CancelRequest::new(key.pid.cast_signed(), secret));
 }
 
-/// One or more statements in the simple protocol.
+/// Appends a simple-protocol `Query` message with one or more statements.
 pub fn query(out: &mut BytesMut, sql: &str) {
     append(out, &simplequery::Query::new(sql.to_owned()));
 }
 
-/// Prepares a statement; `types` are the oids of its first parameters.
+/// Appends a `Parse` message. `types` holds the type OIDs of the leading parameters.
 pub fn parse(out: &mut BytesMut, name: &str, sql: &str, types: &[u32]) {
     append(out, &extendedquery::Parse::new(some(name), sql.to_owned(), types.to_vec()));
 }
 
-/// What [`bind`] puts together; each format holds for all values.
+/// The arguments of [`bind`]. One format applies to all parameters, and one to all result columns.
 #[derive(Clone, Debug, Default)]
 pub struct BindRequest<'a> {
     pub portal: &'a str,
@@ -412,7 +420,7 @@ pub struct BindRequest<'a> {
     pub result_format: Format,
 }
 
-/// Makes a portal of a statement and its parameters.
+/// Appends a `Bind` message, which creates a portal from a prepared statement and parameter values.
 pub fn bind(out: &mut BytesMut, request: BindRequest<'_>) {
     let message = extendedquery::Bind::new(
         some(request.portal),
@@ -424,7 +432,7 @@ pub fn bind(out: &mut BytesMut, request: BindRequest<'_>) {
     append(out, &message);
 }
 
-/// Runs a portal; `max_rows` 0 is for all rows.
+/// Appends an `Execute` message. A `max_rows` of 0 means no limit.
 pub fn execute(out: &mut BytesMut, portal: &str, max_rows: i32) {
     append(out, &extendedquery::Execute::new(some(portal), max_rows));
 }
@@ -457,7 +465,8 @@ pub fn terminate(out: &mut BytesMut) {
     append(out, &terminate::Terminate::new());
 }
 
-/// Parse, bind, describe, execute and sync of the unnamed statement, with text values.
+/// Appends `Parse`, `Bind`, `Describe`, `Execute` and `Sync` for the unnamed statement, with values
+/// in text format.
 pub fn extended_query(out: &mut BytesMut, sql: &str, parameters: &[Option<&str>]) {
     let parameters = parameters.iter().map(|p| p.map(|p| Bytes::copy_from_slice(p.as_bytes())));
     parse(out, "", sql, &[]);

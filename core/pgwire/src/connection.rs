@@ -1,20 +1,22 @@
-//! The state machine of one connection: bytes in, items for the session out.
+//! The protocol state machine of one connection. It turns received bytes into events for the
+//! session.
 //!
 //! ```text
-//!             SSLRequest, GSSENCRequest: 'N'
+//!              SSLRequest, GSSENCRequest: 'N'
 //!                 ┌──┐
 //!                 ▼  │
-//!   accepted ──► Negotiating ──Startup──► Deciding ──trust────────────────► Open ──► messages
-//!                 │                          └─────challenge──► Proving ────┘
+//!   accepted ──► Negotiating ──Startup──► ChoosingAuth ──trust────────────────────► Open
+//!                 │                          └─────challenge──► Authenticating ──────┘
 //!                 └─CancelRequest──► Ended                          └──► Ended (28P01)
 //! ```
 //!
-//! The session asks for the next item with [`Connection::next`] until it gets [`Item::Wait`]. After
-//! [`Item::Startup`] it decides with [`Connection::trust`] or [`Connection::challenge`]. After an
-//! error in the extended protocol it calls [`Connection::skip_to_sync`]. Whatever ends a connection
-//! ends it for good: later bytes are thrown away.
+//! The session calls [`Connection::next`] until it returns [`ConnectionEvent::Wait`]. After
+//! [`ConnectionEvent::Startup`], it chooses an authentication method with [`Connection::trust`] or
+//! [`Connection::challenge`]. After an error in the extended protocol, it calls
+//! [`Connection::skip_to_sync`]. `Ended` is final, and any bytes received afterward are discarded.
 //!
-//! TLS is terminated in front of this machine, so `SSLRequest` is answered `N` here.
+//! TLS is terminated before the bytes reach this state machine, so it answers `SSLRequest` with
+//! `N`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use bytes::Bytes;
@@ -28,44 +30,47 @@ const CODE_CANCEL: i32 = 80_877_102;
 const CODE_SSL: i32 = 80_877_103;
 const CODE_GSS: i32 = 80_877_104;
 
-/// The newest minor version spoken. Version 3.2 has longer cancel keys and nothing else new.
+/// The newest supported minor protocol version. Version 3.2 differs from 3.0 only in its longer
+/// cancel keys.
 const NEWEST_MINOR: u16 = 2;
 
-/// What a `CancelRequest` names.
+/// The process ID and secret key that identify a session in a `CancelRequest`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CancelKey {
     pub pid: u32,
     pub secret: Bytes,
 }
 
-/// What a client said at startup.
+/// The contents of a client's `StartupMessage`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Startup {
     pub user: String,
-    /// As asked for; the user name when not given.
+    /// The requested database. Defaults to the user name.
     pub database: String,
-    /// Minor version agreed on: 0 or 2.
+    /// The negotiated minor protocol version: 0 or 2.
     pub minor: u16,
-    /// Settings in the order given: first those of `options`, then parameters of their own.
+    /// Run-time parameters in the order given: first the ones in `options`, then the ones sent as
+    /// separate startup parameters.
     pub settings: Vec<(String, String)>,
 }
 
-/// What the session has to deal with next.
+/// The next event for the session to handle.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Item {
-    /// Nothing complete has arrived.
+    /// No complete message is buffered.
     Wait,
-    /// Decide on the login, then go on.
+    /// The startup message has arrived. The session must choose an authentication method to
+    /// continue.
     Startup(Startup),
-    /// The login is complete; `AuthenticationOk` is written.
+    /// Authentication succeeded, and `AuthenticationOk` has been written.
     Authenticated,
-    /// Cancel a statement of another connection. This one is over.
+    /// A request to cancel a statement on another connection. This connection has ended.
     Cancel(CancelKey),
-    /// A message after login.
+    /// A message received after authentication.
     Frame(Frame),
-    /// The client said goodbye.
+    /// The client sent `Terminate`.
     Terminate,
-    /// Report the error as fatal. The connection is over.
+    /// An error to report with severity FATAL. The connection has ended.
     Fatal(SqlError),
 }
 
@@ -78,16 +83,17 @@ enum State {
     Ended,
 }
 
-/// One connection of a client.
+/// The server-side protocol state of one client connection.
 #[derive(Debug)]
 pub struct Connection {
     input: Input,
     state: State,
-    /// Largest body of a message after login, in bytes.
+    /// The maximum size of a message body after authentication, in bytes.
     message_limit: usize,
-    /// Codes of encryption requests already answered; each may come once.
+    /// The codes of the encryption requests that were already declined. Each may be sent only once.
     refused: Vec<i32>,
-    /// An extended-protocol message failed: ignore everything up to `Sync`.
+    /// Whether messages are being discarded until the next `Sync`, after an extended-protocol
+    /// error.
     skipping: bool,
 }
 
@@ -102,24 +108,25 @@ impl Connection {
         }
     }
 
-    /// Takes bytes of the client.
+    /// Buffers bytes received from the client. They are discarded if the connection has ended.
     pub fn push(&mut self, bytes: Bytes) {
         if !matches!(self.state, State::Ended) {
             self.input.push(bytes);
         }
     }
 
-    /// The tag of the next message, if any of it is there.
+    /// Returns the tag of the next message, or `None` if no byte of it has arrived.
     pub fn next_tag(&self) -> Option<u8> {
         self.input.next_tag()
     }
 
-    /// Whether a message waits, so that reading on could be put off.
+    /// Returns whether a complete message is buffered, so that further reads can be deferred.
     pub fn has_frame(&self) -> bool {
         self.input.has_frame()
     }
 
-    /// The next item; replies of the login are appended to `out`.
+    /// Returns the next event. Responses that are part of startup and authentication are appended
+    /// to `out`.
     pub fn next(&mut self, out: &mut Vec<u8>) -> Item {
         let item = match &mut self.state {
             State::Open => self.next_frame(),
@@ -133,27 +140,35 @@ impl Connection {
         })
     }
 
-    /// Lets the client in without a password.
+    /// Accepts the client without a password (trust authentication).
     pub fn trust(&mut self, out: &mut Vec<u8>) -> Item {
-        assert!(matches!(self.state, State::Deciding), "a decision in state {:?}", self.state);
+        assert!(
+            matches!(self.state, State::Deciding),
+            "auth method chosen in state {:?}",
+            self.state
+        );
         backend::authentication_ok(out);
         self.state = State::Open;
         Item::Authenticated
     }
 
-    /// Asks the client to prove its password.
+    /// Starts SCRAM authentication.
     pub fn challenge(&mut self, server: scram::Server, out: &mut Vec<u8>) {
-        assert!(matches!(self.state, State::Deciding), "a decision in state {:?}", self.state);
+        assert!(
+            matches!(self.state, State::Deciding),
+            "auth method chosen in state {:?}",
+            self.state
+        );
         backend::authentication_sasl(out, &[scram::MECHANISM]);
         self.state = State::Proving(Box::new(server));
     }
 
-    /// Ignores messages up to the next `Sync`, which is still given out.
+    /// Discards messages until the next `Sync`. The `Sync` itself is still returned.
     pub fn skip_to_sync(&mut self) {
         self.skipping = true;
     }
 
-    /// Takes nothing any more.
+    /// Ends the connection and discards all buffered and future input.
     pub fn end(&mut self) {
         self.state = State::Ended;
         self.input.clear();
@@ -231,7 +246,8 @@ impl Connection {
     }
 }
 
-/// The data in a `SASLInitialResponse`: `mechanism c-string, length i32, data`.
+/// Extracts the SASL data from a `SASLInitialResponse` body:
+/// `mechanism c-string, length i32, data`.
 fn sasl_initial_response(body: &[u8]) -> SqlResult<&[u8]> {
     let mut body = Cursor { rest: body };
     if body.str()? != scram::MECHANISM {
@@ -243,7 +259,7 @@ fn sasl_initial_response(body: &[u8]) -> SqlResult<&[u8]> {
     }
 }
 
-/// Reads a `StartupMessage`; agrees on a version lower than asked for where need be.
+/// Parses a `StartupMessage`, and negotiates a lower protocol version than requested if necessary.
 fn startup(version: i32, body: &[u8], out: &mut Vec<u8>) -> SqlResult<Startup> {
     let (major, minor) = (version >> 16, version & 0xffff);
     if major != 3 {
@@ -272,14 +288,14 @@ fn startup(version: i32, body: &[u8], out: &mut Vec<u8>) -> SqlResult<Startup> {
     Ok(Startup { user, database, minor, settings })
 }
 
-/// The name-value pairs of a startup packet, sorted by what they are.
+/// The name-value pairs of a startup packet, grouped by purpose.
 #[derive(Default)]
 struct Parameters {
     user: Option<String>,
     database: Option<String>,
     options: Option<String>,
     settings: Vec<(String, String)>,
-    /// Names of protocol options, `_pq_.…`; none is known.
+    /// The names of protocol options (`_pq_.…`). The server recognizes none of them.
     unknown: Vec<String>,
 }
 
@@ -316,11 +332,12 @@ impl Parameters {
     }
 }
 
-/// Settings in `-c name=value`, `-cname=value` and `--name=value`, separated by blanks; a backslash
-/// takes the next character as it is.
+/// Parses the `options` startup parameter: whitespace-separated settings of the form
+/// `-c name=value`, `-cname=value` or `--name=value`. A backslash escapes the next character.
 fn command_line_settings(options: &str) -> SqlResult<Vec<(String, String)>> {
     let mut settings = Vec::new();
-    // Picodata's drivers ask for what its server can do, as `pico_a=true,pico_b=true`; nothing depends on it.
+    // Picodata's drivers request features of that server as `pico_a=true,pico_b=true`. Nothing
+    // depends on these options, so they are skipped.
     if options.split(',').all(|option| option.starts_with("pico_") && option.contains('=')) {
         return Ok(settings);
     }
@@ -502,7 +519,7 @@ mod tests {
             let mut connection = Connection::new(1000);
             let mut rng = basalt_runtime::Rng::from_u64(0);
             let mut out = Vec::new();
-            // A sound start, so that garbage reaches the later states too.
+            // Start with a valid packet, so that the garbage also reaches the later states.
             connection.push(packet(V3_0, b"user\0bob\0\0").into());
             for chunk in chunks {
                 connection.push(chunk.into());

@@ -1,8 +1,9 @@
-//! Encodings of clients: text comes and goes in the one that the client has asked for, and is UTF-8 inside.
+//! Client encodings (`client_encoding`). Text is UTF-8 inside the server and is converted at the
+//! protocol boundary.
 //!
-//! A client that reads UTF-8, or takes bytes as they are (`SQL_ASCII`), needs nothing of this. For all others the
-//! texts in a message are converted: of what comes, the whole [`Frame`] before it is read; of what goes, values one
-//! by one as they are written, and the other messages as a whole ([`Encoding::encode_message`]).
+//! Clients that use `UTF8` or `SQL_ASCII` need no conversion. For all others, the strings in an
+//! incoming [`Frame`] are converted before it is parsed. Outgoing values are converted one by one
+//! as they are written, and other outgoing messages as a whole ([`Encoding::encode_message`]).
 
 use std::borrow::Cow;
 
@@ -12,7 +13,7 @@ use encoding_rs::{self as rs, DecoderResult, EncoderResult};
 
 use super::Frame;
 
-/// How characters of a client become bytes.
+/// A client character set encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Encoding {
     name: &'static str,
@@ -21,9 +22,9 @@ pub struct Encoding {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Form {
-    /// The bytes are those of UTF-8, or nobody asks.
+    /// No conversion: the client uses UTF-8, or `SQL_ASCII`, which leaves bytes uninterpreted.
     AsTheyAre,
-    /// A byte a character, the first 256 of Unicode.
+    /// One byte per character, mapped to the first 256 Unicode code points.
     Latin1,
     Table(&'static rs::Encoding),
 }
@@ -34,7 +35,8 @@ const fn table(name: &'static str, table: &'static rs::Encoding) -> Encoding {
     Encoding { name, form: Form::Table(table) }
 }
 
-/// Names are PostgreSQL's; behind each are the other names it has for the encoding, reduced to letters and digits.
+/// The supported encodings under their PostgreSQL names, each with its aliases reduced to lowercase
+/// letters and digits.
 static ENCODINGS: &[(Encoding, &[&str])] = &[
     (Encoding::UTF8, &["utf8", "unicode"]),
     (Encoding { name: "SQL_ASCII", form: Form::AsTheyAre }, &["sqlascii"]),
@@ -75,7 +77,8 @@ static ENCODINGS: &[(Encoding, &[&str])] = &[
 impl Encoding {
     pub const UTF8: Encoding = Encoding { name: "UTF8", form: Form::AsTheyAre };
 
-    /// The encoding of this name; only letters and digits count, in any case. `None` where there is no conversion.
+    /// Looks up an encoding by name, ignoring case and everything but letters and digits. Returns
+    /// `None` if it is not supported.
     pub fn named(name: &str) -> Option<Encoding> {
         let plain = name.chars().filter(char::is_ascii_alphanumeric);
         let plain: String = plain.map(|c| c.to_ascii_lowercase()).collect();
@@ -83,22 +86,23 @@ impl Encoding {
         found.map(|(encoding, _)| *encoding)
     }
 
-    /// As PostgreSQL calls it.
+    /// Returns PostgreSQL's canonical name for the encoding.
     pub fn name(self) -> &'static str {
         self.name
     }
 
-    /// Whether text is converted at all.
+    /// Returns whether text needs conversion to and from UTF-8.
     pub fn converts(self) -> bool {
         self.form != Form::AsTheyAre
     }
 
-    /// Whether a byte of ASCII may be a part of another character.
+    /// Returns whether a byte in the ASCII range can be part of a multibyte character.
     pub fn embeds_ascii(self) -> bool {
         matches!(self.name, "BIG5" | "SJIS" | "UHC" | "GBK" | "GB18030")
     }
 
-    /// The bytes of a text. Error: 22P05 for a character that the encoding has not.
+    /// Converts `text` from UTF-8 to this encoding. Fails with SQLSTATE 22P05 if a character has no
+    /// equivalent.
     pub fn encode(self, text: &str) -> SqlResult<Cow<'_, [u8]>> {
         let missing = |c: char| {
             let mut bytes = [0; 4];
@@ -133,7 +137,8 @@ impl Encoding {
         }
     }
 
-    /// The text in bytes. Error: 22021 for bytes that mean nothing.
+    /// Converts `bytes` from this encoding to UTF-8. Fails with SQLSTATE 22021 on an invalid byte
+    /// sequence.
     pub fn decode(self, bytes: &[u8]) -> SqlResult<Cow<'_, [u8]>> {
         match self.form {
             _ if bytes.is_ascii() => Ok(Cow::Borrowed(bytes)),
@@ -165,8 +170,8 @@ impl Encoding {
         }
     }
 
-    /// The frame with its names and SQL text in UTF-8. Values of parameters stay as they are: whoever knows their
-    /// types converts them.
+    /// Returns the frame with its names and SQL text converted to UTF-8. Parameter values are left
+    /// unchanged, because converting them requires their types.
     pub fn decode_frame(self, frame: &Frame) -> SqlResult<Cow<'_, Frame>> {
         if !self.converts() || frame.body.is_ascii() {
             return Ok(Cow::Borrowed(frame));
@@ -198,11 +203,13 @@ impl Encoding {
         Ok(Cow::Owned(Frame { tag: frame.tag, body: Bytes::from(body) }))
     }
 
-    /// Converts the texts of the one message that begins at `start`: an error, a notice, a setting or a description
-    /// of rows. What the encoding has not becomes `?`, since it is not what was asked for.
+    /// Converts, in place, the strings of the last message in `out`, which begins at `start`. The
+    /// message is an error, a notice, a `ParameterStatus` or a `RowDescription`. Characters with no
+    /// equivalent become `?` instead of raising an error, because these strings are not query
+    /// results.
     pub fn encode_message(self, out: &mut Vec<u8>, start: usize) {
         const HEADER: usize = 5;
-        /// Behind the name of a column.
+        /// The size in bytes of the fixed fields after each column name in a `RowDescription`.
         const COLUMN: usize = 18;
         if !self.converts() || out[start..].is_ascii() {
             return;

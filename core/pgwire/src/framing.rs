@@ -1,11 +1,11 @@
-//! The byte stream of a client, cut into frames.
+//! Splits a client's byte stream into frames.
 //!
-//! A frame of the steady protocol is `tag u8, length i32, body`; the length counts itself and the
-//! body. Packets before login have no tag. A length is judged as soon as its four bytes are here, so
-//! a client that announces 2 GiB is refused at once and nothing is set aside for it.
+//! A regular frame is `tag u8, length i32, body`, where the length includes itself and the body.
+//! Startup packets have no tag. A length is validated as soon as its four bytes arrive, so a client
+//! that announces 2 GiB is rejected immediately and no memory is allocated for the message.
 //!
-//! A chunk that ends on a frame border is handed on without copying; only the torn frame at the end
-//! of a chunk is copied, once, to be joined with what follows.
+//! Frames that lie entirely within one received chunk are returned without copying. A partial frame
+//! at the end of a chunk is copied once, to join it with the following bytes.
 
 use basalt_base::{SqlError, SqlResult};
 use bytes::{Buf, Bytes, BytesMut};
@@ -13,21 +13,23 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::frontend::Frame;
 use super::protocol_violation;
 
-/// The largest packet before login, as in PostgreSQL.
+/// The maximum size of a startup packet, as in PostgreSQL.
 pub const STARTUP_LIMIT_BYTES: usize = 10_000;
 
-/// The smallest packet before login: a length and a code.
+/// The minimum size of a startup packet: a length and a request code.
 const STARTUP_MIN_BYTES: usize = 8;
 
-/// The largest message while a password is checked: the client is still a stranger.
+/// The maximum message size during authentication. It is small because the client is not yet
+/// trusted.
 pub const LOGIN_LIMIT_BYTES: usize = 65_535;
 
-/// Bytes received and not yet taken. At most one of the two parts holds bytes.
+/// A buffer of received bytes that have not been consumed. At most one of its two fields is
+/// non-empty.
 #[derive(Debug, Default)]
 pub struct Input {
-    /// As it came from the shell.
+    /// The rest of the last chunk received from the host, not copied.
     chunk: Bytes,
-    /// A torn frame and what came after it.
+    /// A partial frame, concatenated with the bytes received after it.
     joined: BytesMut,
 }
 
@@ -41,7 +43,7 @@ impl Input {
         self.joined.extend_from_slice(&bytes);
     }
 
-    /// Bytes waiting to be taken.
+    /// Returns the number of buffered bytes.
     pub fn len(&self) -> usize {
         self.chunk.len() + self.joined.len()
     }
@@ -50,12 +52,12 @@ impl Input {
         self.len() == 0
     }
 
-    /// Throws everything away.
+    /// Discards all buffered bytes.
     pub fn clear(&mut self) {
         *self = Input::default();
     }
 
-    /// The next packet before login, without its length, or `None` until it is complete.
+    /// Returns the next startup packet without its length field, or `None` if it is incomplete.
     pub fn startup_packet(&mut self) -> SqlResult<Option<Bytes>> {
         let Some(length) = self.length_at(0) else { return Ok(None) };
         let valid = usize::try_from(length)
@@ -67,7 +69,8 @@ impl Input {
         Ok(self.take(length).map(|packet| packet.slice(4..)))
     }
 
-    /// The next frame, or `None` until it is complete. `limit` bounds the body in bytes.
+    /// Returns the next frame, or `None` if it is incomplete. Fails if the body is longer than
+    /// `limit` bytes.
     pub fn frame(&mut self, limit: usize) -> SqlResult<Option<Frame>> {
         let Some(length) = self.length_at(1) else { return Ok(None) };
         let valid = usize::try_from(length).ok().filter(|n| *n >= 4 && *n - 4 <= limit);
@@ -79,12 +82,13 @@ impl Input {
         }))
     }
 
-    /// The tag of the next frame, if any of it is there.
+    /// Returns the tag of the next frame, or `None` if the buffer is empty.
     pub fn next_tag(&self) -> Option<u8> {
         self.head().first().copied()
     }
 
-    /// Whether a whole frame (or one that will be refused) is waiting.
+    /// Returns whether the buffer holds a complete frame, or the start of one whose length will be
+    /// rejected.
     pub fn has_frame(&self) -> bool {
         match self.length_at(1) {
             Some(length) => usize::try_from(length).map_or(true, |n| self.len() > n),
@@ -108,7 +112,8 @@ impl Input {
             }
             let packet = self.joined.split_to(len).freeze();
             if self.joined.is_empty() {
-                // An empty buffer would still hold on to the memory of a large message.
+                // Replace the buffer, because even an empty one would keep a large message's
+                // allocation alive.
                 self.joined = BytesMut::new();
             }
             return Some(packet);
@@ -132,7 +137,7 @@ fn bad_length(length: i32, limit: usize) -> SqlError {
         return protocol_violation(format!("invalid message length {length}"));
     }
     protocol_violation(format!("message length {length} exceeds the limit of {limit} bytes"))
-        .with_hint("Send less in one message, or raise the server's limit on message size.")
+        .with_hint("Send smaller messages, or raise the server's message size limit.")
 }
 
 #[cfg(test)]
@@ -197,7 +202,7 @@ mod tests {
                 let end = stream.len().min(at + cuts[turn % cuts.len()]);
                 input.push(Bytes::copy_from_slice(&stream[at..end]));
                 (at, turn) = (end, turn + 1);
-                // Sometimes several chunks gather before anyone looks.
+                // Sometimes let several chunks accumulate before reading.
                 if turn % 3 != 0 || at == stream.len() {
                     while let Some(frame) = input.frame(1000).unwrap() {
                         seen.push(frame.body.to_vec());

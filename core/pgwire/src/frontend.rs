@@ -1,23 +1,23 @@
-//! One message of a client, read out of its frame.
+//! Parsing of frontend (client-to-server) messages.
 //!
-//! Reading borrows: names, SQL text and parameter bytes are slices of the frame, lists stay in wire
-//! form behind iterators. Everything is checked here once (lengths, UTF-8, format codes, nothing left
-//! over), so the iterators cannot fail. A message that is wrong inside a sound frame is an error of
-//! that message only; the stream is still in step.
+//! Parsing does not copy: names, SQL text and parameter values are slices of the frame, and lists
+//! stay in wire format and are read through iterators. Lengths, UTF-8, format codes and trailing
+//! bytes are validated once during parsing, so the iterators cannot fail. A malformed message
+//! inside a valid frame fails only that message, because the stream is still synchronized.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use bytes::Bytes;
 
 use super::protocol_violation;
 
-/// A message as it travels: its tag and its body, shared with the receive buffer.
+/// An unparsed message: its tag and its body. The body shares memory with the receive buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     pub tag: u8,
     pub body: Bytes,
 }
 
-/// How a value is written.
+/// The format code of a parameter or result value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Format {
     #[default]
@@ -25,28 +25,29 @@ pub enum Format {
     Binary = 1,
 }
 
-/// A statement or a portal, by name; the empty name is the unnamed one.
+/// The prepared statement or portal that `Describe` or `Close` refers to. An empty name selects the
+/// unnamed one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Target<'a> {
     Statement(&'a str),
     Portal(&'a str),
 }
 
-/// A message of a client after login.
+/// A message that a client can send after authentication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Message<'a> {
     Query(&'a str),
     Parse {
         name: &'a str,
         sql: &'a str,
-        /// Type oids of the first parameters; 0 leaves one open.
+        /// The type OIDs of the leading parameters. 0 leaves a type unspecified.
         types: Oids<'a>,
     },
     Bind(Bind<'a>),
     Describe(Target<'a>),
     Execute {
         portal: &'a str,
-        /// 0 for all.
+        /// The maximum number of rows to return, or 0 for no limit.
         max_rows: u32,
     },
     Close(Target<'a>),
@@ -69,22 +70,23 @@ pub struct Bind<'a> {
     pub result_formats: Formats<'a>,
 }
 
-/// Format codes: none (all text), one (for all), or one a value.
+/// A list of format codes: none (all values are text), one (applies to all values), or one per
+/// value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Formats<'a>(&'a [u8]);
 
 impl Formats<'_> {
-    /// How many codes were sent.
+    /// Returns the number of format codes that were sent.
     pub fn count(self) -> usize {
         self.0.len() / 2
     }
 
-    /// Whether the codes fit `values` values.
+    /// Returns whether the number of codes is valid for `values` values.
     pub fn fit(self, values: usize) -> bool {
         self.count() <= 1 || self.count() == values
     }
 
-    /// The format of value `k`, given that the codes fit.
+    /// Returns the format of value `k`. The number of codes must be valid for the number of values.
     pub fn of(self, k: usize) -> Format {
         let at = if self.count() > 1 { k } else { 0 };
         match self.0.get(2 * at + 1) {
@@ -94,7 +96,7 @@ impl Formats<'_> {
     }
 }
 
-/// Parameter values in wire form: `length i32 (-1: NULL), bytes` each.
+/// Parameter values in wire format, each encoded as `length i32 (-1: NULL), bytes`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Parameters<'a> {
     count: u16,
@@ -106,14 +108,14 @@ impl<'a> Parameters<'a> {
         usize::from(self.count)
     }
 
-    /// The values in order; `None` is NULL.
+    /// Iterates over the values in order. `None` is NULL.
     pub fn iter(self) -> impl Iterator<Item = Option<&'a [u8]>> {
         let mut rest = Cursor { rest: self.bytes };
         (0..self.count).map(move |_| rest.value().unwrap_or(None))
     }
 }
 
-/// Type oids in wire form.
+/// A list of type OIDs in wire format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Oids<'a>(&'a [u8]);
 
@@ -124,12 +126,13 @@ impl<'a> Oids<'a> {
 }
 
 impl Frame {
-    /// Whether it is data of a COPY, or their end.
+    /// Returns whether this is a `CopyData`, `CopyDone` or `CopyFail` message.
     pub fn is_of_copy(&self) -> bool {
         matches!(self.tag, b'd' | b'c' | b'f')
     }
 
-    /// The message in this frame. Error: `08P01`, or `22021` for text that is not UTF-8.
+    /// Parses the frame. Fails with SQLSTATE 08P01 if it is malformed, or 22021 if a string is not
+    /// valid UTF-8.
     pub fn message(&self) -> SqlResult<Message<'_>> {
         let mut body = Cursor { rest: &self.body };
         let message = match self.tag {
@@ -154,18 +157,20 @@ impl Frame {
         Ok(message)
     }
 
-    /// Whether a client may send this tag after login. Another one means the stream is out of step.
+    /// Returns whether the tag is valid after authentication. An unknown tag means that protocol
+    /// synchronization is lost.
     pub fn is_known(&self) -> bool {
         b"QPBDECHSXFdcf".contains(&self.tag)
     }
 }
 
-/// The error for a tag no client sends after login.
+/// Returns the error for a message tag that is not valid after authentication.
 pub fn unknown_tag(tag: u8) -> SqlError {
     protocol_violation(format!("invalid frontend message type {tag}"))
 }
 
-/// Text that must be UTF-8. Error: `22021`, naming the first bad bytes as PostgreSQL does.
+/// Validates `bytes` as UTF-8. Fails with SQLSTATE 22021, showing the first invalid bytes as
+/// PostgreSQL does.
 pub fn utf8(bytes: &[u8]) -> SqlResult<&str> {
     std::str::from_utf8(bytes).map_err(|e| {
         let bad = &bytes[e.valid_up_to()..];
@@ -176,7 +181,7 @@ pub fn utf8(bytes: &[u8]) -> SqlResult<&str> {
     })
 }
 
-/// Takes fields off the front of a message body.
+/// A reader that consumes fields from the front of a message body.
 pub(super) struct Cursor<'a> {
     pub(super) rest: &'a [u8],
 }
@@ -204,7 +209,7 @@ impl<'a> Cursor<'a> {
         Ok(i32::from_be_bytes([b[0], b[1], b[2], b[3]]))
     }
 
-    /// Bytes up to a zero byte, which is taken too.
+    /// Reads a NUL-terminated string and returns it without the terminator.
     pub(super) fn c_string(&mut self) -> SqlResult<&'a [u8]> {
         let Some(end) = self.rest.iter().position(|b| *b == 0) else {
             return Err(protocol_violation("invalid string in message"));
@@ -218,7 +223,7 @@ impl<'a> Cursor<'a> {
         utf8(self.c_string()?)
     }
 
-    /// A length and so many bytes; -1 is NULL.
+    /// Reads a length-prefixed value. A length of -1 is NULL, returned as `None`.
     pub(super) fn value(&mut self) -> SqlResult<Option<&'a [u8]>> {
         match self.i32()? {
             -1 => Ok(None),
@@ -235,7 +240,7 @@ impl<'a> Cursor<'a> {
     }
 
     fn max_rows(&mut self) -> SqlResult<u32> {
-        // PostgreSQL takes a negative count for "all".
+        // PostgreSQL treats a negative count as no limit.
         Ok(u32::try_from(self.i32()?).unwrap_or(0))
     }
 
@@ -291,7 +296,7 @@ mod tests {
     use pgwire::messages::{extendedquery, simplequery};
     use proptest::prelude::*;
 
-    /// The frame another implementation makes of a message.
+    /// Encodes a message with the `pgwire` crate and returns it as a frame.
     fn frame(message: &impl pgwire::messages::Message) -> Frame {
         let mut bytes = bytes::BytesMut::new();
         message.encode(&mut bytes).unwrap();

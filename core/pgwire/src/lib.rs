@@ -1,27 +1,28 @@
-//! PostgreSQL's frontend/backend protocol, version 3, as pure functions of bytes.
+//! PostgreSQL's frontend/backend protocol, version 3, implemented without I/O.
 //!
 //! ```text
-//!   bytes in ──► input ──► connection ──► frontend        session
-//!                (frames)  (startup,      (a message      (what a message
-//!                           login,         in a frame)     means)
-//!                           skip to Sync)                     │
-//!   bytes out ◄────────────────── backend ◄───────────────────┘
+//!   bytes in ──► framing ──► connection ──► frontend ──► session
+//!                (frames)    (startup,      (message     (message
+//!                             login,         parsing)     handling)
+//!                             skip to Sync)                  │
+//!   bytes out ◄────────────────── backend ◄──────────────────┘
 //!                                 (replies)
 //! ```
 //!
-//! * [`input`] cuts the byte stream into frames and refuses lengths no client may send.
-//! * [`connection`] is the state machine of a connection: negotiation, startup, login.
-//! * [`frontend`] reads one message out of a frame; every field borrows from it.
-//! * [`backend`] appends replies to a buffer.
-//! * [`scram`] is both sides of SCRAM-SHA-256 and the stored form of a password.
-//! * [`transcript`] prints replies, for people.
-//! * [`client`] is the other end of the wire, for the simulator and for tests.
+//! * `framing` splits the byte stream into frames and rejects invalid lengths.
+//! * [`connection`] is the connection state machine: negotiation, startup and authentication.
+//! * [`frontend`] parses a frame into a message whose fields borrow from the frame.
+//! * [`backend`] appends server messages to a buffer.
+//! * [`scram`] implements both sides of SCRAM-SHA-256 and the stored password verifier.
+//! * [`transcript`] formats server messages as readable text.
+//! * [`client`] is the client side of the protocol, used by the simulator and by tests.
 //!
-//! The crate `pgwire` is named here only. Its encoders are the client's, so the two ends of the wire
-//! come from different hands. Its decoders are not used on what clients send: they read past the
-//! end of a short message (a panic) and copy every string; ours check each length and borrow.
+//! No other part of the server uses the third-party `pgwire` crate. The client uses its encoders,
+//! so the two ends of a connection are independent implementations. Its decoders are not used on
+//! client input, because they panic on truncated messages and copy every string. Our decoders check
+//! every length and borrow.
 //!
-//! Source: PostgreSQL 15 manual, chapter 55; for minor version 2 the manual of PostgreSQL 18.
+//! Source: PostgreSQL 15 manual, chapter 55, and the PostgreSQL 18 manual for minor version 2.
 
 pub mod backend;
 pub mod client;
@@ -38,16 +39,16 @@ pub use frontend::{Bind, Format, Formats, Frame, Message, Target};
 
 use basalt_base::{SqlError, SqlState};
 
-/// How bad an error is: what field `S` of an `ErrorResponse` says.
+/// The severity of an error, sent in field `S` of an `ErrorResponse`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Severity {
-    /// The statement failed; the connection goes on.
+    /// The statement failed, and the connection stays open.
     Error,
-    /// The connection ends after this message.
+    /// The connection is closed after this message.
     Fatal,
 }
 
-/// `08P01`: the client broke the protocol.
+/// Returns a protocol violation error (SQLSTATE 08P01).
 pub fn protocol_violation(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::ProtocolViolation, message)
 }

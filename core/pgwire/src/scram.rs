@@ -1,4 +1,4 @@
-//! SCRAM-SHA-256: proving that one knows a password without sending it (RFC 5802, RFC 7677).
+//! SCRAM-SHA-256 password authentication (RFC 5802, RFC 7677).
 //!
 //! ```text
 //! client                                                    server
@@ -8,13 +8,15 @@
 //!                                                 ◄──   v=<signature>
 //! ```
 //!
-//! With `Salted = PBKDF2(password, salt, i)`: the server stores `StoredKey = H(HMAC(Salted, "Client Key"))`
-//! and `ServerKey = HMAC(Salted, "Server Key")`, in PostgreSQL's own spelling
-//! `SCRAM-SHA-256$<i>:<salt>$<StoredKey>:<ServerKey>`, so a stolen catalog holds no password and hashes
-//! move between the two systems. For a user without a password the server plays the same exchange
-//! against a made-up salt and refuses at the end: an outsider cannot tell which users exist.
+//! With `Salted = PBKDF2(password, salt, i)`, the server stores
+//! `StoredKey = H(HMAC(Salted, "Client Key"))` and `ServerKey = HMAC(Salted, "Server Key")` in
+//! PostgreSQL's format, `SCRAM-SHA-256$<i>:<salt>$<StoredKey>:<ServerKey>`. A stolen catalog
+//! therefore contains no passwords, and verifiers can be copied between the two systems.
 //!
-//! Left out: channel binding (`SCRAM-SHA-256-PLUS`).
+//! For a user who has no password, the server runs the same exchange with a mock salt and fails at
+//! the end, so that an attacker cannot tell which users exist.
+//!
+//! Channel binding (`SCRAM-SHA-256-PLUS`) is not supported.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_runtime::Rng;
@@ -25,7 +27,7 @@ use sha2::{Digest, Sha256};
 
 use super::protocol_violation;
 
-/// The one mechanism offered.
+/// The only SASL mechanism that the server offers.
 pub const MECHANISM: &str = "SCRAM-SHA-256";
 
 /// PostgreSQL's default iteration count.
@@ -37,7 +39,7 @@ const KEY_BYTES: usize = 32;
 
 type Key = [u8; KEY_BYTES];
 
-/// What the catalog stores of a password.
+/// A SCRAM verifier: the salted hash of a password that the catalog stores.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Verifier {
     iterations: u32,
@@ -53,7 +55,7 @@ impl std::fmt::Debug for Verifier {
 }
 
 impl Verifier {
-    /// The verifier of `password` with a fresh salt.
+    /// Computes the verifier for `password` with a new random salt.
     pub fn of_password(password: &str, iterations: u32, rng: &mut Rng) -> Verifier {
         let mut salt = vec![0; SALT_BYTES];
         rng.fill(&mut salt);
@@ -66,7 +68,7 @@ impl Verifier {
         }
     }
 
-    /// Reads the stored form; `None` if it is not one.
+    /// Parses a verifier in its stored format. Returns `None` if `text` is not a valid verifier.
     pub fn parse(text: &str) -> Option<Verifier> {
         let rest = text.strip_prefix("SCRAM-SHA-256$")?;
         let (parameters, keys) = rest.split_once('$')?;
@@ -81,7 +83,7 @@ impl Verifier {
         })
     }
 
-    /// The form stored in the catalog.
+    /// Returns the text that is stored in the catalog.
     pub fn stored_form(&self) -> String {
         format!(
             "{MECHANISM}${}:{}${}:{}",
@@ -92,7 +94,8 @@ impl Verifier {
         )
     }
 
-    /// A verifier no password matches; the same user always gets the same salt.
+    /// Returns a verifier that no password matches. Its salt is derived from the user name, so
+    /// repeated attempts see the same salt.
     fn mock(user: &str, secret: &[u8; 32]) -> Verifier {
         let salt = Sha256::new().chain_update(secret).chain_update(user).finalize();
         Verifier {
@@ -104,7 +107,7 @@ impl Verifier {
     }
 }
 
-/// `28P01`, the same for every reason.
+/// Returns the authentication failure error (SQLSTATE 28P01), which does not reveal the cause.
 fn refused(user: &str) -> SqlError {
     let message = format!("password authentication failed for user \"{user}\"");
     SqlError::new(SqlState::InvalidPassword, message)
@@ -114,12 +117,13 @@ fn malformed(detail: &str) -> SqlError {
     protocol_violation("malformed SCRAM message").with_detail(detail)
 }
 
-/// The server's side of one exchange.
+/// The server side of one SCRAM exchange.
 #[derive(Debug)]
 pub struct Server {
     user: String,
     verifier: Verifier,
-    /// The user has no password: refuse whatever the proof.
+    /// Whether the user has no password, in which case authentication fails regardless of the
+    /// proof.
     doomed: bool,
     nonce: String,
     state: ServerState,
@@ -132,17 +136,18 @@ enum ServerState {
     Done,
 }
 
-/// What the server does after a message of the client.
+/// The server's next step after a client message.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// Send this as `AuthenticationSASLContinue`.
+    /// The exchange continues. Send this data in `AuthenticationSASLContinue`.
     Continue(String),
-    /// The password is right: send this as `AuthenticationSASLFinal`.
+    /// The password is correct. Send this data in `AuthenticationSASLFinal`.
     Proven(String),
 }
 
 impl Server {
-    /// `secret` makes the salts of users without a verifier; it is stable and known to nobody outside.
+    /// Starts an exchange for `user`. If `verifier` is `None`, a mock salt is derived from
+    /// `secret`, which must be stable and known only to the server.
     pub fn new(user: &str, verifier: Option<Verifier>, secret: &[u8; 32], rng: &mut Rng) -> Server {
         let mut nonce = [0; NONCE_BYTES];
         rng.fill(&mut nonce);
@@ -155,20 +160,21 @@ impl Server {
         }
     }
 
-    /// Whether the next message is the client's first (`SASLInitialResponse`).
+    /// Returns whether the next message is the client-first message (`SASLInitialResponse`).
     pub fn expects_first(&self) -> bool {
         matches!(self.state, ServerState::First)
     }
 
-    /// Takes the client's next message. Errors end the connection.
+    /// Processes the client's next message. Any error is fatal to the connection.
     pub fn receive(&mut self, message: &[u8]) -> SqlResult<Progress> {
-        let message = std::str::from_utf8(message).map_err(|_| malformed("It is not UTF-8."))?;
+        let message = std::str::from_utf8(message)
+            .map_err(|_| malformed("The message is not valid UTF-8."))?;
         match std::mem::replace(&mut self.state, ServerState::Done) {
             ServerState::First => self.first(message),
             ServerState::Final { gs2_header, client_first_bare, server_first } => {
                 self.last(message, &gs2_header, &client_first_bare, &server_first)
             }
-            ServerState::Done => Err(malformed("The exchange is over.")),
+            ServerState::Done => Err(malformed("The exchange has already ended.")),
         }
     }
 
@@ -178,7 +184,7 @@ impl Server {
             return Err(malformed("The client requires an unsupported extension."));
         }
         let mut attributes = bare.split(',');
-        // The name in here is ignored, as in PostgreSQL: the one in the startup packet counts.
+        // As in PostgreSQL, this user name is ignored in favor of the one in the startup packet.
         attribute(attributes.next(), 'n')?;
         let client_nonce = attribute(attributes.next(), 'r')?;
         if client_nonce.is_empty() || !client_nonce.bytes().all(|b| b.is_ascii_graphic()) {
@@ -211,7 +217,7 @@ impl Server {
         };
         let mut attributes = without_proof.split(',');
         if attribute(attributes.next(), 'c')? != BASE64.encode(gs2_header) {
-            return Err(malformed("The channel-binding attribute is not the one announced."));
+            return Err(malformed("The channel-binding attribute does not match the GS2 header."));
         }
         if attribute(attributes.next(), 'r')? != self.nonce {
             return Err(malformed("The nonce does not match."));
@@ -231,7 +237,7 @@ impl Server {
     }
 }
 
-/// Splits `n,,` or `y,,` from the client's first message.
+/// Splits the client-first message into its GS2 header (`n,,` or `y,,`) and the rest.
 fn split_gs2_header(message: &str) -> SqlResult<(&str, &str)> {
     if message.starts_with("p=") {
         return Err(malformed("The client selected SCRAM-SHA-256 with channel binding."));
@@ -240,36 +246,39 @@ fn split_gs2_header(message: &str) -> SqlResult<(&str, &str)> {
     let Some(end) = header_end else { return Err(malformed("The GS2 header is incomplete.")) };
     match &message[..end] {
         "n,," | "y,," => Ok(message.split_at(end)),
-        _ => Err(malformed("The client asks for an authorization identity or a bad GS2 header.")),
+        _ => Err(malformed("The GS2 header is invalid or has an authorization identity.")),
     }
 }
 
-/// The value of `<letter>=value`.
+/// Returns the value of an attribute of the form `<letter>=value`.
 fn attribute(text: Option<&str>, letter: char) -> SqlResult<&str> {
     let value = text.and_then(|t| t.strip_prefix(letter)).and_then(|t| t.strip_prefix('='));
     value.ok_or_else(|| malformed(&format!("Expected attribute \"{letter}\".")))
 }
 
-/// The client's side of one exchange.
+/// The client side of one SCRAM exchange.
 #[derive(Debug)]
 pub struct Client {
     password: String,
     nonce: String,
-    /// Set once the server's first message was answered.
+    /// The expected server signature, set once the server-first message has been processed.
     server_signature: Option<Key>,
 }
 
 impl Client {
-    /// `nonce` must be printable ASCII without commas and fresh for each exchange.
+    /// Starts an exchange. `nonce` must be unique per exchange and consist of printable ASCII
+    /// without commas.
     pub fn new(password: &str, nonce: &str) -> Client {
         Client { password: password.to_owned(), nonce: nonce.to_owned(), server_signature: None }
     }
 
+    /// Returns the client-first message.
     pub fn first(&self) -> String {
         format!("n,,n=,r={}", self.nonce)
     }
 
-    /// Answers the server's first message. Error: it is malformed or not an answer to ours.
+    /// Returns the client-final message in response to `server_first`. Fails if `server_first` is
+    /// malformed or does not extend the client's nonce.
     pub fn answer(&mut self, server_first: &str) -> SqlResult<String> {
         let mut attributes = server_first.split(',');
         let nonce = attribute(attributes.next(), 'r')?;
@@ -279,7 +288,7 @@ impl Client {
             return Err(malformed("The server's nonce does not extend ours."));
         }
         let salt = BASE64.decode(salt).map_err(|_| malformed("The salt is not base64."))?;
-        let iterations = iterations.parse().map_err(|_| malformed("The count is no number."))?;
+        let iterations = iterations.parse().map_err(|_| malformed("Invalid iteration count."))?;
 
         let salted = salted_password(&self.password, &salt, iterations);
         let client_key = hmac(&salted, &[b"Client Key"]);
@@ -292,7 +301,8 @@ impl Client {
         Ok(format!("{without_proof},p={}", BASE64.encode(proof)))
     }
 
-    /// Checks that the server knew the password too.
+    /// Verifies the signature in the server-final message, which proves that the server has the
+    /// password's verifier.
     pub fn check(&self, server_final: &str) -> SqlResult<()> {
         let signature = BASE64.decode(attribute(Some(server_final), 'v')?).ok();
         let signature: Option<Key> = signature.and_then(|s| s.try_into().ok());
@@ -303,7 +313,8 @@ impl Client {
     }
 }
 
-/// PBKDF2 with HMAC-SHA-256, one block. A password that SASLprep refuses is used as it is, as in PostgreSQL.
+/// Computes PBKDF2 with HMAC-SHA-256 for one output block. As in PostgreSQL, a password that
+/// SASLprep rejects is used unchanged.
 fn salted_password(password: &str, salt: &[u8], iterations: u32) -> Key {
     let prepared = stringprep::saslprep(password);
     let password = prepared.as_deref().unwrap_or(password);
@@ -339,7 +350,8 @@ fn xor(a: &Key, b: &Key) -> Key {
     std::array::from_fn(|k| a[k] ^ b[k])
 }
 
-/// Compares without telling by its duration where the first difference is.
+/// Compares two keys in constant time, so that timing does not reveal the position of the first
+/// difference.
 fn same(a: &Key, b: &Key) -> bool {
     a.iter().zip(b).fold(0, |difference, (x, y)| difference | (x ^ y)) == 0
 }
@@ -354,25 +366,27 @@ mod tests {
         Rng::from_u64(1)
     }
 
-    /// Plays the exchange; the server's verdict and whether the client trusts the server.
+    /// Runs a full exchange. Succeeds if the server accepts the client and the client accepts the
+    /// server's signature.
     fn exchange(stored: Option<&str>, offered: &str) -> SqlResult<()> {
         let verifier = stored.map(|p| Verifier::of_password(p, 8, &mut rng()));
         let mut server = Server::new("alice", verifier, &SECRET, &mut rng());
         let mut client = Client::new(offered, "fyko+d2lbbFgONRv9qkxdawL");
         let Progress::Continue(first) = server.receive(client.first().as_bytes())? else {
-            panic!("proven too early")
+            panic!("authenticated too early")
         };
         let answer = client.answer(&first)?;
         let Progress::Proven(last) = server.receive(answer.as_bytes())? else {
-            panic!("asked again")
+            panic!("unexpected second challenge")
         };
         client.check(&last)
     }
 
-    /// The example of RFC 7677, section 3, through the client's side.
+    /// Checks the client-side computation against the example in RFC 7677, section 3.
     #[test]
     fn the_example_of_the_rfc() {
-        // The RFC's client sends a user name; PostgreSQL's do not, so the signature differs there.
+        // The RFC's client sends a user name and PostgreSQL clients do not, so `Client` would sign
+        // a different message. Compute the proof directly instead.
         let salt = BASE64.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
         let salted = salted_password("pencil", &salt, 4096);
         let client_key = hmac(&salted, &[b"Client Key"]);

@@ -1,4 +1,5 @@
-//! Replies of the server as text, one line a message: for scripts, traces and failing tests.
+//! Formats backend messages as text, one line per message, for test scripts, traces and failure
+//! output.
 
 use std::fmt::Write as _;
 
@@ -8,7 +9,8 @@ use bytes::Bytes;
 use super::frontend::{Cursor, Frame};
 use crate::framing::Input;
 
-/// One line a message; the rest of the bytes as they are where they are no messages.
+/// Formats each message in `bytes` as one line. Malformed messages and leftover bytes are reported
+/// on lines that start with `?`.
 pub fn transcript(bytes: &[u8]) -> String {
     let mut text = String::new();
     let mut input = Input::default();

@@ -98,7 +98,8 @@ pub enum CopyHeader {
 }
 
 impl CopyPages {
-    /// The next `rows` rows; behind a key, whose values are the parameters, and up to a value of its first column.
+    /// Returns the query for the next `rows` rows. Except on the first page, the parameters hold
+    /// the last key sent, and `end` optionally bounds the first key column.
     pub fn statement(&self, is_behind: bool, end: Option<i64>, rows: u64) -> String {
         let CopyPages { select, key } = self;
         let order = key.join(", ");
@@ -113,7 +114,7 @@ impl CopyPages {
         format!("{select}{condition}{end} ORDER BY {order} LIMIT {rows}")
     }
 
-    /// `(a, b) > ($1, $2)`, from a column of the key on.
+    /// Returns a condition equivalent to `(a, b) > ($1, $2)` for the key columns starting at `at`.
     fn behind(&self, at: usize) -> String {
         let (column, number) = (&self.key[at], at + 1);
         if number == self.key.len() {

@@ -1,15 +1,17 @@
-//! An examination of a shell: a machine that asks for everything that [`Effect`] promises, one thing after another,
-//! and passes when all of it came as [`Event`] says.
+//! A conformance test for hosts: a state machine that requests each behavior guaranteed by
+//! [`Effect`] in turn, and passes if the events arrive as [`Event`] specifies.
 //!
-//! Two instances run the [`Examiner`], one of them with a client, the [`Puppet`], which does what it is told:
+//! Two instances run a [`ConformanceTest`]. One of them also has a [`ConformanceClient`], which
+//! follows its commands:
 //!
 //! ```text
-//!   other instance ◄── echo, stop ── Examiner ── say TEXT · take N · leave TEXT · over VERDICT ──► Puppet
-//!                                     cases            each but the first is a line
+//!   other instance ◄── echo, stop ── ConformanceTest ── commands ──► ConformanceClient
+//!
+//!   commands, one per line: say TEXT · take N · leave TEXT · over VERDICT
 //! ```
-//! A case asks for something and holds as soon as what was promised has been seen. Whatever else the shell does wrong
-//! on the way is found by the [`Contract`]. Left out: what a shell does when the machine is cut off from its disk,
-//! its peers or its power, which is the simulator's business.
+//! Each case emits some effects and passes once the expected events have been observed. A
+//! [`Contract`] detects any other host misbehavior along the way. Disk failures, network partitions
+//! and power loss are left to the simulator.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,19 +25,19 @@ use super::effect::{Effect, Effects, Lane, StopReason};
 use super::event::{Event, PeerAddr};
 use super::time::{Mono, Now};
 
-/// A case that does not hold by then has failed.
+/// The time after which a case that has not passed fails.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How often the machine wakes up, unless a case is about that.
+/// The interval between ticks, except in cases that test timers.
 const BEAT: Duration = Duration::from_millis(10);
-/// More than the sockets between a shell and a client take at once.
+/// A response size in bytes that exceeds the socket buffers between a host and a client.
 const LONG_REPLY: usize = 8 << 20;
 const SHORT_PAUSE: Duration = Duration::from_millis(50);
 const FILE: FileId = FileId(1);
 
-/// What the machine has seen since a case began.
+/// An event observed since the current case began.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Seen {
-    /// What the client said, without the end of the line.
+    /// A line from the client, without its line terminator.
     Line(String),
     Closed,
     Tick,
@@ -48,19 +50,19 @@ enum Seen {
     Disk(DiskResult),
 }
 
-/// One promise.
+/// A test case for one host guarantee.
 struct Case<M> {
     name: &'static str,
     ask: fn(&mut Room<M>),
     holds: fn(&Room<M>) -> bool,
-    /// It has to hold for so long.
+    /// The minimum duration of the case. Except in timer cases, the condition must hold throughout.
     lasts: Duration,
-    /// It is about time: nothing else asks for ticks.
+    /// Whether the case tests timers, in which case the periodic tick is disabled.
     is_of_time: bool,
 }
 
 impl<M> Case<M> {
-    /// One that holds at some time.
+    /// Creates a case that passes as soon as `holds` returns true.
     fn new(name: &'static str, ask: fn(&mut Room<M>), holds: fn(&Room<M>) -> bool) -> Case<M> {
         Case { name, ask, holds, lasts: Duration::ZERO, is_of_time: false }
     }
@@ -69,17 +71,17 @@ impl<M> Case<M> {
 fn cases<M: Note>() -> Vec<Case<M>> {
     vec![
         Case::new(
-            "what a client sends arrives",
+            "client bytes are delivered",
             |room| room.tell("say hello"),
             |room| room.heard("hello"),
         ),
         Case::new(
-            "a short answer to a client that then says nothing is reported before a tick",
+            "a short response to an idle client is reported as flushed before the next tick",
             |room| room.tell("hush"),
             |room| room.seen.last() == Some(&Seen::Tick) && room.unreported() == 0,
         ),
         Case::new(
-            "an answer longer than a socket takes arrives, and is reported",
+            "a response larger than the socket buffers is delivered and reported as flushed",
             |room| room.send_long(),
             |room| room.heard(&format!("took {LONG_REPLY}")) && room.unreported() == 0,
         ),
@@ -94,17 +96,17 @@ fn cases<M: Note>() -> Vec<Case<M>> {
             is_of_time: false,
         },
         Case::new(
-            "what a client sent to a paused connection comes when it is resumed",
+            "bytes sent to a paused connection are delivered when it resumes",
             |room| room.throttle(false),
             |room| room.heard("later"),
         ),
         Case::new(
-            "a client's last words come before its end",
+            "a client's last bytes are delivered before `Closed`",
             |room| room.tell("leave bye"),
             |room| room.come_in_order(&[Seen::Line("bye".into()), Seen::Closed]) && room.is_back(),
         ),
         Case::new(
-            "a connection that is closed delivers everything first, and its end is told",
+            "closing a connection flushes all output and then reports `Closed`",
             |room| {
                 room.send_long();
                 let conn = room.conn;
@@ -113,14 +115,14 @@ fn cases<M: Note>() -> Vec<Case<M>> {
             |room| room.seen.contains(&Seen::Closed) && room.is_back(),
         ),
         Case {
-            name: "a tick whose time has passed comes at once",
+            name: "a `Wake` in the past ticks immediately",
             ask: |room| room.effects.push(Effect::Wake { at: Mono(0) }),
             holds: |room| room.seen.contains(&Seen::Tick),
             lasts: Duration::ZERO,
             is_of_time: true,
         },
         Case {
-            name: "a later wish for a tick replaces an earlier one",
+            name: "a later `Wake` replaces an earlier one",
             ask: |room| {
                 for after in [PATIENCE * 100, SHORT_PAUSE] {
                     room.effects.push(Effect::Wake { at: room.now + after });
@@ -131,7 +133,7 @@ fn cases<M: Note>() -> Vec<Case<M>> {
             is_of_time: true,
         },
         Case::new(
-            "operations on a file are carried out in order",
+            "operations on a file execute in order",
             |room| {
                 let data = Bytes::from_static(b"words");
                 let open =
@@ -141,7 +143,7 @@ fn cases<M: Note>() -> Vec<Case<M>> {
                 room.disk(DiskOp::ReadAt { file: FILE, offset: 2, len: 10 });
                 room.disk(DiskOp::Close { file: FILE });
             },
-            // Only the order of what is done is promised, not that of the words of it.
+            // The execution order is guaranteed, but the order of the completion events is not.
             |room| {
                 let times = |ok: DiskOk| {
                     let wanted = Seen::Disk(Ok(ok));
@@ -153,7 +155,7 @@ fn cases<M: Note>() -> Vec<Case<M>> {
             },
         ),
         Case::new(
-            "an operation that fails says so",
+            "a failed disk operation reports its error",
             |room| {
                 let mode = OpenMode::Existing;
                 room.disk(DiskOp::Open { file: FILE, path: "nothing".into(), mode });
@@ -164,7 +166,7 @@ fn cases<M: Note>() -> Vec<Case<M>> {
             },
         ),
         Case::new(
-            "a message to oneself comes back",
+            "a message to the instance itself is delivered",
             |room| room.send(&room.own.clone(), "to myself"),
             |room| {
                 let (from, text) = (room.own.clone(), "to myself".to_owned());
@@ -172,7 +174,7 @@ fn cases<M: Note>() -> Vec<Case<M>> {
             },
         ),
         Case::new(
-            "a link that comes up is told",
+            "a new link is reported with `LinkUp`",
             |room| room.send(&room.other.clone(), "echo first"),
             |room| room.contract.is_up(&room.other),
         ),
@@ -182,7 +184,7 @@ fn cases<M: Note>() -> Vec<Case<M>> {
             |room| room.come_in_order(&[0, 50, 99].map(|k| room.echo(&k.to_string()))),
         ),
         Case::new(
-            "a peer that ends takes its link down, and brings it up when it is back",
+            "a peer restart is reported with `LinkDown` and then `LinkUp`",
             |room| room.send(&room.other.clone(), "stop"),
             |room| {
                 room.come_in_order(&[Seen::Down(room.other.clone()), Seen::Up(room.other.clone())])
@@ -191,19 +193,20 @@ fn cases<M: Note>() -> Vec<Case<M>> {
     ]
 }
 
-/// What the instances of an exam say to each other: any bytes.
+/// A peer message type that can carry arbitrary bytes, as the conformance test requires.
 pub trait Note: From<Bytes> + AsRef<[u8]> {}
 
 impl<M: From<Bytes> + AsRef<[u8]>> Note for M {}
 
-/// What a case works with.
+/// The state that test cases read and modify.
 struct Room<M> {
     own: PeerAddr,
     other: PeerAddr,
     contract: Contract,
     now: Mono,
     conn: Option<ConnId>,
-    /// Bytes written on the present connection of the client, and on the one before.
+    /// The bytes written to the client's current connection. `written_before` is the same for its
+    /// previous connection.
     written: usize,
     written_before: usize,
     next_op: u64,
@@ -211,21 +214,22 @@ struct Room<M> {
     effects: Effects<M>,
 }
 
-/// The machine.
+/// The state machine that runs the conformance test.
 pub struct Examiner<M> {
     room: Room<M>,
     cases: Vec<Case<M>>,
-    /// The case under way, and when it began.
+    /// The index and start time of the current case.
     at: Option<(usize, Mono)>,
-    /// What came behind the last whole line of each open connection.
+    /// The incomplete last line received on each open connection.
     lines: BTreeMap<ConnId, Vec<u8>>,
-    /// The first promise that was broken.
+    /// The first contract violation, if any.
     breach: Option<String>,
     is_over: bool,
 }
 
 impl<M: Note> Examiner<M> {
-    /// An instance at `own`. The one with the client examines; `other` only answers it.
+    /// Creates the test for the instance at `own`. The instance that the client connects to runs
+    /// the cases, and the other instance only responds.
     pub fn new(own: PeerAddr, other: PeerAddr) -> Examiner<M> {
         let room = Room {
             own,
@@ -321,7 +325,7 @@ impl<M: Note> Examiner<M> {
         (self.cases[at].ask)(&mut self.room);
     }
 
-    /// Goes on to the next case, or ends.
+    /// Evaluates the current case, then keeps waiting, starts the next case or ends the test.
     fn judge(&mut self) {
         let Some((at, since)) = self.at else { return };
         let (case, lasted) = (&self.cases[at], self.room.now.since(since));
@@ -329,9 +333,9 @@ impl<M: Note> Examiner<M> {
         if let Some(breach) = &self.breach {
             self.end(&format!("{}: {breach}", case.name));
         } else if lasted > PATIENCE || (!holds && !case.lasts.is_zero() && !case.is_of_time) {
-            self.end(&format!("{}: not so; seen {:?}", case.name, self.room.seen));
+            self.end(&format!("{}: failed; observed {:?}", case.name, self.room.seen));
         } else if !holds || lasted < case.lasts {
-            // Not yet.
+            // The case is still in progress.
         } else if at + 1 < self.cases.len() {
             self.begin(at + 1);
         } else {
@@ -383,7 +387,8 @@ impl<M: Note> Room<M> {
         self.seen.contains(&Seen::Line(line.to_owned()))
     }
 
-    /// Whether the client has connected again, after it had read all of its last connection.
+    /// Returns whether the client has reconnected after reading everything written to its previous
+    /// connection.
     fn is_back(&self) -> bool {
         self.heard(&format!("here {}", self.written_before))
     }
@@ -392,42 +397,44 @@ impl<M: Note> Room<M> {
         Seen::Message { from: self.other.clone(), text: text.to_owned() }
     }
 
-    /// Whether all of these were seen, one after the other.
+    /// Returns whether all of `wanted` were observed in this order, possibly with other events in
+    /// between.
     fn come_in_order(&self, wanted: &[Seen]) -> bool {
         let mut seen = self.seen.iter();
         wanted.iter().all(|wanted| seen.any(|one| one == wanted))
     }
 }
 
-/// What a client of the exam does next.
+/// The next action for the conformance client's socket.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Next {
-    /// Reads on.
+    /// Keep reading.
     Read,
-    /// Closes the connection, and connects again.
+    /// Close the connection and reconnect.
     Leave,
-    /// The exam is over; the text says what went wrong.
+    /// The test has ended. An error describes the failure.
     Over(Result<(), String>),
 }
 
-/// The client of an exam, without its socket. One connects again whenever its connection ends.
+/// The client of the conformance test, without I/O. The caller must reconnect whenever the
+/// connection ends.
 #[derive(Clone, Default, Debug)]
 pub struct Puppet {
     held: Vec<u8>,
-    /// Bytes yet to come of a long answer, of so many.
+    /// The remaining and total bytes of the long response that is being received.
     taking: Option<(usize, usize)>,
-    /// Bytes that came over this connection.
+    /// The number of bytes received on the current connection.
     read: usize,
 }
 
 impl Puppet {
-    /// What to send first on a new connection.
+    /// Resets the client for a new connection and returns the first bytes to send.
     pub fn greeting(&mut self) -> Vec<u8> {
         let last = std::mem::take(self);
         format!("here {}\n", last.read).into_bytes()
     }
 
-    /// Takes what the server sent; adds the answer to `out`.
+    /// Processes bytes from the server and appends the response to `out`.
     pub fn hear(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Next {
         self.read += bytes.len();
         self.held.extend_from_slice(bytes);
@@ -461,7 +468,7 @@ impl Puppet {
     }
 }
 
-/// Takes the first whole line, without its end.
+/// Removes the first complete line from the buffer and returns it without its terminator.
 fn take_line(held: &mut Vec<u8>) -> Option<String> {
     let end = held.iter().position(|byte| *byte == b'\n')?;
     let line: Vec<u8> = held.drain(..=end).collect();
@@ -478,7 +485,7 @@ mod tests {
         for piece in 1..=told.len() {
             let (mut puppet, mut out) = (Puppet::default(), Vec::new());
             let nexts: Vec<Next> = told.chunks(piece).map(|b| puppet.hear(b, &mut out)).collect();
-            assert_eq!(String::from_utf8_lossy(&out), "a b\ntook 5\ny\nbye\n", "pieces of {piece}");
+            assert_eq!(String::from_utf8_lossy(&out), "a b\ntook 5\ny\nbye\n", "chunks of {piece}");
             assert_eq!(nexts.last(), Some(&Next::Leave));
             assert_eq!(puppet.greeting(), format!("here {}\n", told.len()).into_bytes());
         }

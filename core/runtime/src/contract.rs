@@ -1,7 +1,8 @@
-//! What crosses the seam, held against what [`Event`] and [`Effect`] promise.
+//! Checks a host against the guarantees documented on [`Event`] and [`Effect`].
 //!
-//! A [`Contract`] is told every event and effect of one process, of whatever machine, and names the first event that
-//! no shell may send. What a shell must send and does not is found by the [`exam`](super::exam).
+//! A [`Contract`] observes every event and effect of one process, whichever state machine it runs,
+//! and reports the first event that a host must not send. Events that a host must send but omits
+//! are detected by the conformance test instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,15 +12,16 @@ use super::effect::Effect;
 use super::event::{Event, PeerAddr};
 use super::time::{Mono, Now};
 
-/// The state of one process's dealings with its shell.
+/// A checker that tracks the connections, links and pending requests between one process and its
+/// host.
 #[derive(Debug, Default)]
 pub struct Contract {
     has_booted: bool,
-    /// The machine asked to stop in an earlier turn.
+    /// Whether the state machine emitted `Effect::Stop` in an earlier turn.
     has_stopped: bool,
     is_stopping: bool,
     last: Mono,
-    /// Open connections, and how many written bytes of each are not reported as flushed.
+    /// The open connections, each with the number of written bytes not yet reported as flushed.
     open: BTreeMap<ConnId, usize>,
     closed: BTreeSet<ConnId>,
     /// Peers whose link is up.
@@ -29,7 +31,8 @@ pub struct Contract {
 }
 
 impl Contract {
-    /// Bytes written to an open connection that the shell has not reported as flushed.
+    /// Returns the number of bytes written to `conn` that the host has not reported as flushed, or
+    /// 0 if the connection is not open.
     pub fn unreported(&self, conn: ConnId) -> usize {
         self.open.get(&conn).copied().unwrap_or(0)
     }
@@ -38,10 +41,10 @@ impl Contract {
         self.links.contains(peer)
     }
 
-    /// Takes the next event.
+    /// Checks and records the next event.
     ///
     /// # Errors
-    /// The promise that it breaks.
+    /// Returns a description of the guarantee that the event violates.
     pub fn event<M>(&mut self, now: Now, event: &Event<M>) -> Result<(), String> {
         let before = std::mem::replace(&mut self.last, now.mono);
         keep(now.mono >= before, || {
@@ -49,7 +52,7 @@ impl Contract {
         })?;
         keep(!self.has_stopped, || "an event after the machine stopped".into())?;
         let is_boot = matches!(event, Event::Boot);
-        keep(is_boot != self.has_booted, || "`Boot` is the first event, and comes once".into())?;
+        keep(is_boot != self.has_booted, || "`Boot` must come first, and only once".into())?;
         self.has_booted = true;
         match event {
             Event::Boot | Event::Tick | Event::Memory(_) | Event::Shutdown | Event::Peer { .. } => {
@@ -57,44 +60,46 @@ impl Contract {
             }
             Event::Accepted { conn, .. } => {
                 let is_new = !self.closed.contains(conn) && self.open.insert(*conn, 0).is_none();
-                keep(is_new, || format!("{conn:?} was accepted before"))
+                keep(is_new, || format!("{conn:?} was accepted twice"))
             }
             Event::Bytes { conn, bytes } => {
                 keep(self.open.contains_key(conn), || {
-                    format!("bytes of {conn:?}, which is not open")
+                    format!("`Bytes` for {conn:?}, which is not open")
                 })?;
-                keep(!bytes.is_empty(), || format!("no bytes of {conn:?}"))
+                keep(!bytes.is_empty(), || format!("empty `Bytes` for {conn:?}"))
             }
             Event::Flushed { conn, bytes } => {
                 let Some(unreported) = self.open.get_mut(conn) else {
-                    return Err(format!("{conn:?} is not open and flushed"));
+                    return Err(format!("`Flushed` for {conn:?}, which is not open"));
                 };
                 let (written, flushed) = (*unreported, *bytes);
                 *unreported = written.saturating_sub(flushed);
                 keep(flushed <= written, || {
-                    format!("{flushed} of {written} bytes of {conn:?} flushed")
+                    format!("{conn:?} flushed {flushed} bytes with only {written} pending")
                 })
             }
             Event::Closed { conn } => {
                 self.closed.insert(*conn);
-                keep(self.open.remove(conn).is_some(), || format!("{conn:?} closed and not open"))
+                keep(self.open.remove(conn).is_some(), || {
+                    format!("`Closed` for {conn:?}, which is not open")
+                })
             }
-            Event::LinkUp { peer } => {
-                keep(self.links.insert(peer.clone()), || format!("the link to {} up twice", peer.0))
-            }
-            Event::LinkDown { peer } => {
-                keep(self.links.remove(peer), || format!("the link to {} down and not up", peer.0))
-            }
-            Event::DiskDone { op, .. } => {
-                keep(self.disk.remove(op), || format!("{op:?} done and not under way"))
-            }
+            Event::LinkUp { peer } => keep(self.links.insert(peer.clone()), || {
+                format!("duplicate `LinkUp` for {}", peer.0)
+            }),
+            Event::LinkDown { peer } => keep(self.links.remove(peer), || {
+                format!("`LinkDown` for {}, which is not up", peer.0)
+            }),
+            Event::DiskDone { op, .. } => keep(self.disk.remove(op), || {
+                format!("`DiskDone` for {op:?}, which is not pending")
+            }),
             Event::Inspect { request, .. } => {
-                keep(self.inspections.insert(*request), || format!("inspection {request} twice"))
+                keep(self.inspections.insert(*request), || format!("duplicate `Inspect` {request}"))
             }
         }
     }
 
-    /// Takes the next effect of the turn.
+    /// Records the next effect of the current turn.
     pub fn effect<M>(&mut self, effect: &Effect<M>) {
         match effect {
             Effect::Write { conn, bytes } => {
@@ -110,7 +115,7 @@ impl Contract {
         }
     }
 
-    /// The turn is over.
+    /// Records the end of the current turn.
     pub fn end_turn(&mut self) {
         self.has_stopped = self.is_stopping;
     }
@@ -143,7 +148,7 @@ mod tests {
         contract
     }
 
-    /// Each list of events ends with a breach, and only there.
+    /// In each sequence, the last event is a violation and the earlier ones are valid.
     #[test]
     fn every_breach_is_named() {
         let flushed = |bytes| Event::<()>::Flushed { conn: CONN, bytes };

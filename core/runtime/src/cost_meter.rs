@@ -1,42 +1,46 @@
-//! What a turn did, in counts from which its length can be told without a clock.
+//! Cost accounting, which estimates the duration of a turn without a clock.
 //!
-//! An instance is one thread: while a turn lasts, no heartbeat leaves and no client is answered. So everything
-//! that grows with data has to be done in slices, and a place that forgets this must be seen. Core has no clock.
-//! It counts its work instead, and the shell takes the counts after each turn:
+//! An instance is single-threaded, so it sends no heartbeats and serves no clients while a turn
+//! runs. All work that grows with the data must therefore run in time slices, and code that fails
+//! to do so must be detectable. The core has no clock, so it counts units of work instead, and the
+//! host collects the counts after each turn:
 //!
 //! ```text
 //!   Store::apply ──► WorkMeter ◄── Execution, locks, snapshots, codecs …
 //!                        │ Instance::take_work, after each turn
 //!                        ▼
-//!   simulated world: the instance is busy for TurnWork::cost_ns     production: a long turn is logged by what it did
+//!   simulator:  the instance stays busy for TurnWork::cost_ns
+//!   production: a long turn is logged with the work that it did
 //! ```
 //!
-//! # To count a new place
+//! # Metering new code
 //!
-//! Whatever loops over rows, keys or bytes reaches the instance's [`WorkMeter`]: by its store
-//! ([`Store::work`](crate::storage::Store::work)), or by `State::work`. Add the loop's length once, behind the loop:
-//! `self.store.work().add(WorkKind::Undo, undone)`. Where nothing fits, add a [`WorkKind`] with its cost to the
-//! table below. What takes the same time whatever the data is not counted: the shell adds a constant for each event.
+//! Any loop over rows, keys or bytes can reach the instance's [`WorkMeter`] through `Store::work`
+//! or `State::work`. Add the iteration count once, after the loop:
+//! `self.store.work().add(WorkKind::Undo, undone)`. If no [`WorkKind`] fits, add one with its cost
+//! to the table below. Constant-time work is not counted, because the host adds a fixed cost per
+//! event.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Declares the kinds of work: name in logs and metrics, nanoseconds a unit.
+/// Declares the kinds of work, each with its name in logs and metrics and its cost in nanoseconds
+/// per unit.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident => $name:literal, $unit_ns:literal;)*) => {
-        /// What can take a turn long. Each has its unit.
+        /// A kind of work that can make a turn long. Each variant documents its unit.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum WorkKind { $($(#[$doc])* $kind,)* }
 
         impl WorkKind {
             pub const ALL: [WorkKind; [$($name),*].len()] = [$(WorkKind::$kind),*];
 
-            /// As logs and metrics call it.
+            /// Returns the name used in logs and metrics.
             pub const fn name(self) -> &'static str {
                 match self { $(WorkKind::$kind => $name,)* }
             }
 
-            /// Nanoseconds that one unit takes on a present core, about.
+            /// Returns the approximate cost of one unit on a modern CPU core, in nanoseconds.
             pub const fn unit_ns(self) -> u64 {
                 match self { $(WorkKind::$kind => $unit_ns,)* }
             }
@@ -45,64 +49,67 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// A row, or a pair of rows of a join, that a statement looks at; a write that a transaction commits.
+    /// One row or pair of joined rows that a statement examines, or one write that a transaction
+    /// commits.
     Scan => "scan", 150;
-    /// A step of an expression's evaluation, as [`expr::work`](crate::expr::work) counts them.
+    /// One step of expression evaluation, as counted by the evaluator's budget.
     Evaluate => "evaluate", 2;
-    /// A version put into a table or an entry into one of its indexes: by a statement, from the log, from a snapshot.
+    /// One row version or index entry inserted by a statement, by log replay or from a snapshot.
     Apply => "apply", 600;
-    /// A version taken back, of a lead that was lost or a transaction that goes back.
+    /// One row version removed after a loss of leadership or a transaction rollback.
     Undo => "undo", 600;
-    /// A row whose old versions are freed, or a row or index entry of what was dropped.
+    /// One row whose old versions are garbage collected, or one row or index entry of a dropped
+    /// object.
     Free => "free", 300;
-    /// A write of others that is compared with what a transaction has read.
+    /// One concurrent write checked against a transaction's read set.
     Validate => "validate", 100;
-    /// A row lock taken or released.
+    /// One row lock acquired or released.
     Lock => "lock", 300;
-    /// A key that a snapshot's scan looks at.
+    /// One key visited while scanning for a snapshot.
     Snapshot => "snapshot", 100;
-    /// A byte of the log's entries, encoded or decoded.
+    /// One byte of a log entry encoded or decoded.
     Code => "code", 1;
 }
 
-/// Counts the work of one instance. Clones count together.
+/// The work counters of one instance. Clones share the same counters.
 #[derive(Clone, Debug, Default)]
 pub struct WorkMeter(Rc<[Cell<u64>; WorkKind::ALL.len()]>);
 
 impl WorkMeter {
-    /// Counts units of work that were done.
+    /// Adds `units` of completed work of the given kind.
     pub fn add(&self, kind: WorkKind, units: usize) {
         let count = &self.0[kind as usize];
         count.set(count.get().saturating_add(units as u64));
     }
 
-    /// The units of one kind that were not [taken](WorkMeter::take) yet.
+    /// Returns the units of `kind` counted since the last [`WorkMeter::take`].
     pub fn units(&self, kind: WorkKind) -> u64 {
         self.0[kind as usize].get()
     }
 
-    /// What was counted since the last call.
+    /// Returns the work counted since the last call, and resets the counters.
     pub fn take(&self) -> TurnWork {
         TurnWork(std::array::from_fn(|kind| self.0[kind].take()))
     }
 }
 
-/// The work of one turn.
+/// The units of each kind of work done in one turn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TurnWork([u64; WorkKind::ALL.len()]);
 
 impl TurnWork {
-    /// Units of one kind.
+    /// Returns the number of units of `kind`.
     pub fn units(&self, kind: WorkKind) -> u64 {
         self.0[kind as usize]
     }
 
-    /// Nanoseconds that all of it takes, about.
+    /// Returns the estimated total duration in nanoseconds.
     pub fn cost_ns(&self) -> u64 {
         WorkKind::ALL.into_iter().fold(0, |sum, kind| sum.saturating_add(self.cost_of(kind)))
     }
 
-    /// The kind that took longest, and its units; `None` if nothing was counted.
+    /// Returns the kind with the highest estimated cost and its unit count, or `None` if no work
+    /// was counted.
     pub fn dominant(&self) -> Option<(WorkKind, u64)> {
         let longest = WorkKind::ALL.into_iter().max_by_key(|kind| self.cost_of(*kind))?;
         Some((longest, self.units(longest))).filter(|(_, units)| *units > 0)
@@ -128,6 +135,6 @@ mod tests {
         assert_eq!(work.dominant(), Some((WorkKind::Apply, 100)));
         let expected = 1_000 * WorkKind::Evaluate.unit_ns() + 100 * WorkKind::Apply.unit_ns();
         assert_eq!(work.cost_ns(), expected);
-        assert_eq!(meter.take(), TurnWork::default(), "what was taken is not counted again");
+        assert_eq!(meter.take(), TurnWork::default(), "`take` resets the counters");
     }
 }

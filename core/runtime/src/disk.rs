@@ -1,38 +1,40 @@
-//! The disk as `core` asks for it: numbered files in the instance's own directory.
+//! The disk interface: asynchronous operations on files in the instance's data directory.
 //!
-//! A file is opened under a [`FileId`] that the instance chooses, and addressed by it until closed.
-//! Operations on one file are carried out in the order they were asked for; operations on different
-//! files may overlap. Nothing is durable before a completed `Sync` (or `Sync::Data` with a write) of
-//! the file and, for a name made, renamed or removed, a completed `SyncDir`.
+//! The instance chooses a [`FileId`] when it opens a file, and uses that ID until it closes the
+//! file. Operations on one file execute in submission order, while operations on different files
+//! may overlap. File data is durable only after a `Sync`, or a write with `Sync::Data`, has
+//! completed. Creating, renaming or removing a file is durable only after a `SyncDir` has
+//! completed.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// A file the instance opened; chosen by the instance, unique while open.
+/// A handle to an open file. The instance chooses it, and it is unique among open files.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct FileId(pub u32);
 
-/// Whether a write is made durable before it completes.
+/// The durability that a write must reach before it completes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Sync {
     No,
-    /// `fdatasync` after the write.
+    /// Call `fdatasync` after the write.
     Data,
 }
 
-/// How a file is opened. All modes read and write.
+/// The mode in which a file is opened. All modes allow both reading and writing.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum OpenMode {
-    /// The file must exist, else `NotFound`.
+    /// Opens an existing file, or fails with `NotFound`.
     Existing,
-    /// The file is made if missing.
+    /// Creates the file if it does not exist.
     Create,
-    /// The file is made empty, whatever was there.
+    /// Creates the file, or truncates it if it exists.
     Truncate,
 }
 
-/// One operation. Paths are relative to the data directory, with `/`; only plain ASCII names.
+/// A disk operation. Paths are relative to the data directory, use `/` as the separator, and
+/// contain only plain ASCII names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum DiskOp {
     Open {
@@ -57,9 +59,9 @@ pub enum DiskOp {
     Sync {
         file: FileId,
     },
-    /// Extends the file to `len` bytes of written zeros and makes data and length durable. Takes room for
-    /// `reserve` bytes in all first, or fails, where the file system can: a full disk shows before anything
-    /// is written.
+    /// Extends the file to `len` bytes by writing zeros, and makes the data and the length durable.
+    /// If the file system supports it, a total of `reserve` bytes is preallocated first, so that a
+    /// full disk is detected before anything is written.
     Allocate {
         file: FileId,
         len: u64,
@@ -72,7 +74,8 @@ pub enum DiskOp {
     Remove {
         path: Arc<str>,
     },
-    /// Names in a directory, sorted; an empty list where it does not exist.
+    /// Lists the names in a directory in sorted order. The list is empty if the directory does not
+    /// exist.
     List {
         dir: Arc<str>,
     },
@@ -84,20 +87,20 @@ pub enum DiskOp {
     },
 }
 
-/// What a completed operation gives.
+/// The result of a successful disk operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum DiskOk {
     Done,
-    /// The file's length in bytes.
+    /// The file was opened, and is `len` bytes long.
     Opened {
         len: u64,
     },
-    /// Shorter than asked only at the end of the file.
+    /// The bytes that were read. Fewer than requested are returned only at the end of the file.
     Read(Bytes),
     Names(Vec<String>),
 }
 
-/// Why an operation failed.
+/// The category of a disk error.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum DiskErrorKind {
     NotFound,
@@ -106,7 +109,7 @@ pub enum DiskErrorKind {
     Io,
 }
 
-/// A failed operation: its kind for the code, its message for the log.
+/// A disk error, with a kind for callers to branch on and a message for the log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct DiskError {
     pub kind: DiskErrorKind,

@@ -1,4 +1,4 @@
-//! What an instance wants done.
+//! Effects: the actions that an instance asks its host to perform.
 
 use basalt_base::{ConnId, OpId};
 use bytes::Bytes;
@@ -7,58 +7,67 @@ use super::disk::DiskOp;
 use super::event::PeerAddr;
 use super::time::Mono;
 
-/// Which of the connections to a peer carries a message. Order is kept within a lane only.
+/// The traffic class of a peer message. Each lane has its own connection, and messages are ordered
+/// only within a lane.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Lane {
-    /// Raft, leases, statements: small and urgent.
+    /// Small, latency-sensitive messages: Raft, leases and statements.
     Fast,
-    /// Snapshot chunks, bucket moves.
+    /// Large transfers: snapshot chunks and bucket migrations.
     Bulk,
 }
 
-/// Why an instance stops for good. The shell logs it, drops the instance and exits.
+/// The reason that an instance stops. The host logs it, drops the instance and exits.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum StopReason {
-    /// `Event::Shutdown` was carried out.
+    /// A graceful shutdown (`Event::Shutdown`) has completed.
     Shutdown,
-    /// Removed from the cluster.
+    /// The instance was removed from the cluster.
     Expelled,
-    /// The disk failed: what it holds is unknown, so nothing may be acknowledged any more.
+    /// A disk operation failed. The disk's contents are now unknown, so no further writes may be
+    /// acknowledged.
     DiskFailed(String),
-    /// What is on disk cannot be used; the text says what to do.
+    /// The data on disk is unusable. The text tells the operator what to do.
     Unusable(String),
-    /// What was acknowledged is gone from the disk, which has been noted there: started again, the
-    /// instance comes back as a new one.
+    /// Acknowledged log entries are missing from the disk. The loss has been recorded on disk, so
+    /// the instance rejoins under a new identity when it restarts.
     LostEntries(String),
-    /// The cluster refused this instance (other cluster id, unknown tier, newer version …).
+    /// The cluster rejected this instance, for example because of a different cluster ID, an
+    /// unknown tier or a newer version.
     Refused(String),
 }
 
-/// One thing to do. Effects are carried out in order for each destination, at the end of their turn.
+/// An action for the host to perform. Effects execute at the end of their turn, in order for each
+/// destination.
 ///
-/// Whatever names a connection that is closed, a link that is down or a request that is answered does nothing.
+/// An effect is ignored if it refers to a closed connection, a link that is down, or a request that
+/// was already answered.
 #[derive(Clone, Debug)]
 pub enum Effect<M> {
-    /// Sends a message; it comes as `Event::Peer`, also to oneself. It may be lost, and is never reordered within
-    /// (destination, lane).
+    /// Sends a message, which is delivered as `Event::Peer`, even if the destination is this
+    /// instance. Messages may be lost, but are never reordered within one destination and lane.
     Send { to: PeerAddr, lane: Lane, msg: M },
-    /// Sends bytes to a client, all of them and in order while the connection lasts; `Event::Flushed` tells what
-    /// has left. The shell keeps whatever the client does not take: the instance bounds how much that is.
+    /// Sends bytes to a client, completely and in order while the connection lasts.
+    /// `Event::Flushed` reports progress. The host buffers everything that the client has not read,
+    /// so the instance must apply backpressure.
     Write { conn: ConnId, bytes: Bytes },
-    /// Closes the connection once everything written has left, or the client has had some seconds to take it.
-    /// `Event::Closed` follows.
+    /// Closes the connection once all written bytes are flushed, or after a grace period of a few
+    /// seconds. `Event::Closed` follows.
     Close { conn: ConnId },
-    /// Pauses (`true`) or resumes reading from a connection, to bound its input queue. What was read before still
-    /// comes; what the client sends meanwhile comes later. The end of a paused connection may go unnoticed.
+    /// Pauses or resumes reading from a connection, to bound its input queue. Bytes that were
+    /// already read are still delivered, and bytes sent during the pause are delivered afterward. A
+    /// disconnect may go unnoticed while the connection is paused.
     Throttle { conn: ConnId, paused: bool },
-    /// Carries out an operation; `Event::DiskDone` follows. `op` is new.
+    /// Submits a disk operation, which completes with `Event::DiskDone`. `op` must not have been
+    /// used before.
     Disk { op: OpId, what: DiskOp },
-    /// Asks for `Event::Tick` at this time, at once if it has passed. A later `Wake` replaces an earlier one;
-    /// after the tick none is asked for.
+    /// Requests an `Event::Tick` at the given time, or immediately if that time has passed. Each
+    /// `Wake` replaces the previous one, and the tick clears the request.
     Wake { at: Mono },
-    /// The answer to `Event::Inspect`.
+    /// Responds to an `Event::Inspect`.
     Inspected { request: u64, body: String },
-    /// Ends the process. What was written before may still leave, what follows in the same turn may not.
+    /// Ends the process. Output from earlier effects may still be sent, but later effects in the
+    /// same turn may be dropped.
     Stop(StopReason),
 }
 

@@ -1,4 +1,4 @@
-//! What can happen to an instance.
+//! Events: the inputs that a host delivers to an instance.
 
 use std::sync::Arc;
 
@@ -7,8 +7,9 @@ use bytes::Bytes;
 
 use super::disk::DiskResult;
 
-/// The advertised `host:port` of an instance, or `client:N` for a peer connection that announced
-/// no address (a status query, for example); such an address is only good for answering.
+/// The address of a peer: an instance's advertised `host:port`, or `client:N` for a peer connection
+/// that announced no address, such as a status query. A `client:N` address can only be used for
+/// responses.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct PeerAddr(pub Arc<str>);
 
@@ -17,93 +18,104 @@ impl PeerAddr {
         PeerAddr(s.into())
     }
 
-    /// Whether this is a connection that announced no address, and is never made again.
+    /// Returns whether the address belongs to a connection that announced no address, and therefore
+    /// cannot be redialed.
     pub fn is_only_for_answers(&self) -> bool {
         self.0.starts_with("client:")
     }
 }
 
-/// What speaks on a client connection.
+/// The kind of a client connection, which determines how it is authenticated.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ConnKind {
-    /// PostgreSQL protocol over the network: passwords are checked.
+    /// The PostgreSQL protocol over the network, with password authentication.
     Postgres,
-    /// PostgreSQL protocol over the local admin socket: the superuser, without a password.
+    /// The PostgreSQL protocol over the local admin socket. The client is the superuser and needs
+    /// no password.
     Admin,
 }
 
-/// A question of the shell about the instance.
+/// A monitoring request from the host to the instance.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Inspect {
-    /// Prometheus text.
+    /// Metrics in the Prometheus text format.
     Metrics,
-    /// `/api/v1/cluster`: JSON.
+    /// The cluster status as JSON, for `/api/v1/cluster`.
     Cluster,
-    /// `/health/live` and `/health/ready`: JSON with `live` and `ready`, and what it `waits_for` if it is not ready.
+    /// The health status as JSON, for `/health/live` and `/health/ready`. It has the fields `live`
+    /// and `ready`, plus `waits_for` if the instance is not ready.
     Health,
 }
 
-/// What the process holds of the machine's memory, in bytes. Of several instances in one process each is told
+/// The memory usage of the process, in bytes. If several instances share a process, each receives
 /// its share.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct HeldMemory {
-    /// What the allocator has handed out and not got back.
+    /// Bytes currently allocated from the allocator.
     pub allocated: u64,
-    /// What is in physical memory: freed blocks between others, and pages not yet returned, included.
+    /// The resident set size, which includes fragmentation and freed pages not yet returned to the
+    /// OS.
     pub resident: u64,
 }
 
-/// One thing that happened. `M` is the message between instances.
+/// An input to an instance. `M` is the type of messages between instances.
 ///
-/// What every shell promises, beside what stands at each event; [`contract`](super::contract) checks it:
-/// - Events come in *turns*: some events under one reading of the clocks, then the end of the turn. The monotonic
-///   clock never goes back.
-/// - Nothing comes before [`Event::Boot`] or after the turn of an `Effect::Stop`.
-/// - Events of one connection and of one lane of a link are in order; others may overtake.
+/// In addition to the guarantees on each variant, every host guarantees the following, which
+/// [`contract`](super::contract) checks:
+/// - Events arrive in *turns*. A turn is a batch of events that share one clock reading, followed
+///   by an end-of-turn call. The monotonic clock never goes backward.
+/// - No event arrives before [`Event::Boot`], or after the turn that emitted `Effect::Stop`.
+/// - Events are ordered within one connection and within one lane of a link. Other events may be
+///   reordered.
 #[derive(Clone, Debug)]
 pub enum Event<M> {
-    /// The first event of a process, once: recover from disk, then serve.
+    /// The first event of a process, delivered once. The instance recovers from disk and then
+    /// starts serving.
     Boot,
-    /// The time asked for by `Effect::Wake` has come. It is the last event of its turn, which is the first one at
-    /// or after that time. Early and spurious ticks are harmless.
+    /// The time requested by `Effect::Wake` has been reached. The tick is the last event of the
+    /// first turn at or after that time. Early and spurious ticks are harmless.
     Tick,
-    /// A client has connected. `conn` is new and never used again; nothing else names it before this.
+    /// A client has connected. `conn` is never reused, and no earlier event refers to it.
     Accepted {
         conn: ConnId,
         kind: ConnKind,
-        /// For logs and `pg_stat_activity` only.
+        /// The client's address, used only for logs and `pg_stat_activity`.
         remote: Box<str>,
     },
-    /// What a client sent, in pieces of any size but 0. Nothing is missing between two pieces. After
-    /// `Effect::Throttle` and `Effect::Close` some that was read before may still come.
+    /// Bytes received from a client, in non-empty chunks of any size, without gaps. Bytes that the
+    /// host had already read may still arrive after `Effect::Throttle` or `Effect::Close`.
     Bytes { conn: ConnId, bytes: Bytes },
-    /// So many bytes of earlier `Effect::Write`s have left the shell: the operating system took them, which does
-    /// not say that the client has read them.
+    /// The operating system has accepted `bytes` more bytes from earlier `Effect::Write`s. This
+    /// does not mean that the client has read them.
     ///
-    /// Reports are sums and may be late, but no later than the next [`Event::Tick`]: whoever looks at the time
-    /// knows which answers have left. One exception: a write that the client's side has no room for is reported
-    /// when all of it has left. What leaves last before [`Event::Closed`] may never be reported.
+    /// Reports may be combined and delayed, but not past the next [`Event::Tick`], so timeout
+    /// checks know which responses have been sent. As an exception, a write that does not fit in
+    /// the socket buffers is reported only once all of it has been sent. The last bytes before
+    /// [`Event::Closed`] may never be reported.
     Flushed { conn: ConnId, bytes: usize },
-    /// The connection is over: the client closed it or is lost, or the shell closed it after `Effect::Close`.
-    /// Comes once for each connection, and no further event names `conn`. What the client sent before it closed
-    /// comes first, unless the connection broke or was paused.
+    /// The connection has ended: the client disconnected or was lost, or the host completed an
+    /// `Effect::Close`. This is the last event for `conn` and arrives exactly once. Bytes that the
+    /// client sent before closing are delivered first, unless the connection broke or was paused.
     Closed { conn: ConnId },
-    /// A message, from the address that the sender advertises. Any may be missing, at the end of a connection most
-    /// likely; it may even come twice, or long after it was sent.
+    /// A message from the peer with the advertised address `from`. Messages may be lost, most
+    /// likely when a connection ends, and may also be duplicated or arbitrarily delayed.
     Peer { from: PeerAddr, msg: M },
-    /// Messages to `peer` now have a way. Sent once per change, and only for peers that something was sent to, that
-    /// live in the same process, or that asked without an address; messages in between may be lost. There is no
-    /// link to oneself.
+    /// The link to `peer` is up. Link events are sent once per state change, and only for peers
+    /// that this instance has sent to, that run in the same process, or that connected without an
+    /// address. Messages sent between state changes may be lost. An instance has no link to itself.
     LinkUp { peer: PeerAddr },
-    /// The way is gone. Only after a `LinkUp`, and perhaps seconds late.
+    /// The link to `peer` is down. Follows a `LinkUp`, and may arrive seconds after the failure.
     LinkDown { peer: PeerAddr },
-    /// The outcome of one `Effect::Disk`. Comes once for each, unless the process ends first. Operations on one file
-    /// are carried out in order, but word of a later one may come first.
+    /// The result of an `Effect::Disk`, delivered exactly once unless the process ends first.
+    /// Operations on one file execute in order, but their completions may be reported out of order.
     DiskDone { op: OpId, result: DiskResult },
-    /// Somebody asks; answered by `Effect::Inspected`, now or later. `request` is new.
+    /// A monitoring request with a unique `request` ID. The instance responds with
+    /// `Effect::Inspected`, in this turn or a later one.
     Inspect { request: u64, what: Inspect },
-    /// Measured some times a second while the instance has anything to do; never where the shell cannot.
+    /// A memory usage sample, taken several times per second while the instance is active. Hosts
+    /// that cannot measure memory never send it.
     Memory(HeldMemory),
-    /// SIGTERM: hand leadership over, finish what was acknowledged, then `Effect::Stop`. May come again.
+    /// A graceful shutdown request (SIGTERM). The instance transfers leadership, finishes
+    /// acknowledged work, and then emits `Effect::Stop`. May arrive more than once.
     Shutdown,
 }

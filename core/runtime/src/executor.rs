@@ -1,9 +1,10 @@
-//! The local executor: sessions as `async fn`s, polled inside `step`, first in, first out.
+//! A deterministic single-threaded executor. Sessions are `async fn`s that are polled inside `step`
+//! in FIFO order.
 //!
-//! A task waits for one thing only: a [`Completion`], which an event resolves. There are no wakers
-//! from outside, no threads and no timers here; a completion remembers which task polled it and,
-//! when resolved, puts that task at the end of the ready queue. Order of polling is therefore a
-//! function of the order of events.
+//! A task can only wait for a [`Completion`], which an event resolves. There are no external
+//! wakers, threads or timers. A completion records the task that polled it, and appends that task
+//! to the ready queue when it is resolved. The polling order is therefore a function of the event
+//! order.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -12,12 +13,12 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-/// A running `async fn`.
+/// The ID of a spawned task.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct TaskId(pub u64);
 
 struct Task {
-    /// The path of the function or block that it runs.
+    /// The type name of the task's future, which is the path of its `async` function or block.
     name: &'static str,
     future: Pin<Box<dyn Future<Output = ()>>>,
 }
@@ -28,25 +29,26 @@ impl std::fmt::Debug for Task {
     }
 }
 
-/// State shared between the executor and the completions it hands out.
+/// State shared between the executor and its completions.
 #[derive(Debug, Default)]
 struct Shared {
     ready: RefCell<VecDeque<TaskId>>,
-    /// The task being polled now.
+    /// The task that is currently being polled.
     current: Cell<Option<TaskId>>,
 }
 
-/// Spawns tasks and makes completions; cheap to clone.
+/// A handle for spawning tasks and creating completions. It is cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Spawner {
     shared: Rc<Shared>,
-    /// Tasks between `spawn` and their first poll.
+    /// Tasks that were spawned but not yet moved into the executor.
     spawned: Rc<RefCell<Vec<(TaskId, Task)>>>,
     next: Rc<Cell<u64>>,
 }
 
 impl Spawner {
-    /// Adds a task; it is polled for the first time in this turn, after those already ready.
+    /// Spawns a task. It is first polled in the current turn, after the tasks that are already
+    /// ready.
     pub fn spawn<F: Future<Output = ()> + 'static>(&self, task: F) -> TaskId {
         let id = TaskId(self.next.get());
         self.next.set(id.0 + 1);
@@ -56,7 +58,7 @@ impl Spawner {
         id
     }
 
-    /// A pair: the side that is awaited and the side that an event resolves.
+    /// Creates a one-shot channel: a future to await and the resolver that completes it.
     pub fn completion<T>(&self) -> (Completion<T>, Resolver<T>) {
         let slot = Rc::new(Slot {
             value: RefCell::new(None),
@@ -70,7 +72,7 @@ impl Spawner {
     }
 }
 
-/// Runs tasks.
+/// The executor, which owns and polls the tasks.
 #[derive(Default)]
 pub struct Executor {
     spawner: Spawner,
@@ -86,12 +88,12 @@ impl Executor {
         self.spawner.clone()
     }
 
-    /// How many tasks have not finished.
+    /// Returns the number of unfinished tasks.
     pub fn len(&self) -> usize {
         self.tasks.len() + self.spawner.spawned.borrow().len()
     }
 
-    /// The names of the tasks that have not finished, oldest first.
+    /// Iterates over the names of the unfinished tasks, oldest first.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         self.tasks.values().map(|task| task.name)
     }
@@ -100,17 +102,17 @@ impl Executor {
         self.len() == 0
     }
 
-    /// Whether a task could make progress now.
+    /// Returns whether any task is ready to be polled.
     pub fn has_ready(&self) -> bool {
         !self.spawner.shared.ready.borrow().is_empty()
     }
 
-    /// Polls the task at the head of the ready queue. `false` when none is ready.
+    /// Polls the task at the head of the ready queue. Returns `false` if the queue is empty.
     pub fn poll_one(&mut self) -> bool {
         let next = self.spawner.shared.ready.borrow_mut().pop_front();
         let Some(id) = next else { return false };
         self.adopt_spawned();
-        // A task woken twice, or finished meanwhile, is simply not there.
+        // The task may have finished since it was queued, for example if it was woken twice.
         let Some(task) = self.tasks.get_mut(&id) else { return true };
         self.spawner.shared.current.set(Some(id));
         let mut context = Context::from_waker(Waker::noop());
@@ -139,14 +141,15 @@ struct Slot<T> {
     resolver_gone: Cell<bool>,
 }
 
-/// A value that an event will bring. Awaiting it gives `None` if its resolver was dropped.
+/// A future for a value that a later event provides. It yields `None` if its [`Resolver`] is
+/// dropped.
 #[derive(Debug)]
 pub struct Completion<T> {
     slot: Rc<Slot<T>>,
     shared: Rc<Shared>,
 }
 
-/// The other side of a [`Completion`].
+/// The sending side of a [`Completion`].
 #[derive(Debug)]
 pub struct Resolver<T> {
     slot: Rc<Slot<T>>,
@@ -154,18 +157,18 @@ pub struct Resolver<T> {
 }
 
 impl<T> Resolver<T> {
-    /// Gives the value; the waiting task, if any, becomes ready.
+    /// Completes the future with `value` and wakes the waiting task, if any.
     pub fn resolve(self, value: T) {
         *self.slot.value.borrow_mut() = Some(value);
         // Dropping `self` wakes the waiter.
     }
 
-    /// The task that awaits the value.
+    /// Returns the task that is awaiting the value, if any.
     pub fn waiter(&self) -> Option<TaskId> {
         self.slot.waiter.get().filter(|_| !self.is_abandoned())
     }
 
-    /// Whether nobody can receive the value any more.
+    /// Returns whether the [`Completion`] was dropped, so that the value can no longer be received.
     pub fn is_abandoned(&self) -> bool {
         Rc::strong_count(&self.slot) == 1
     }

@@ -1,9 +1,11 @@
-//! The seam between the core and the world: events in, effects out, time and randomness as data.
+//! The runtime interface between the deterministic core and its host: events come in, effects go
+//! out, and time and randomness are passed as data.
 //!
-//! A shell (pinned tokio threads in `net`, the simulated world in `sim`) owns clocks, sockets and
-//! files. It calls the instance with one [`Event`] and carries out the [`Effect`]s it gets back.
-//! Nothing else crosses. What a shell promises stands at each event and effect; [`contract`] and [`exam`] hold
-//! every shell to it.
+//! A host owns the clocks, sockets and files. In production it is `net`, on pinned tokio threads,
+//! and in tests it is the simulator. The host calls the instance with one [`Event`] at a time and
+//! executes the [`Effect`]s that it returns. Nothing else crosses the interface. The host's
+//! guarantees are documented on each event and effect, and [`contract`] and the conformance test
+//! check every host against them.
 
 pub mod conformance;
 pub mod contract;

@@ -1,20 +1,22 @@
-//! Probes of the simulator in the code: planted bugs, reach-marks and rare choices.
+//! Simulator probes: canaries (planted bugs), coverage marks and injected rare behavior.
 //!
-//! - [`canary!`](crate::canary) is true when the simulator planted that bug, to prove that a check
-//!   finds it.
-//! - [`sometimes!`](crate::sometimes) marks a rare branch; a sweep lists the marks never reached.
-//! - [`buggify!`](crate::buggify) is true now and then in some simulated runs, to take a legal but
-//!   unlikely way: a smaller batch, an early flush, an answer held back. A site that fires counts as a
-//!   mark that was reached.
+//! - [`canary!`](crate::canary) is true if the simulator has planted the named bug, to prove that a
+//!   check detects it.
+//! - [`sometimes!`](crate::sometimes) marks a rare branch. A seed sweep lists the marks that were
+//!   never reached.
+//! - [`buggify!`](crate::buggify), as in FoundationDB, is occasionally true in some simulated runs.
+//!   It selects a legal but unlikely path, such as a smaller batch, an early flush or a delayed
+//!   response. A site that fires also counts as a reached mark.
 //!
-//! Without the cargo feature `canaries`, which only the simulator turns on, all three are constants
-//! and leave no trace in the program. With it they read a thread-local, since a simulated world
-//! lives on one thread.
+//! Without the `canaries` Cargo feature, which only the simulator enables, all three are constants
+//! and compile to nothing. With it, they use a thread-local, because each simulation runs on one
+//! thread.
 
-/// Whether this program was built with the probes in it.
+/// Whether probes are compiled into this build.
 pub const PRESENT: bool = cfg!(feature = "canaries");
 
-/// Declares the bugs that can be planted: name, what is broken, the checks that fit.
+/// Declares the canaries. Each entry gives a description of the bug, its name, and the checks that
+/// may detect it.
 macro_rules! canaries {
     ($($(#[$doc:meta])* $name:ident => $check:literal,)*) => {
         /// A bug that the simulator can plant.
@@ -22,7 +24,7 @@ macro_rules! canaries {
         pub enum Canary { $($(#[$doc])* $name,)* }
 
         impl Canary {
-            /// Every bug, and the names of the checks that may find it.
+            /// All canaries, each with the space-separated names of the checks that may detect it.
             pub const ALL: &'static [(Canary, &'static str)] = &[$((Canary::$name, $check),)*];
 
             pub fn name(self) -> &'static str {
@@ -37,139 +39,147 @@ macro_rules! canaries {
 }
 
 canaries! {
-    /// A leader answers a client before a majority has the entry.
+    /// The leader acknowledges a write before a quorum has the entry.
     AckBeforeCommit => "acks linearizability",
-    /// A member answers, and counts, an entry or a vote before the sync that makes it durable.
+    /// A replica acknowledges and counts a log entry or vote before it is synced to disk.
     AckBeforePersist => "raft acks liveness replicas",
-    /// Whoever waits for a commit is told that it happened when the leader steps down.
-    AckAfterLosingLead => "acks linearizability sql invariants",
-    /// Whoever waits for an entry of a lost lead is told that it was committed, though another one took its
-    /// place.
+    /// Pending commits are reported as successful when the leader steps down.
+    AckAfterStepDown => "acks linearizability sql invariants",
+    /// An entry proposed before leadership was lost is reported as committed, although a different
+    /// entry replaced it.
     AckReplaced => "acks linearizability sql invariants",
-    /// The log is written and never synced.
+    /// The WAL is written but never synced.
     SkipSync => "raft acks replicas",
-    /// A failed write or sync of the log is taken as done.
+    /// A failed WAL write or sync is treated as successful.
     IgnoreSyncError => "raft acks crash replicas",
-    /// New files are not made durable in their directory.
+    /// The directory is not synced after a file is created.
     SkipSyncDir => "raft acks crash liveness replicas",
-    /// Recovery takes a batch with a bad checksum as good.
+    /// Recovery accepts a WAL batch with a bad checksum.
     IgnoreBatchChecksum => "raft crash replicas liveness acks",
-    /// An instance that lost what it had acknowledged starts over under its old name.
+    /// An instance that lost acknowledged entries rejoins under its old identity.
     KeepIdentity => "raft acks",
-    /// A statement of several slices reads in each what is newest then.
+    /// A statement that spans several time slices reads the latest data in each slice instead of
+    /// one snapshot.
     SliceReadsNewest => "linearizability sql invariants",
-    /// A change of several slices is made whatever others did to its rows meanwhile.
+    /// A write that spans several time slices ignores concurrent changes to its rows.
     SliceWritesBlindly => "linearizability sql invariants acks",
-    /// A leader serves when its lease has ended.
+    /// The leader keeps serving after its lease has expired.
     ServeWithoutLease => "leases linearizability",
     /// A lease lasts for two election timeouts.
     LeaseTooLong => "leases linearizability",
-    /// Who hands leadership over serves on until its lease ends.
+    /// A leader that transfers leadership keeps serving until its lease expires.
     KeepLeaseOnTransfer => "leases linearizability",
-    /// Versions that lost their leader stay visible.
+    /// Speculative (uncommitted) row versions stay visible after leadership is lost.
     KeepSpeculation => "replicas linearizability",
-    /// A read may show what is not committed, and is answered at once.
+    /// A read can see uncommitted writes, and returns without waiting for them to commit.
     ReadUncommitted => "linearizability sql invariants acks",
-    /// A new leader leaves the writes of others that are not committed yet out of its memory.
+    /// A new leader does not load earlier leaders' uncommitted log entries into its in-memory
+    /// store.
     SkipTail => "replicas linearizability",
-    /// A statement that writes several rows loses the last.
+    /// A statement that writes several rows drops the last one.
     LoseLastRow => "invariants sql linearizability",
-    /// A request that arrives twice is carried out twice.
-    CarryOutTwice => "sql invariants linearizability",
-    /// A restarted member does not know that a change of membership was completed.
+    /// A duplicated request is executed twice.
+    ExecuteTwice => "sql invariants linearizability",
+    /// A restarted replica forgets that a membership change has completed.
     ForgetMembership => "liveness replicas",
-    /// An instance serves clients before it knows the newest catalog, and tells them what is wrong by its own.
+    /// An instance serves clients before its catalog is up to date, and reports errors based on the
+    /// stale catalog.
     ServeOldCatalog => "sql linearizability acks",
-    /// A snapshot leaves out the first row of each chunk.
+    /// A snapshot omits the first row of each chunk.
     SnapshotDropsRow => "replicas",
-    /// The entries of a version stay in the indexes when it is undone or collected.
+    /// Index entries are left in place when their row version is rolled back or garbage collected.
     KeepIndexEntry => "sql invariants",
-    /// A row is written though another one has its key in a unique index.
+    /// A row is written even though its key already exists in a unique index.
     SkipUniqueCheck => "sql",
-    /// What a transaction has read is not compared with what was written since.
+    /// A transaction commits without validating its read set against later writes.
     CommitUnvalidated => "serializability",
-    /// The snapshot of a transaction moves on though what it has read has changed.
+    /// A transaction's snapshot is advanced even though data in its read set has changed.
     RefreshBlindly => "serializability",
-    /// A transaction does not note the ranges that it reads.
+    /// A transaction does not add range scans to its read set.
     ForgetReadRanges => "serializability",
-    /// Garbage collection takes a delete away and leaves what it deleted.
+    /// Garbage collection removes a tombstone but keeps the version that it deleted.
     CollectDeleteAlone => "sql invariants replicas",
-    /// What a statement has read that failed is not kept: its error told of it.
+    /// The reads of a failed statement are left out of the read set, although its error revealed
+    /// them.
     ForgetFailedReads => "serializability",
-    /// A leader commits what it has of a transaction, though a late request began that anew.
+    /// The leader commits a partial transaction whose state was recreated by a delayed request.
     CommitHalf => "serializability sql",
-    /// Going back to a savepoint finds the first of its name, not the last.
-    BackToFirstSavepoint => "serializability sql",
-    /// SELECT FOR UPDATE locks nothing.
+    /// ROLLBACK TO uses the oldest savepoint with the given name instead of the newest.
+    UseOldestSavepoint => "serializability sql",
+    /// SELECT FOR UPDATE takes no locks.
     LockNothing => "acks",
-    /// Rows that others wait for stay locked when their transaction has ended.
+    /// Row locks that have waiters are not released when their transaction ends.
     KeepRowLock => "acks liveness answers resources",
-    /// A transaction finds the rows that it has deleted by their indexes.
+    /// An index lookup returns rows that the same transaction has deleted.
     FindDeletedByIndex => "sql",
-    /// The statements of one text are no transaction.
+    /// The statements of a multi-statement query commit separately instead of as one implicit
+    /// transaction.
     CommitEachStatement => "acks",
-    /// What was set for a transaction stays in force behind it.
+    /// A transaction-local setting stays in effect after the transaction ends.
     KeepLocalSetting => "sql",
-    /// A unique index is built whatever the rows are.
+    /// A unique index is built without checking for duplicates.
     BuildUniqueBlindly => "sql",
-    /// An instance that starts again draws the same random numbers, and so do the others.
+    /// Every instance draws the same random numbers after each restart.
     SameRandomNumbers => "sql acks",
-    /// A vote is counted as durable and never written.
+    /// A vote is treated as durable but is never written.
     ForgetVote => "replicas raft",
-    /// A statement runs though its tables changed since it was planned.
+    /// A statement runs with a stale plan after its tables have changed.
     RunOldPlan => "sql",
-    /// What a snapshot held back from garbage collection is held back for ever.
-    KeepHold => "resources",
-    /// What the first slice of a long statement kept is counted for ever.
+    /// A snapshot's garbage collection pin is never released.
+    LeakGcPin => "resources",
+    /// The memory charged for the first time slice of a long statement is never released.
     KeepMemory => "resources",
     /// A transaction of any size is appended and applied in one turn.
     CommitInOneTurn => "turns",
 
-    /// A bucket is served while its rows are sent away.
+    /// A bucket keeps being served while its rows are migrating away.
     ServeLeavingBucket => "acks linearizability serializability invariants sql",
-    /// The taker of a bucket serves it before the giver has logged that it is given.
-    OwnBeforeGiven => "ownership",
-    /// Rows of a bucket are sent while transactions that write to it are prepared or not applied.
+    /// The destination of a migration serves the bucket before the source has logged the handoff.
+    OwnBeforeHandoff => "ownership",
+    /// A bucket's rows are sent while transactions that write to it are still prepared or
+    /// unapplied.
     SendRowsEarly => "acks linearizability serializability invariants sql",
-    /// A bucket that moves loses a row.
+    /// A bucket migration drops a row.
     MoveDropsRow => "acks linearizability serializability invariants sql",
-    /// A taker keeps the rows of an earlier attempt to send a bucket.
+    /// The destination keeps the rows from an earlier, failed attempt to migrate a bucket.
     KeepRowsOfFailedMove => "resources acks linearizability serializability invariants sql",
-    /// An index, a unique one too, is searched in one replica set only.
-    IndexOfOneSet => "sql serializability",
-    /// A read that a stale map sent to the wrong replica set is answered there.
+    /// An index lookup, including a uniqueness check, searches only one replica set.
+    LocalIndexOnly => "sql serializability",
+    /// A replica set serves a read for a bucket that it does not own, routed by a stale bucket map.
     ServeForeignBucket => "acks linearizability serializability invariants sql",
-    /// A scan of all replica sets does not count whether they had all buckets.
+    /// A scan of all replica sets does not verify that they covered every bucket.
     ScanMissesBuckets => "acks linearizability serializability invariants sql",
-    /// Reads stay valid though their bucket has come or left since.
+    /// Read validation succeeds even though the bucket has since migrated in or out.
     IgnoreBucketMoves => "serializability invariants sql",
-    /// A transaction that writes in several replica sets commits without validating what it only read.
+    /// A transaction that writes to several replica sets commits without validating data that it
+    /// only read.
     SkipReadValidation => "serializability invariants",
-    /// A query over several replica sets is not validated: each was read at a moment of its own.
+    /// A query over several replica sets is not validated, so each is read at a different snapshot.
     TornSnapshot => "serializability invariants",
     /// A read does not wait for a prepared transaction that has written its row.
     ReadPastPrepared => "serializability invariants linearizability",
-    /// A snapshot of all replica sets is taken without stopping writers.
+    /// A global snapshot is taken without blocking writers.
     SnapshotWithoutFreeze => "serializability invariants sql",
-    /// A snapshot of all replica sets does not wait for prepared transactions that are committed elsewhere.
+    /// A global snapshot does not wait for prepared transactions that have already committed on
+    /// other replica sets.
     SnapshotWithoutDrain => "serializability invariants sql",
-    /// A participant votes to commit before its log has the prepared writes for good.
+    /// A participant votes to commit before its prepared writes are durable in its log.
     VoteBeforeDurable => "acks serializability invariants",
-    /// The anchor announces its decision before its log has it for good.
+    /// The primary participant announces its decision before the decision is durable in its log.
     DecideBeforeDurable => "acks serializability invariants sql",
-    /// A participant aborts by itself when the anchor does not answer.
-    AbortWithoutAnchor => "acks serializability invariants",
-    /// The anchor forgets decisions that participants have not carried out.
+    /// A prepared participant aborts unilaterally when the primary participant does not respond.
+    AbortUnilaterally => "acks serializability invariants",
+    /// The primary participant forgets a decision before all participants have applied it.
     ForgetDecisionEarly => "acks serializability invariants",
-    /// The anchor says that a transaction is committed which it has only prepared.
+    /// The primary participant reports a transaction as committed when it is only prepared.
     PresumeCommit => "acks serializability invariants",
-    /// Nobody resolves a prepared transaction whose coordinator is gone.
-    NeverAskAnchor => "resources answers liveness",
-    /// Deadlocks over several replica sets are not looked for.
+    /// An in-doubt transaction is never resolved after its coordinator fails.
+    NeverResolveInDoubt => "resources answers liveness",
+    /// Distributed deadlock detection is disabled.
     IgnoreDistributedDeadlock => "answers liveness acks",
-    /// A leader that loses its lead keeps the prepared transactions that were never committed.
+    /// A leader that steps down keeps prepared transactions whose log entries were never committed.
     KeepUncommittedPrepare => "replicas",
-    /// A snapshot leaves out the prepared transactions and the decisions.
+    /// A snapshot omits prepared transactions and commit decisions.
     SnapshotOmitsTransactions => "replicas",
 }
 
@@ -182,9 +192,10 @@ mod active {
     use super::Canary;
     use crate::Rng;
 
-    /// How often a chosen site of `buggify!` fires, in a million.
+    /// The probability, in parts per million, that an enabled `buggify!` site fires when it is
+    /// reached.
     const FIRE_PER_MILLION: u32 = 250_000;
-    /// How many sites are chosen in a run that has them at all, in a million.
+    /// The probability, in parts per million, that a site is enabled in a run that uses `buggify!`.
     const CHOSEN_PER_MILLION: u32 = 250_000;
 
     #[derive(Default)]
@@ -192,11 +203,11 @@ mod active {
         planted: Vec<Canary>,
         marks: BTreeMap<&'static str, u64>,
         root: Option<Rng>,
-        /// The sites, by number.
+        /// The state of each `buggify!` site, indexed by site number.
         sites: Vec<Met>,
     }
 
-    /// A site in this run.
+    /// The state of a `buggify!` site in the current run.
     #[derive(Default)]
     enum Met {
         #[default]
@@ -205,14 +216,14 @@ mod active {
         Chosen(Box<Rng>),
     }
 
-    /// Sites met by any run of this process.
+    /// The number of sites that any run in this process has reached.
     static SITES: AtomicUsize = AtomicUsize::new(0);
 
-    /// A place where a run may take the unlikely way, alone in having its name. What it does depends on its name alone; its number,
-    /// which depends on what this process ran before, only finds it.
+    /// A `buggify!` call site, which must have a unique name. Its behavior depends only on that
+    /// name. Its number depends on earlier runs in the process, and is used only as an index.
     pub struct Site {
         name: &'static str,
-        /// One more than its number; 0 before it was met.
+        /// The site number plus one, or 0 if no number has been assigned yet.
         number: AtomicUsize,
     }
 
@@ -231,7 +242,7 @@ mod active {
         #[cold]
         fn meet(&self) -> usize {
             let new = SITES.fetch_add(1, Ordering::Relaxed) + 1;
-            // Another thread may have met it at the same time.
+            // Another thread may be assigning a number concurrently.
             match self.number.compare_exchange(0, new, Ordering::Relaxed, Ordering::Relaxed) {
                 Ok(_) => new - 1,
                 Err(known) => known - 1,
@@ -243,15 +254,15 @@ mod active {
         static PROBES: RefCell<Probes> = RefCell::default();
     }
 
-    /// Starts a run on this thread: these bugs are planted, marks are at zero, and, with a stream,
-    /// some sites of `buggify!` fire.
+    /// Starts a run on this thread: enables the `planted` canaries and resets all mark counts. If
+    /// `buggify` is given, it decides which `buggify!` sites fire. Otherwise none do.
     pub fn begin_run(planted: Vec<Canary>, buggify: Option<Rng>) {
         PROBES.with_borrow_mut(|probes| {
             *probes = Probes { planted, root: buggify, ..Probes::default() };
         });
     }
 
-    /// How often each mark was reached, and each site fired, since the run began.
+    /// Returns how often each mark was reached, and each site fired, since the run began.
     pub fn marks_reached() -> BTreeMap<&'static str, u64> {
         PROBES.with_borrow(|probes| probes.marks.clone())
     }
@@ -319,7 +330,8 @@ pub use active::{Site, begin_run, fires, marks_reached, planted, reached};
 #[cfg(not(feature = "canaries"))]
 pub use inactive::{Site, fires, planted, reached};
 
-/// Whether the simulator planted this bug: `canary!(AckBeforeCommit)`. Constant `false` in production.
+/// Returns whether the simulator has planted the named bug: `canary!(AckBeforeCommit)`. Always
+/// `false` in production.
 #[macro_export]
 macro_rules! canary {
     ($name:ident) => {
@@ -327,7 +339,7 @@ macro_rules! canary {
     };
 }
 
-/// Marks a branch that a sweep must reach: `sometimes!("wal: torn tail cut")`.
+/// Marks a branch that a seed sweep must reach: `sometimes!("wal: torn tail truncated")`.
 #[macro_export]
 macro_rules! sometimes {
     ($name:literal) => {
@@ -335,7 +347,8 @@ macro_rules! sometimes {
     };
 }
 
-/// Whether to take the unlikely way here: `buggify!("raft: tiny append")`. Constant `false` in production.
+/// Returns whether to take an unlikely but legal path: `buggify!("raft: tiny append")`. Always
+/// `false` in production.
 #[macro_export]
 macro_rules! buggify {
     ($site:literal) => {{
@@ -357,7 +370,7 @@ mod tests {
         crate::sometimes!("test: here");
         crate::sometimes!("test: here");
         assert_eq!(marks_reached().get("test: here"), Some(&2));
-        assert!(!crate::buggify!("test: site"), "no stream, no site");
+        assert!(!crate::buggify!("test: site"), "sites do not fire without a generator");
     }
 
     #[test]

@@ -1,19 +1,19 @@
-//! The flight recorder: every event of an instance as bytes, so that a run can be repeated.
+//! The flight recorder, which serializes every event of an instance so that a run can be replayed.
 //!
-//! An instance is a function of its configuration, its seed and its events. A recording holds these,
-//! and after each turn the trace hash of the events and effects so far: a replay that computes another
-//! hash has found the first turn that went differently.
+//! An instance is a deterministic function of its configuration, its seed and its events. A
+//! recording holds all three. After each turn it also holds the trace hash of all events and
+//! effects so far, so a replay can identify the first turn that diverges.
 //!
 //! ```text
 //! recording  "BSLTREC\0"  version u8 (1)  record*
 //! record     len u32  crc32 of the body u32  crc32 of these 8 bytes u32  body
-//! body       0 start, the first record alone: seed 32 bytes, version of the program,
+//! body       0 start (first record only): seed 32 bytes, program version,
 //!              configuration as JSON
 //!            1 event: mono u64, wall u64, tag u8, fields   (tags as in `Trace`)
 //!            2 end of turn: mono u64, wall u64, trace hash u64
 //! ```
-//! A recording cut short anywhere is one of a shorter run: the length has a checksum of its own, so
-//! that a damaged one is not taken for the end.
+//! A recording truncated at any point is a valid recording of a shorter run. The length field has
+//! its own checksum, so that a corrupt length is not mistaken for truncation.
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{ConnId, OpId};
@@ -27,52 +27,55 @@ use super::trace::{Trace, Traced};
 
 const MAGIC: &[u8; 8] = b"BSLTREC\0";
 const VERSION: u8 = 1;
-/// What comes before the first record.
+/// The size of the magic number and version that precede the first record.
 const PROLOGUE_BYTES: usize = MAGIC.len() + 1;
-/// What comes before a record's body.
+/// The size of a record's header.
 const FRAME_BYTES: usize = 12;
-/// A record's body at most: more than a message of a peer or one read of the disk ever is.
+/// The maximum size of a record's body. It exceeds the largest peer message and the largest disk
+/// read.
 const BODY_BYTES_MAX: usize = 512 << 20;
 
 const START: u8 = 0;
 const EVENT: u8 = 1;
 const END_OF_TURN: u8 = 2;
 
-/// A message that can be recorded: its wire bytes.
+/// A peer message that can be recorded in its wire format.
 pub trait Recorded: Sized {
     fn to_wire(&self) -> Vec<u8>;
 
+    /// Decodes a recorded message.
+    ///
     /// # Errors
-    /// The bytes are not a message of this build.
+    /// Fails if the bytes are not a valid message for this build.
     fn from_wire(bytes: Bytes) -> CodecResult<Self>;
 }
 
-/// What a recording begins with.
+/// The first record of a recording, with the inputs needed to recreate the instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordingHeader {
     pub seed: [u8; 32],
-    /// The version of the program that ran. Another one may rightly do something else.
+    /// The version of the recorded program. Another version may legitimately behave differently.
     pub program: String,
     /// The instance's configuration as JSON.
     pub config: String,
 }
 
-/// One record after the start.
+/// A record that follows the header.
 #[derive(Clone, Debug)]
 pub enum Item<M> {
     Event(Now, Event<M>),
-    /// The turn ended with this trace hash over all events and effects so far.
+    /// The end of a turn, with the trace hash of all events and effects so far.
     EndOfTurn(Now, u64),
 }
 
-/// An event is too long to be recorded.
+/// The error for an event that exceeds the maximum record size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an event of {bytes} bytes cannot be recorded")]
 pub struct TooLong {
     pub bytes: usize,
 }
 
-/// Makes the bytes of a recording, for the shell to store in order.
+/// An encoder that buffers the bytes of a recording for the host to store in order.
 #[derive(Debug)]
 pub struct RecordingWriter {
     trace: Trace,
@@ -80,10 +83,10 @@ pub struct RecordingWriter {
 }
 
 impl RecordingWriter {
-    /// A recording whose first bytes are made.
+    /// Starts a recording and buffers its header.
     ///
     /// # Errors
-    /// The configuration is longer than any can be.
+    /// Fails if the header exceeds the maximum record size.
     pub fn new(header: &RecordingHeader) -> Result<RecordingWriter, TooLong> {
         let mut bytes = MAGIC.to_vec();
         bytes.push(VERSION);
@@ -96,10 +99,10 @@ impl RecordingWriter {
         Ok(RecordingWriter { trace: Trace::new(), bytes })
     }
 
-    /// Records an event the instance is to be given.
+    /// Records an event that is about to be delivered to the instance.
     ///
     /// # Errors
-    /// The event is too long; the recording must end with the one before.
+    /// Fails if the event is too large. The recording must then end with the previous event.
     pub fn event<M: Recorded + Traced>(
         &mut self,
         now: Now,
@@ -114,7 +117,7 @@ impl RecordingWriter {
         Ok(())
     }
 
-    /// Records the end of a turn and what the instance made of the turn's events.
+    /// Adds the turn's `effects` to the trace hash and records the end of the turn.
     pub fn end_turn<M: Traced>(&mut self, now: Now, effects: &[Effect<M>]) {
         for effect in effects {
             self.trace.effect(effect);
@@ -123,17 +126,17 @@ impl RecordingWriter {
         w.u8(END_OF_TURN);
         write_now(&mut w, now);
         w.u64(self.trace.digest());
-        append_record(w.as_slice(), &mut self.bytes).expect("the end of a turn is short");
+        append_record(w.as_slice(), &mut self.bytes).expect("an end-of-turn record is small");
     }
 
-    /// The bytes made since [`RecordingWriter::clear`].
+    /// Returns the bytes buffered since the last [`RecordingWriter::clear`].
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Forgets the bytes made so far, which have been stored.
+    /// Discards the buffered bytes after the host has stored them.
     pub fn clear(&mut self) {
-        // One huge event should not hold its memory for ever.
+        // Shrink the buffer so that one huge event does not hold its memory indefinitely.
         self.bytes.clear();
         self.bytes.shrink_to(1 << 20);
     }
@@ -153,20 +156,21 @@ fn append_record(body: &[u8], out: &mut Vec<u8>) -> Result<(), TooLong> {
     Ok(())
 }
 
-/// What is wrong with a recording, and where.
+/// A decoding error in a recording, with its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("at byte {offset}: {why}")]
 pub struct BadRecording {
-    /// Where the record begins that cannot be read.
+    /// The byte offset of the unreadable record.
     pub offset: u64,
     pub why: CodecError,
 }
 
-/// Reads a recording piece by piece; holds no more than the record it is at and the last piece.
+/// An incremental decoder for recordings. It buffers only the current record and the last chunk of
+/// input.
 #[derive(Debug, Default)]
 pub struct RecordingReader {
     held: BytesMut,
-    /// Where `held` begins in the recording.
+    /// The offset in the recording at which `buffer` starts.
     offset: u64,
 }
 
@@ -175,30 +179,31 @@ impl RecordingReader {
         RecordingReader::default()
     }
 
-    /// Takes the next bytes of the recording.
+    /// Appends the next chunk of the recording.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.held.extend_from_slice(bytes);
     }
 
-    /// Bytes taken that are not a whole record yet.
+    /// Returns the number of buffered bytes that have not been decoded yet.
     pub fn left(&self) -> usize {
         self.held.len()
     }
 
-    /// The start of the recording, to be read before anything else; `None` until more bytes come.
+    /// Reads the header, which must be done before reading any record. Returns `None` if more bytes
+    /// are needed.
     ///
     /// # Errors
-    /// The bytes do not begin as a recording does.
+    /// Fails if the magic number, version or first record is invalid.
     pub fn header(&mut self) -> Result<Option<RecordingHeader>, BadRecording> {
         let offset = self.offset;
         self.try_header().map_err(|why| BadRecording { offset, why })
     }
 
-    /// The next record; `None` until more bytes come, for ever at the end and where the recording
-    /// was cut short.
+    /// Reads the next record. Returns `None` if more bytes are needed, which includes the end of a
+    /// complete or truncated recording.
     ///
     /// # Errors
-    /// A record is damaged, or is none of this build.
+    /// Fails if the record is corrupt or this build cannot decode it.
     pub fn next_item<M: Recorded>(&mut self) -> Result<Option<Item<M>>, BadRecording> {
         let offset = self.offset;
         let body = self.body_at(0).map_err(|why| BadRecording { offset, why })?;
@@ -209,14 +214,14 @@ impl RecordingReader {
         let what = "recording";
         let known = self.held.len().min(MAGIC.len());
         if self.held[..known] != MAGIC[..known] {
-            return Err(CodecError::Invalid { what, why: "it does not begin as a recording does" });
+            return Err(CodecError::Invalid { what, why: "invalid magic number" });
         }
         let Some(&version) = self.held.get(MAGIC.len()) else { return Ok(None) };
         if version != VERSION {
             return Err(CodecError::NewerVersion { what, version: version.into() });
         }
         let Some(body) = self.body_at(PROLOGUE_BYTES)? else { return Ok(None) };
-        let mut r = Reader::new(body, "start of a recording");
+        let mut r = Reader::new(body, "recording header");
         let tag = r.u8()?;
         if tag != START {
             return r.unknown_tag(tag);
@@ -228,7 +233,8 @@ impl RecordingReader {
         Ok(Some(header))
     }
 
-    /// Takes the record that begins `skip` bytes on, and what is before it.
+    /// Consumes `skip` bytes and the record after them, and returns the record's body. Consumes
+    /// nothing and returns `None` if the record is incomplete.
     fn body_at(&mut self, skip: usize) -> CodecResult<Option<Bytes>> {
         let what = "recording";
         let begin = skip + FRAME_BYTES;
@@ -236,13 +242,14 @@ impl RecordingReader {
         let field = |k: usize| u32::from_le_bytes([0, 1, 2, 3].map(|byte| frame[4 * k + byte]));
         let (len, crc, check) = (field(0) as usize, field(1), field(2));
         if crc32fast::hash(&frame[..8]) != check || len > BODY_BYTES_MAX {
-            return Err(CodecError::Invalid { what, why: "a record's length is damaged" });
+            return Err(CodecError::Invalid { what, why: "corrupt record length" });
         }
         let Some(body) = self.held.get(begin..begin + len) else { return Ok(None) };
         if crc32fast::hash(body) != crc {
-            return Err(CodecError::Invalid { what, why: "a record's checksum is wrong" });
+            return Err(CodecError::Invalid { what, why: "record checksum mismatch" });
         }
-        // A copy: what the instance keeps of it must not keep the pieces around it.
+        // Copy the body, because a slice retained by the instance would keep the whole buffer
+        // alive.
         let body = Bytes::copy_from_slice(body);
         self.held.advance(begin + len);
         self.offset += (begin + len) as u64;
@@ -454,7 +461,7 @@ mod tests {
         ]
     }
 
-    /// A recording of one turn an event, and how often its turns end.
+    /// Returns the header and the bytes of a recording with one event per turn.
     fn recording() -> (RecordingHeader, Vec<u8>) {
         let header = RecordingHeader { seed: [7; 32], program: "1".into(), config: "{}".into() };
         let mut writer = RecordingWriter::new(&header).unwrap();
@@ -469,7 +476,7 @@ mod tests {
         (header, bytes)
     }
 
-    /// Everything in a recording that comes in pieces of this length.
+    /// Decodes a whole recording, feeding it in chunks of the given size.
     fn read(
         bytes: &[u8],
         piece: usize,
@@ -538,7 +545,7 @@ mod tests {
     #[test]
     fn what_is_not_a_recording_is_refused() {
         let refused = |bytes: &[u8]| read(bytes, 64).unwrap_err().to_string();
-        let expected = "at byte 0: recording: it does not begin as a recording does";
+        let expected = "at byte 0: recording: invalid magic number";
         assert_eq!(refused(b"{\"seed\": 7}"), expected);
         assert_eq!(refused(b"B\0"), expected);
         let newer = [MAGIC.as_slice(), &[VERSION + 1]].concat();
@@ -549,7 +556,7 @@ mod tests {
         #[test]
         fn no_bytes_make_the_reader_panic(tail in proptest::collection::vec(0u8.., 0..99)) {
             let (_, mut bytes) = recording();
-            // Behind a frame that is sound, so that the fields are reached.
+            // Wrap the garbage in a valid record, so that the field decoders are reached.
             append_record(&tail, &mut bytes).unwrap();
             let _ = read(&bytes, 64);
             let _ = read(&tail, 64);

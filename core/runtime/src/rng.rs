@@ -1,6 +1,7 @@
-//! Randomness: one seed, forked by name.
+//! Deterministic randomness: one seed, forked into named streams.
 //!
-//! Each use draws from its own stream, so a draw more in one place never shifts another's.
+//! Each user has its own stream, so an extra draw in one component never changes the numbers that
+//! another one sees.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
@@ -14,12 +15,12 @@ pub struct Rng {
 }
 
 impl Rng {
-    /// A generator whose every draw follows from `seed`.
+    /// Creates a generator whose output is fully determined by `seed`.
     pub fn from_seed(seed: [u8; 32]) -> Rng {
         Rng { seed, stream: ChaCha8Rng::from_seed(seed) }
     }
 
-    /// A generator from a small seed, for simulation.
+    /// Creates a generator from a 64-bit seed, for simulation.
     pub fn from_u64(seed: u64) -> Rng {
         let mut bytes = [0; 32];
         for (k, part) in bytes.chunks_exact_mut(8).enumerate() {
@@ -28,7 +29,8 @@ impl Rng {
         Rng::from_seed(bytes)
     }
 
-    /// An independent stream for `name`. Depends on the seed and the name only, not on draws made.
+    /// Returns an independent stream for `name`. It depends only on the seed and the name, not on
+    /// earlier draws.
     pub fn fork(&self, name: &str) -> Rng {
         let mut bytes = [0; 32];
         let mut input = Vec::with_capacity(32 + name.len());
@@ -44,23 +46,24 @@ impl Rng {
         self.stream.next_u64()
     }
 
-    /// Uniform in `0..bound`; `bound` must not be 0.
+    /// Returns a uniformly distributed value in `0..bound`. Panics if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "a draw below 0 has no answer");
-        // The high half of a 64 × 64 bit product: bias below 2^-64 × bound, no division.
+        assert!(bound > 0, "bound must be positive");
+        // Take the high half of a 64 × 64 bit product, which avoids a division. The bias is below
+        // 2^-64 × bound.
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// Uniform in `low..=high`.
+    /// Returns a uniformly distributed value in `low..=high`.
     pub fn range(&mut self, low: u64, high: u64) -> u64 {
-        assert!(low <= high, "an empty range {low}..={high}");
+        assert!(low <= high, "empty range {low}..={high}");
         match (high - low).checked_add(1) {
             Some(width) => low + self.below(width),
             None => self.next_u64(),
         }
     }
 
-    /// True with probability `per_million` in 1,000,000.
+    /// Returns true with a probability of `per_million` / 1,000,000.
     pub fn chance(&mut self, per_million: u32) -> bool {
         self.below(1_000_000) < u64::from(per_million)
     }
@@ -69,7 +72,7 @@ impl Rng {
         self.stream.fill_bytes(bytes);
     }
 
-    /// One element, or `None` of an empty slice.
+    /// Returns a random element, or `None` if the slice is empty.
     pub fn choose<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         if items.is_empty() { None } else { items.get(self.below(items.len() as u64) as usize) }
     }

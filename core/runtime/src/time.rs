@@ -1,4 +1,4 @@
-//! Time as an event carries it. Nothing in `core` reads a clock.
+//! Time values that the host passes in with each event. The core never reads a clock.
 
 use std::ops::{Add, Sub};
 use std::time::Duration;
@@ -6,15 +6,17 @@ use std::time::Duration;
 use basalt_base::Wire;
 use basalt_base::codec::{CodecResult, Reader, Writer};
 
-/// Monotonic nanoseconds since an arbitrary start, of one instance. Never goes back.
+/// Monotonic time in nanoseconds since an arbitrary origin. It never decreases and is comparable
+/// only within one instance.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Mono(pub u64);
 
-/// Wall time in microseconds since the Unix epoch. May jump either way; truth never rests on it.
+/// Wall-clock time in microseconds since the Unix epoch. It may jump in either direction, so
+/// correctness never depends on it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Wall(pub u64);
 
-/// Both clocks, read once a turn, after the turn's events were drained.
+/// A reading of both clocks, taken once per turn after the turn's events were collected.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Now {
     pub mono: Mono,
@@ -22,7 +24,7 @@ pub struct Now {
 }
 
 impl Wall {
-    /// Microseconds since 2000-01-01 UTC, as PostgreSQL counts them.
+    /// Returns the time as microseconds since 2000-01-01 UTC, which is PostgreSQL's epoch.
     pub fn since_2000(self) -> i64 {
         /// Microseconds from the Unix epoch to 2000-01-01.
         const EPOCH_US: i64 = 946_684_800_000_000;
@@ -31,10 +33,10 @@ impl Wall {
 }
 
 impl Mono {
-    /// A time no timer reaches.
+    /// A deadline that never expires.
     pub const NEVER: Mono = Mono(u64::MAX);
 
-    /// Time passed since `earlier`; zero if `earlier` is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     pub fn since(self, earlier: Mono) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }

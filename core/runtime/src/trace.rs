@@ -1,8 +1,8 @@
-//! The trace hash: one 64-bit number over every event and effect of a run.
+//! The trace hash: a 64-bit digest of every event and effect in a run.
 //!
-//! Two runs of one seed have the same hash on any machine, or something leaked. The hash is fed the
-//! wire form of messages and the bytes of everything else; no pointer, no `Debug` text, no `usize`
-//! whose width could differ.
+//! Two runs with the same seed must have the same hash on any machine. A mismatch reveals
+//! nondeterminism. The hash covers the wire format of messages and a fixed encoding of everything
+//! else. It never includes pointers, `Debug` output or platform-dependent `usize` widths.
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -11,16 +11,16 @@ use super::effect::{Effect, Lane, StopReason};
 use super::event::{ConnKind, Event, Inspect, PeerAddr};
 use super::time::Now;
 
-/// A message that can feed the trace hash: its wire bytes.
+/// A peer message that can be added to the trace hash in its wire format.
 pub trait Traced {
-    /// Shows its wire form to `see`, once.
+    /// Calls `visit` once with the message's wire encoding.
     fn with_wire(&self, see: &mut dyn FnMut(&[u8]));
 }
 
-/// Stands for a message of a peer.
+/// The trace tag of `Event::Peer`.
 const RECEIVED: u64 = 7;
 
-/// A rolling hash.
+/// A running hash of events and effects.
 #[derive(Clone)]
 pub struct Trace {
     hash: Xxh3,
@@ -44,12 +44,12 @@ impl Trace {
         Trace::default()
     }
 
-    /// The hash so far.
+    /// Returns the hash of everything added so far.
     pub fn digest(&self) -> u64 {
         self.hash.digest()
     }
 
-    /// How many events and effects were fed.
+    /// Returns the number of events and effects added so far.
     pub fn count(&self) -> u64 {
         self.count
     }
@@ -58,18 +58,19 @@ impl Trace {
         self.hash.update(&value.to_le_bytes());
     }
 
-    /// As so many calls of [`Trace::number`].
+    /// Hashes several values. Equivalent to calling [`Trace::number`] on each.
     fn numbers<const N: usize>(&mut self, values: [u64; N]) {
         self.hash.update(values.map(u64::to_le_bytes).as_flattened());
     }
 
-    /// Length first, so that neighbouring fields cannot run into each other.
+    /// Hashes a byte string with a length prefix, so that the boundaries between fields are
+    /// unambiguous.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
         self.hash.update(bytes);
     }
 
-    /// As [`Trace::event`] of a message whose wire form is at hand.
+    /// Hashes an `Event::Peer` like [`Trace::event`], given the already encoded message.
     pub fn peer_event(&mut self, now: Now, from: &PeerAddr, wire: &[u8]) {
         self.count += 1;
         self.numbers([now.mono.0, now.wall.0, RECEIVED, from.0.len() as u64]);
@@ -77,7 +78,7 @@ impl Trace {
         self.bytes(wire);
     }
 
-    /// As [`Trace::effect`] of a message whose wire form is at hand.
+    /// Hashes an `Effect::Send` like [`Trace::effect`], given the already encoded message.
     pub fn send_effect(&mut self, to: &PeerAddr, lane: Lane, wire: &[u8]) {
         self.count += 1;
         self.sent(to, lane, wire);

@@ -1,7 +1,7 @@
-//! What a session shows of itself to others: its row of `pg_stat_activity`.
+//! A session's activity as shown in `pg_stat_activity`.
 //!
-//! The task of the session notes what it begins and ends; the owner reads it between two turns. Texts are kept
-//! in memory only and never logged: they may hold secrets.
+//! The session task records each state change, and the instance reads the state between turns.
+//! Query texts are kept only in memory and are never logged, because they may contain secrets.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -13,10 +13,10 @@ use basalt_types::text_format;
 use super::engine::Transaction;
 use super::settings::Settings;
 
-/// Times are microseconds since 2000-01-01 UTC.
+/// The activity state of one session. All times are in microseconds since 2000-01-01 UTC.
 #[derive(Debug)]
 pub(super) struct Status {
-    /// Address and port; `None` over a unix socket.
+    /// The client's address and port, or `None` for a Unix socket.
     client: Option<(String, u16)>,
     started: i64,
     login: OnceCell<Login>,
@@ -24,7 +24,8 @@ pub(super) struct Status {
     changed: Cell<i64>,
     query: RefCell<String>,
     query_started: Cell<Option<i64>>,
-    /// The transaction of a block; a statement by itself is its own.
+    /// The transaction of the current block. `None` outside a block, where each statement is its
+    /// own transaction.
     transaction: RefCell<Option<Rc<Transaction>>>,
     copy: Cell<Option<CopyProgress>>,
 }
@@ -37,7 +38,8 @@ struct Login {
 }
 
 impl Status {
-    /// `remote`: where the client is, as `host:port`, or anything else for a unix socket.
+    /// Creates the state for a new connection. `remote` is the client's `host:port`, or any other
+    /// text for a Unix socket.
     pub fn new(remote: &str, started: i64) -> Status {
         Status {
             client: client_of(remote),
@@ -52,7 +54,7 @@ impl Status {
         }
     }
 
-    /// The client has logged in.
+    /// Records a successful login.
     pub fn logged_in(&self, pid: u32, user: UserId, settings: Rc<RefCell<Settings>>) {
         let first = self.login.set(Login { pid, user, settings });
         assert!(first.is_ok(), "a session logs in once");
@@ -62,7 +64,7 @@ impl Status {
         self.login.get().map(|login| login.user)
     }
 
-    /// The client has sent this text, or asks to have it executed now.
+    /// Records that the session is now active with the query `text`.
     pub fn begin(&self, text: &str, now: i64) {
         let mut query = self.query.borrow_mut();
         query.clear();
@@ -71,30 +73,31 @@ impl Status {
         self.change(BackendState::Active, now);
     }
 
-    /// The client has its answer.
+    /// Records a change of the session's state at time `now`.
     pub fn change(&self, state: BackendState, now: i64) {
         self.state.set(state);
         self.changed.set(now);
     }
 
-    /// A transaction block begins or ends.
+    /// Records the start of a transaction block, or its end if `transaction` is `None`.
     pub fn within(&self, transaction: Option<Rc<Transaction>>) {
         *self.transaction.borrow_mut() = transaction;
     }
 
-    /// A `COPY` begins or ends.
+    /// Records the start of a `COPY`, or its end if `progress` is `None`.
     pub fn copying(&self, progress: Option<CopyProgress>) {
         self.copy.set(progress);
     }
 
-    /// Counts what the `COPY` under way has done.
+    /// Updates the progress counters of the running `COPY`, if any.
     pub fn count_copied(&self, count: impl FnOnce(&mut CopyProgress)) {
         let Some(mut progress) = self.copy.get() else { return };
         count(&mut progress);
         self.copy.set(Some(progress));
     }
 
-    /// The row; `None` before the login. `is_writing`: it waits for the client to read.
+    /// Returns the session's `pg_stat_activity` row, or `None` before login. `is_writing` is
+    /// whether the session is waiting for the client to read its output.
     pub fn backend(&self, is_writing: bool) -> Option<Backend> {
         let login = self.login.get()?;
         let state = self.state.get();
@@ -129,7 +132,8 @@ impl Status {
     }
 }
 
-/// Address and port in `host:port`; an IPv4 client of a socket for both versions is shown as such.
+/// Parses `host:port` into an address and a port. An IPv4-mapped IPv6 address is returned in IPv4
+/// form.
 fn client_of(remote: &str) -> Option<(String, u16)> {
     let (host, port) = remote.rsplit_once(':')?;
     let host = host.trim_start_matches('[').trim_end_matches(']');

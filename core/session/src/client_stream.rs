@@ -1,4 +1,4 @@
-//! The task's side of a connection: the next item, replies, and waiting.
+//! The session task's side of a client connection: reading messages, buffering replies and waiting.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -16,45 +16,47 @@ use super::output::{Gate, Stretch};
 use super::sessions::Sessions;
 use crate::listen_notify::Notification;
 
-/// Replies are handed over in pieces of about this size while more are being written.
+/// The size at which buffered replies are moved to the output queue while more are being written.
 const HAND_OVER_BYTES: usize = 64 << 10;
 
-/// How long a client may say nothing, and the reason for which its session ends then.
+/// An idle timeout, and the reason to report when it ends the session.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IdleLimit {
     pub timeout: Duration,
     pub reason: Reason,
 }
 
-/// One connection, as the task of its session reads and writes it.
+/// A client connection as seen by its session task.
 #[derive(Debug)]
 pub(super) struct ClientStream {
     pub connection: Connection,
-    /// Replies not yet handed over to the output.
+    /// Replies that have not been moved to the output queue yet.
     pub out: Stretch,
-    /// From where on `out` announces a reply that is still to come (`ParseComplete`, `RowDescription`): it
-    /// leaves with that reply, in one piece.
+    /// The offset in `out` at which the preamble of an upcoming reply starts (`ParseComplete`,
+    /// `RowDescription`). The preamble is held back and sent together with that reply.
     announced: Option<usize>,
     pub shared: Rc<Shared>,
     pub sessions: Rc<Sessions>,
-    /// The encoding in which the client sends and reads text.
+    /// The client encoding, used for all text sent and received.
     pub encoding: Encoding,
-    /// The least notice that is sent, by `client_min_messages`: 0 for notices, 1 for warnings, 2 for errors only.
+    /// The lowest severity that is sent, from `client_min_messages`: 0 for notices, 1 for warnings,
+    /// 2 for errors only.
     pub least_notice: usize,
-    /// The client has asked for something that is not answered to its end.
+    /// Whether a request is in progress, meaning that its `ReadyForQuery` has not been written yet.
     pub answering: bool,
-    /// The client is in a transaction block.
+    /// Whether the client is in a transaction block.
     in_block: bool,
-    /// Set while the client is to say what comes next: from `ReadyForQuery` to its next message.
+    /// The idle timeout in effect. Set only between `ReadyForQuery` and the client's next message.
     pub idle_limit: Option<IdleLimit>,
-    /// The last statement has found what it was to make, and left it as it is.
+    /// Whether the last statement did nothing because the object to create already existed.
     pub has_skipped: bool,
-    /// Something in the present response waits for a gate.
+    /// Whether part of the current response depends on a commit barrier.
     is_gated: bool,
-    /// Something in an earlier response of the open block did: the block fails with it.
+    /// Whether an earlier response in the open block depended on a commit barrier. The block fails
+    /// if that barrier fails.
     has_gated_block: bool,
-    /// The session ends in a statement whose outcome nobody knows: more than that the server stops, this
-    /// is what the client has to hear.
+    /// The error of a statement whose outcome was unknown when the session ended. It is reported
+    /// instead of the termination reason, because it matters more to the client.
     unknown: Option<SqlError>,
 }
 
@@ -80,7 +82,8 @@ impl ClientStream {
         }
     }
 
-    /// The next thing to deal with; `None` when the session is over (the client was told why).
+    /// Waits for the next event to handle. Returns `None` when the session has ended, after sending
+    /// the client any fatal error.
     pub async fn next(&mut self, engine: &impl Engine) -> Option<Item> {
         loop {
             match self.shared.ending() {
@@ -126,8 +129,9 @@ impl ClientStream {
                     self.fatal(&error);
                     return None;
                 }
-                // Outside of COPY these are ignored, as in PostgreSQL: a client may have sent them before it learnt
-                // that its COPY failed. It asks for nothing, and stays as idle as it was.
+                // As in PostgreSQL, COPY messages are ignored outside COPY, because the client may
+                // have sent them before it learned that its COPY failed. They need no response and
+                // do not affect the idle state.
                 Item::Frame(frame) if frame.is_of_copy() => {}
                 item => {
                     self.idle_limit = None;
@@ -138,10 +142,11 @@ impl ClientStream {
         }
     }
 
-    /// The next message of a client that was asked for the data of a COPY; `until` is when it has to be done.
+    /// Waits for the client's next message during `COPY FROM STDIN`. `until` is the statement
+    /// deadline.
     ///
     /// # Errors
-    /// That of an interrupt; what has ended the connection.
+    /// Fails if the statement is interrupted or the connection ends.
     pub async fn copy_frame(
         &mut self,
         engine: &impl Engine,
@@ -180,7 +185,8 @@ impl ClientStream {
         come
     }
 
-    /// Whether the next message of the client is `Sync`. Waits for it: no reply is due before that or `Flush`.
+    /// Returns whether the client's next message is `Sync`, waiting for it to arrive. Waiting is
+    /// safe because the client cannot expect a reply before it sends `Sync` or `Flush`.
     pub async fn sync_follows(&mut self) -> bool {
         while self.connection.next_tag().is_none() && self.shared.ending().is_none() {
             match self.shared.take_input() {
@@ -191,7 +197,8 @@ impl ClientStream {
         self.connection.next_tag() == Some(b'S')
     }
 
-    /// Lets the replies written so far go to the client, as their gates allow.
+    /// Moves the buffered replies, except for a pending preamble, to the output queue. They are
+    /// sent once their commit barriers allow it.
     pub fn hand_over(&mut self) {
         if self.announced == Some(0) && !self.out.is_gated() {
             return;
@@ -204,61 +211,66 @@ impl ClientStream {
         }
     }
 
-    /// As [`ClientStream::hand_over`], with what announces a reply that is still to come.
+    /// Moves all buffered replies to the output queue, including a pending preamble.
     pub fn flush(&mut self) {
         self.announced = None;
         self.hand_over();
     }
 
-    /// What is written next announces a reply.
+    /// Marks the following messages as the preamble of an upcoming reply.
     pub fn announce(&mut self) {
         self.announced.get_or_insert(self.out.bytes.len());
     }
 
-    /// Ends the current reply: what announced it may now leave with it.
+    /// Ends the current reply, so that its preamble can be sent with it.
     pub fn end_reply(&mut self) {
         self.announced = None;
     }
 
-    /// Takes back what announced a reply that is not to come.
+    /// Discards the preamble of a reply that will not be sent.
     pub fn withdraw_announcement(&mut self) {
         if let Some(at) = self.announced.take() {
             self.out.truncate(at);
         }
     }
 
-    /// A reply whose rows begin at `rows` waits for `gate`, with what announced it.
+    /// Holds the reply whose rows start at offset `rows`, together with its preamble, until the
+    /// commit barrier is passed.
     pub fn gate(&mut self, rows: usize, gate: &Gate) {
         self.out.gate(self.announced.unwrap_or(rows), gate);
         self.is_gated = true;
     }
 
-    /// Whether the present response may still fail, or has, for what became of a gate.
+    /// Returns whether the current response depends on a commit barrier, and so may still fail or
+    /// may already have failed.
     pub fn is_gated(&self) -> bool {
         self.is_gated
     }
 
-    /// Whether the client was told an error in the place of the present response: nothing more is done for it.
+    /// Returns whether the current response was replaced by an error, in which case no more work is
+    /// done for it.
     pub fn has_failed(&self) -> bool {
         self.shared.output.borrow().failure().is_some()
     }
 
-    /// As [`Output::is_certain`](super::output::Output::is_certain), of everything written so far.
+    /// Returns whether no reply written so far can still be retracted.
     pub fn is_certain(&self) -> bool {
         self.out.is_certain() && self.shared.output.borrow().is_certain()
     }
 
-    /// Whether nothing may be done in the open block before it is certain that it has not failed. Asked once.
+    /// Returns and clears the flag indicating that the open block must wait for an earlier commit
+    /// barrier before it does any more work.
     pub fn take_gated_block(&mut self) -> bool {
         std::mem::take(&mut self.has_gated_block)
     }
 
-    /// As [`Output::take_failed_block`](super::output::Output::take_failed_block).
+    /// Returns and clears the flag indicating that a retracted reply has aborted the transaction
+    /// block.
     pub fn take_failed_block(&mut self) -> bool {
         self.shared.output.borrow_mut().take_failed_block()
     }
 
-    /// Ends a response.
+    /// Ends the current response with `ReadyForQuery`.
     pub fn ready(&mut self, status: u8) {
         self.in_block = status != b'I';
         if !self.in_block {
@@ -272,7 +284,7 @@ impl ClientStream {
         }
     }
 
-    /// Tells the client what it listens for.
+    /// Writes the queued notifications to the client.
     fn tell_notifications(&mut self) {
         let shared = self.shared.clone();
         for Notification { pid, channel, payload } in shared.channels.take_waiting() {
@@ -280,7 +292,8 @@ impl ClientStream {
         }
     }
 
-    /// Reports an error, unless the session ends anyway: then its end is what the client is told.
+    /// Writes an `ErrorResponse`. If the session is ending, the error is suppressed because the
+    /// client receives a fatal error instead.
     pub fn error(&mut self, error: &SqlError) {
         if self.shared.ending().is_some() {
             if is_unknown(error.state) {
@@ -305,7 +318,7 @@ impl ClientStream {
     }
 
     pub fn notice(&mut self, notice: &Notice) {
-        // Those of INFO are always sent.
+        // INFO messages are always sent.
         let rank = ["NOTICE", "WARNING"].iter().position(|known| *known == notice.severity);
         if rank.is_some_and(|rank| rank < self.least_notice) {
             return;
@@ -313,7 +326,7 @@ impl ClientStream {
         self.message(|out| backend::notice_response(out, notice.severity, &notice.message));
     }
 
-    /// Writes one message that is text but for its frame, in the client's encoding.
+    /// Writes one message whose body consists of strings, and converts them to the client encoding.
     pub fn message<T>(&mut self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         let start = self.out.bytes.len();
         let result = write(&mut self.out.bytes);
@@ -323,14 +336,15 @@ impl ClientStream {
         result
     }
 
-    /// Waits for the owner to do something.
+    /// Submits the buffered replies, then waits until the instance signals a change in the
+    /// connection's state.
     async fn change(&mut self) {
         self.hand_over();
         let _ = self.shared.next_change(&self.sessions.spawner).await;
     }
 
-    /// As [`ClientStream::change`]; ends the session if the client does nothing for longer than it may. While it
-    /// still reads an answer it is not idle.
+    /// Waits like [`ClientStream::wait_for_change`], but ends the session if the idle timeout
+    /// expires. A client that is still reading a response does not count as idle.
     async fn change_within(&mut self, limit: IdleLimit, engine: &impl Engine) {
         self.hand_over();
         let mut change = self.shared.next_change(&self.sessions.spawner);
@@ -351,15 +365,16 @@ impl ClientStream {
         .await;
     }
 
-    /// As [`ClientStream::change`], where the client has to read more before there is anything to do.
+    /// Waits like [`ClientStream::wait_for_change`] while the output queue is full and the client
+    /// must read first.
     async fn room(&mut self) {
         self.shared.waits_for_room.set(true);
         self.change().await;
         self.shared.waits_for_room.set(false);
     }
 
-    /// Waits for a later turn in the middle of a message, and until the client has read most of what
-    /// it was told. Error: the session was interrupted meanwhile.
+    /// Yields until a later turn in the middle of a message, and waits while the output queue is
+    /// over its limit. Fails if the session is interrupted in the meantime.
     pub async fn pause(&mut self) -> SqlResult<()> {
         self.hand_over();
         self.shared.begin_statement();
@@ -372,7 +387,7 @@ impl ClientStream {
         interrupted
     }
 
-    /// As [`Output::is_in_doubt`](super::output::Output::is_in_doubt), of everything written so far.
+    /// Returns whether any reply written so far reports a write whose commit is still unconfirmed.
     pub fn is_in_doubt(&self) -> bool {
         self.out.is_in_doubt() || self.shared.output.borrow().is_in_doubt()
     }
@@ -386,13 +401,13 @@ impl ClientStream {
     }
 }
 
-/// Whether a statement that failed so may have been carried out all the same.
+/// Returns whether a statement that failed with `state` may nevertheless have taken effect.
 fn is_unknown(state: SqlState) -> bool {
     matches!(state, SqlState::TransactionResolutionUnknown | SqlState::StatementCompletionUnknown)
 }
 
-/// Polls `future` to its end. It is polled again whenever the session is interrupted, and when
-/// `timer` is up, which interrupts it.
+/// Polls `future` to completion. The future is also polled when the session is interrupted, and
+/// when `timer` expires, which raises a timeout interrupt.
 pub(super) async fn drive<F: Future>(
     shared: &Shared,
     sessions: &Sessions,

@@ -1,7 +1,8 @@
-//! SQL cursors: the rows of a query, fetched piece by piece, forwards and backwards.
+//! SQL cursors, which fetch the rows of a query incrementally in either direction.
 //!
-//! The query runs when its cursor is declared, and all of its rows are kept until the cursor is closed. So they are those
-//! of that moment, and each can be fetched again. A cursor stands before its first row, on a row, or behind the last one:
+//! The query runs when the cursor is declared, and its whole result is materialized until the
+//! cursor is closed. The cursor is therefore insensitive to later changes, and any row can be
+//! fetched again. It is positioned before the first row, on a row, or after the last row:
 //!
 //! ```text
 //!              FETCH 2       FETCH ALL       FETCH PRIOR
@@ -9,8 +10,8 @@
 //!   ▲
 //! ```
 //!
-//! A cursor ends with its transaction unless it was declared `WITH HOLD` and the transaction commits. Left out:
-//! `WHERE CURRENT OF`.
+//! A cursor is closed at the end of its transaction, unless it was declared `WITH HOLD` and the
+//! transaction commits. `WHERE CURRENT OF` is not supported.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,43 +30,43 @@ use super::rows::{Presentation, ResultFormats, RowWriter};
 use crate::message_loop::{Conversation, execution};
 use crate::portal::PortalState;
 
-/// Rows that are sent before others have their turn.
+/// The number of rows sent before yielding to other sessions.
 const PORTION_ROWS: usize = 256;
-/// How rows are kept that are read here.
+/// The format and encoding of materialized rows that the session decodes itself.
 const BINARY: (Format, Encoding) = (Format::Binary, Encoding::UTF8);
 
 #[derive(Debug)]
 pub(super) struct Cursor {
-    /// The query.
+    /// The cursor's query.
     prepared: Arc<Prepared>,
-    /// The statement that declared it.
+    /// The text of the `DECLARE` statement.
     text: Arc<str>,
     options: CursorOptions,
     rows: Kept,
-    /// The row it stands on, from 1; 0 before the first one, one more than there are behind the last one.
+    /// The 1-based current row: 0 before the first row, and the row count plus one after the last.
     at: usize,
-    /// Its transaction has committed.
+    /// Whether the transaction that declared the cursor has committed.
     is_lasting: bool,
-    /// Savepoints of its block when it was declared.
+    /// The number of active savepoints when the cursor was declared.
     savepoints: usize,
-    /// Microseconds since 2000.
+    /// The creation time, in microseconds since 2000-01-01.
     made_at: i64,
 }
 
-/// Rows that a statement gave, as `DataRow` messages.
+/// The materialized result of a statement, stored as `DataRow` messages.
 #[derive(Debug)]
 pub(super) struct Kept {
     pub bytes: Vec<u8>,
-    /// Counts them, if they are many.
+    /// The memory accounting for `bytes`.
     pub memory: Memory,
-    /// How many they are.
+    /// The number of rows.
     pub count: u64,
-    /// Where each ends.
+    /// The end offset of each row in `bytes`. Empty until [`MaterializedRows::index`] is called.
     ends: Vec<usize>,
 }
 
 impl Kept {
-    /// Notes where the rows are, for [`Kept::row`].
+    /// Builds the row offset index that [`MaterializedRows::row`] requires.
     pub fn index(&mut self) {
         let mut at = 0;
         while at < self.bytes.len() {
@@ -74,7 +75,7 @@ impl Kept {
         }
     }
 
-    /// The values of row `number`, from 1.
+    /// Decodes the row with the given 1-based number. The rows must be in binary format.
     pub fn row(&self, number: usize, columns: &[ResultColumn]) -> SqlResult<Vec<Datum>> {
         let start = if number == 1 { 0 } else { self.ends[number - 2] };
         let values = backend::values_of(&self.bytes[start + 5..self.ends[number - 1]]);
@@ -92,20 +93,20 @@ pub(super) struct Cursors {
     by_name: BTreeMap<String, Cursor>,
 }
 
-/// `34000`.
+/// Returns the error (SQLSTATE 34000) for a cursor that does not exist.
 pub(super) fn no_cursor(name: &str) -> SqlError {
     SqlError::new(SqlState::InvalidCursorName, format!("cursor \"{name}\" does not exist"))
 }
 
 impl Cursors {
-    /// The columns that its rows have, and whether they are sent in the binary form.
+    /// Returns the cursor's result columns and whether it was declared `BINARY`.
     pub fn shape(&self, name: &str) -> SqlResult<(&[ResultColumn], bool)> {
         let cursor = self.by_name.get(name).ok_or_else(|| no_cursor(name))?;
         let columns = cursor.prepared.columns.as_deref().unwrap_or_default();
         Ok((columns, cursor.options.is_binary))
     }
 
-    /// The query, and how values are sent.
+    /// Returns the cursor's query and result format.
     pub fn query(&self, name: &str) -> SqlResult<(Arc<Prepared>, Format)> {
         let cursor = self.by_name.get(name).ok_or_else(|| no_cursor(name))?;
         let format = if cursor.options.is_binary { Format::Binary } else { Format::Text };
@@ -116,7 +117,7 @@ impl Cursors {
         self.by_name.contains_key(name)
     }
 
-    /// Whether there was such a cursor.
+    /// Closes a cursor and returns whether it existed.
     pub fn remove(&mut self, name: &str) -> bool {
         self.by_name.remove(name).is_some()
     }
@@ -125,30 +126,33 @@ impl Cursors {
         self.by_name.clear();
     }
 
-    /// Whether a cursor of the present transaction is to outlive it.
+    /// Returns whether the current transaction has declared a `WITH HOLD` cursor, which will
+    /// outlive it.
     pub fn will_last(&self) -> bool {
         self.by_name.values().any(|cursor| cursor.options.is_held && !cursor.is_lasting)
     }
 
-    /// The transaction has committed.
+    /// Handles a commit: keeps the `WITH HOLD` cursors and closes all others.
     pub fn commit(&mut self) {
         self.by_name.retain(|_, cursor| cursor.options.is_held);
         self.by_name.values_mut().for_each(|cursor| cursor.is_lasting = true);
     }
 
-    /// The transaction never was, or what it did behind this many savepoints.
+    /// Closes the current transaction's cursors that were declared with at least `savepoints`
+    /// active savepoints. Pass 0 for a full rollback.
     pub fn roll_back(&mut self, savepoints: usize) {
         self.by_name.retain(|_, cursor| cursor.is_lasting || cursor.savepoints < savepoints);
     }
 
-    /// So many savepoints are left; what came behind the others stays.
+    /// Handles `RELEASE SAVEPOINT`, which leaves `savepoints` savepoints. Cursors declared after
+    /// the released ones stay open.
     pub fn release(&mut self, savepoints: usize) {
         for cursor in self.by_name.values_mut() {
             cursor.savepoints = cursor.savepoints.min(savepoints);
         }
     }
 
-    /// As `pg_cursors` shows them.
+    /// Iterates over the cursors as rows of `pg_cursors`.
     pub fn rows(&self) -> impl Iterator<Item = CursorRow> {
         self.by_name.iter().map(|(name, cursor)| CursorRow {
             name: name.clone(),
@@ -162,10 +166,11 @@ impl Cursors {
 }
 
 impl Cursor {
-    /// Moves it; gives the rows passed, the first and the last one, in the order in which they come.
+    /// Moves the cursor. Returns the numbers of the first and last row to fetch, in fetch order, or
+    /// `None` if there are none.
     ///
     /// # Errors
-    /// `55000` for a way back that it was declared not to go.
+    /// Fails with SQLSTATE 55000 if a `NO SCROLL` cursor would move backward.
     fn walk(&mut self, fetch: Fetch) -> SqlResult<Option<(usize, usize)>> {
         let (at, count) = (self.at as i64, self.rows.ends.len() as i64);
         let (first, target) = match fetch {
@@ -193,7 +198,8 @@ impl Cursor {
 }
 
 impl<E: Engine> Conversation<E> {
-    /// Runs a statement and keeps its rows, in this format and encoding, up to `limit` bytes of them.
+    /// Runs a statement and materializes its rows in the given format and encoding. Fails if they
+    /// exceed `limit` bytes.
     pub(super) async fn gather(
         &mut self,
         prepared: &Arc<Prepared>,
@@ -213,7 +219,8 @@ impl<E: Engine> Conversation<E> {
         Ok(Kept { bytes, memory, count: run?.rows.unwrap_or(0), ends: Vec::new() })
     }
 
-    /// `DECLARE`; `declared` is the statement, with the types of its parameters.
+    /// Executes `DECLARE`. `declared` is the `DECLARE` statement itself, which supplies the
+    /// parameter types.
     pub(super) async fn declare(
         &mut self,
         (name, options): (&str, CursorOptions),
@@ -259,7 +266,7 @@ impl<E: Engine> Conversation<E> {
         Ok(Tag { words: "DECLARE CURSOR", rows: None })
     }
 
-    /// `FETCH` and `MOVE`, which gives no rows.
+    /// Executes `FETCH`, or `MOVE` if `moves` is set. `MOVE` returns no rows.
     pub(super) async fn fetch(
         &mut self,
         name: &str,
@@ -284,7 +291,8 @@ impl<E: Engine> Conversation<E> {
         Ok(Tag { words: if moves { "MOVE" } else { "FETCH" }, rows: Some(count as u64) })
     }
 
-    /// `MOVE` in a portal that a `Bind` made: its next `Execute` begins behind the rows passed over.
+    /// Executes `MOVE` on a portal created by `Bind`, so that its next `Execute` starts after the
+    /// skipped rows.
     async fn move_portal(&mut self, name: &str, count: usize) -> SqlResult<Tag> {
         let portal = self.portals.get_mut(name)?;
         if let (PortalState::Fresh, Some(prepared)) = (&portal.state, portal.prepared.clone()) {
@@ -329,7 +337,7 @@ impl<E: Engine> Conversation<E> {
         Ok(())
     }
 
-    /// The value of an expression in SQL text, of a type.
+    /// Evaluates the SQL expression `text` and casts the result to `ty`.
     pub(super) async fn value_of(&mut self, text: &str, ty: SqlType) -> SqlResult<Datum> {
         let ty_name = basalt_types::typmod::format_type(ty, -1);
         let prepared = self.plan(&format!("SELECT CAST(({text}) AS {ty_name})"), &[]).await?;
@@ -378,7 +386,7 @@ mod tests {
         }
     }
 
-    /// As PostgreSQL 15 gives them for `generate_series(1, 5)`.
+    /// The expected rows are those that PostgreSQL 15 returns for `generate_series(1, 5)`.
     #[test]
     fn a_cursor_goes_every_way() {
         let all = i64::MAX;

@@ -1,9 +1,10 @@
-//! What a session asks of the database.
+//! The interface between sessions and the database.
 //!
-//! The instance implements [`Engine`] over its replica set; tests implement it over rows in memory.
-//! A statement is tried first as a plain call ([`Engine::try_execute`]): where this instance leads
-//! the shard that is all there is, without a future or a copy. Only what has to wait (another
-//! instance leads, a schema change, a lock) becomes a future.
+//! The instance implements [`Engine`] on top of its replica set, and tests implement it with
+//! in-memory rows. A statement is first attempted as a synchronous call ([`Engine::try_execute`]).
+//! If this instance leads the shard, that call completes the statement without a future or a copy.
+//! Only statements that must wait, for example for a remote leader, a schema change or a lock,
+//! become futures.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,34 +36,36 @@ use super::settings::{SERVER_VERSION, Settings};
 use crate::listen_notify::{Channels, Notification};
 use crate::message_loop::DATABASE;
 
-/// A database as sessions use it.
+/// The database operations that a session needs.
 pub trait Engine: 'static {
-    /// The user called `name`, if there is one that may log in.
+    /// Returns the credentials of the user `name`, or `None` if no such user may log in.
     fn login(&self, name: &str) -> Option<Credentials>;
 
-    /// What the user `member` becomes by `SET ROLE name`.
+    /// Returns the role that the user `member` assumes with `SET ROLE name`.
     ///
     /// # Errors
-    /// `22023` where there is no such role, `42501` where the user is no member of it.
+    /// Fails with SQLSTATE 22023 if the role does not exist, or 42501 if the user is not a member
+    /// of it.
     fn role(&self, member: UserId, name: &str) -> SqlResult<Role> {
         let _ = (member, name);
         Err(SqlError::unsupported("SET ROLE to another role"))
     }
 
-    /// Makes the salts shown to users that do not exist: the same on all instances of a cluster, and
-    /// known to nobody outside.
+    /// Returns the secret from which mock SCRAM salts for nonexistent users are derived. It is the
+    /// same on all instances of a cluster and is never revealed.
     fn salt_secret(&self) -> [u8; 32];
 
-    /// What a client has to know as it comes in.
+    /// Returns a notice to send to each client at login, if any.
     fn greeting(&self) -> Option<Notice> {
         None
     }
 
-    /// The version of the schema statements are prepared against now.
+    /// Returns the catalog version that statements are currently prepared against.
     fn catalog_version(&self) -> CatalogVersion;
 
-    /// The plan of one statement. `types` are the declared types of its first parameters,
-    /// `Unknown` where open. Called again for a statement whose plan has become old, so it caches.
+    /// Plans one statement. `types` holds the declared types of its leading parameters, with
+    /// `Unknown` for unspecified ones. Implementations should cache plans, because this is called
+    /// again whenever a plan becomes stale.
     fn prepare(
         &self,
         context: &SessionContext,
@@ -70,71 +73,77 @@ pub trait Engine: 'static {
         types: &[SqlType],
     ) -> SqlResult<Arc<Prepared>>;
 
-    /// Waits until statements are prepared against a schema as new as any was when this was called. It comes
-    /// before a client is told `doubt`, an error by a schema that may be old; the statement is then prepared
-    /// once more.
+    /// Waits until the local catalog includes every schema change that was committed before this
+    /// call. Sessions call it before reporting `cause`, an error that a stale catalog could
+    /// explain, and then prepare the statement again.
     ///
     /// # Errors
-    /// `57P03`, with `doubt` as its detail, where nobody says in time how new the schema is; that of
-    /// `interrupt`.
+    /// Fails with SQLSTATE 57P03, with `cause` as its detail, if the latest catalog version cannot
+    /// be determined in time. Also fails if `interrupt` is raised.
     fn renew_catalog<'a>(
         &'a self,
         doubt: &'a SqlError,
         interrupt: &'a Interrupt,
     ) -> impl Future<Output = SqlResult<()>> + 'a;
 
-    /// Runs a statement if that needs no waiting. Rows are written before the call returns.
+    /// Runs a statement if it can complete without waiting. Its rows are written before the call
+    /// returns.
     fn try_execute(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Attempt;
 
-    /// Runs a statement that `try_execute` said must wait. Whenever polled it looks at
-    /// `call.interrupt` and ends early if it still can; it is never dropped half-way.
+    /// Runs a statement for which `try_execute` returned `MustWait`. The future checks
+    /// `call.interrupt` on every poll and stops early if that is still safe. It is always polled to
+    /// completion, never dropped.
     fn execute<'a>(
         &'a self,
         call: &'a Call<'a>,
         rows: &'a mut RowWriter<'_>,
     ) -> impl Future<Output = Outcome> + 'a;
 
-    /// A new transaction over several statements. Nobody else knows of it before its first statement.
+    /// Starts a multi-statement transaction. No replica set learns of it until its first statement.
     fn begin(&self) -> Transaction;
 
-    /// Commits a transaction, if that needs no waiting: its gate opens when it is durable.
+    /// Commits a transaction if that needs no waiting. The outcome's commit barrier opens once the
+    /// commit is durable.
     fn try_commit(&self, transaction: &Transaction) -> Attempt;
 
-    /// Commits a transaction that `try_commit` said must wait. As [`Engine::execute`] it is never dropped
-    /// half-way.
+    /// Commits a transaction for which `try_commit` returned `MustWait`. As with
+    /// [`Engine::execute`], the future is always polled to completion.
     fn commit<'a>(
         &'a self,
         transaction: &'a Transaction,
         interrupt: &'a Interrupt,
     ) -> impl Future<Output = Outcome> + 'a;
 
-    /// Gives up what a transaction has written and what it keeps from others.
+    /// Rolls back a transaction, discarding its writes and releasing its locks.
     fn roll_back(&self, transaction: &Transaction);
 
-    /// After `ROLLBACK TO`: releases the rows that a transaction locked in statements that no longer count.
+    /// Releases the row locks acquired by the statements that `ROLLBACK TO` has rolled back.
     fn go_back(&self, transaction: &Transaction) {
         let _ = transaction;
     }
 
-    /// A table as it is defined now.
+    /// Returns the current definition of a table, or `None` if it does not exist.
     fn definition(&self, table: TableId) -> Option<TableRef> {
         let _ = table;
         None
     }
 
-    /// What a schema change would come to by the catalog as it is here; nothing is changed.
+    /// Returns the schema operation that a DDL statement would produce against the local catalog,
+    /// without applying it.
     ///
     /// # Errors
-    /// Those that the change would fail with before it looks at rows.
+    /// Returns any error that the statement would raise before it examines rows.
     fn rehearse(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
         let _ = call;
         Err(SqlError::unsupported("a change of a table that its transaction has used"))
     }
 
-    /// Comes before a transaction changes some of the tables that it has used, which have these versions.
+    /// Announces that a transaction is about to alter some of the tables that it has used. `tables`
+    /// lists those tables with their current versions.
     ///
     /// # Errors
-    /// [`SqlError::table_changed`] where one has another version; `40001`; `0A000`.
+    /// Fails with [`SqlError::table_changed`] if a table has a different version, or with SQLSTATE
+    /// 40001 or 0A000.
     fn expect_change(
         &self,
         transaction: &Transaction,
@@ -144,11 +153,13 @@ pub trait Engine: 'static {
         async { Ok(()) }
     }
 
-    /// Lets a transaction go on with these versions of its tables, whose rows have stayed as they were. The caller must check
-    /// the rows against new constraints before the transaction commits.
+    /// Lets a transaction continue with the given versions of its tables, whose stored rows are
+    /// unchanged. The caller must check the rows against any new constraints before the transaction
+    /// commits.
     ///
     /// # Errors
-    /// [`SqlError::table_changed`] where one has another version; `40001`.
+    /// Fails with [`SqlError::table_changed`] if a table has a different version, or with SQLSTATE
+    /// 40001.
     fn adopt(
         &self,
         transaction: &Transaction,
@@ -158,40 +169,45 @@ pub trait Engine: 'static {
         async { Ok(()) }
     }
 
-    /// Whether a session may keep one more prepared statement.
+    /// Checks that there is memory for another prepared statement.
     ///
     /// # Errors
-    /// `53200`.
+    /// Fails with SQLSTATE 53200 if there is not.
     fn admit_prepared(&self) -> SqlResult<()> {
         Ok(())
     }
 
-    /// Whether statements looked at so many rows in this turn that the next one is for a later turn.
+    /// Returns whether this turn's row budget is used up, so that the next statement must wait for
+    /// a later turn.
     fn turn_is_full(&self) -> bool;
 
-    /// Resolves at `at` or soon after.
+    /// Returns a completion that resolves at time `at` or soon after.
     fn timer(&self, at: Mono) -> Completion<()>;
 
-    /// As [`Engine::timer`], for a task that waits for something else too, and most often gets it first.
+    /// Returns a timer like [`Engine::timer`], for use as a timeout that is usually dropped before
+    /// it expires.
     fn deadline(&self, at: Mono) -> Completion<()> {
         self.timer(at)
     }
 
-    /// The monotonic time of this turn.
+    /// Returns the monotonic time of the current turn.
     fn now(&self) -> Mono;
 
-    /// The time of this turn in microseconds since 2000-01-01 UTC.
+    /// Returns the wall-clock time of the current turn, in microseconds since 2000-01-01 UTC.
     fn wall(&self) -> i64;
 
-    /// Tells the advisory locks that were taken before now from later ones; never 0.
+    /// Returns a nonzero mark that separates the advisory locks acquired so far from those acquired
+    /// later.
     fn locks_mark(&self) -> u64 {
         1
     }
 
-    /// Takes an advisory lock for a transaction of the session `pid`; `false` if another has it and it is not to wait.
+    /// Acquires a transaction-level advisory lock for session `pid`. Returns `false` if the lock is
+    /// unavailable and `wait` is `NoWait`.
     ///
     /// # Errors
-    /// `40P01`, `55P03`, `53200`; that of `interrupt`.
+    /// Fails with SQLSTATE 40P01 (deadlock), 55P03 (lock timeout) or 53200 (out of memory), or if
+    /// `interrupt` is raised.
     fn take_lock(
         &self,
         pid: i32,
@@ -203,61 +219,63 @@ pub trait Engine: 'static {
         async { Ok(true) }
     }
 
-    /// Frees advisory locks of the session `pid`.
+    /// Releases the advisory locks of session `pid` that `end` selects.
     fn end_locks(&self, pid: i32, end: LocksEnd) -> impl Future<Output = ()> {
         let _ = (pid, end);
         async {}
     }
 
-    /// Tells every session of the cluster that listens.
+    /// Delivers notifications to all listening sessions in the cluster.
     fn notify(&self, notifications: Vec<Notification>) -> impl Future<Output = ()> {
         let _ = notifications;
         async {}
     }
 
-    /// Passes a request on to the session with this key, which is at another instance.
+    /// Forwards a cancel request to the instance that hosts the session identified by `key`.
     fn cancel_elsewhere(&self, key: CancelKey) -> impl Future<Output = ()>;
 }
 
-/// How long a lock is waited for.
+/// The wait policy for a lock request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockWait {
     NoWait,
-    /// `None`: as long as it takes.
+    /// Waits up to the given timeout, or indefinitely if `None`.
     AtMost(Option<Duration>),
 }
 
-/// What ends, and with it advisory locks of a session.
+/// The scope of the advisory locks to release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LocksEnd {
-    /// The transaction, or what it did behind a [mark](Engine::locks_mark).
+    /// Transaction-level locks acquired after the given [mark](Engine::locks_mark). A mark of 0
+    /// selects all of them.
     Transaction {
         behind: u64,
     },
-    /// What lasts as long as the session, at its wish.
+    /// Session-level locks, released by `DISCARD ALL`.
     Discarded,
     Session,
 }
 
-/// Whether a text may be right by another schema than the one by which planning it gave this error: there is no such
-/// table, or `'a'` is no number.
+/// Returns whether a planning error could be caused by a stale catalog, such as an undefined table
+/// or a literal of the wrong type.
 pub fn depends_on_schema(error: &SqlError) -> bool {
     let code = error.state.code();
     error.state != SqlState::SyntaxError && (code.starts_with("42") || code.starts_with("22"))
 }
 
-/// What is known of a user at login.
+/// The catalog information about a user that is needed at login.
 #[derive(Clone, Debug)]
 pub struct Credentials {
     pub id: UserId,
     pub superuser: bool,
-    /// `None`: no password was set, so no password is right.
+    /// The password verifier. If `None`, the user has no password and password authentication
+    /// always fails.
     pub verifier: Option<Verifier>,
-    /// What the user's sessions begin with, as the startup packet has it.
+    /// The user's default settings, as name-value pairs like those in the startup packet.
     pub settings: Vec<(String, String)>,
 }
 
-/// Whose rights statements have.
+/// The role whose privileges apply to a session's statements.
 #[derive(Clone, Copy, Debug)]
 pub struct Role {
     pub id: UserId,
@@ -265,60 +283,66 @@ pub struct Role {
 }
 
 impl Role {
-    /// Without any rights: the role was dropped.
+    /// A role without any privileges, used when the current role has been dropped.
     pub const NOBODY: Role = Role { id: UserId(0), superuser: false };
 }
 
-/// A transaction over several statements, as its session knows it.
+/// The session-side state of a multi-statement transaction.
 #[derive(Debug)]
 pub struct Transaction {
     id: TransactionId,
-    /// Microseconds since 2000.
+    /// The start time, in microseconds since 2000-01-01.
     began: i64,
+    /// The number of statements that have completed and were not rolled back.
     done: Cell<u64>,
+    /// The number of the latest attempt to run a statement.
     attempt: Cell<u64>,
-    /// The first attempt at the present statement.
+    /// The number of the first attempt of the current statement.
     statement_from: Cell<u64>,
-    /// See [`TransactionProgress::void`].
+    /// See [`TransactionProgress::void_attempts`].
     void: Cell<(u64, u64)>,
     reads: Cell<Moments>,
-    /// Rows and bytes written through other instances, as upper estimates.
+    /// Upper estimates of the rows and bytes written through other instances.
     written: Cell<(usize, usize)>,
-    /// Whoever sent it knows of other parts.
+    /// Whether the request that this copy was built from reported other participants.
     is_elsewhere: Cell<bool>,
-    /// What each replica set has of it.
+    /// The transaction's state on each participant.
     parts: RefCell<BTreeMap<GroupId, Part>>,
-    /// Replica sets that may keep something of it, whether they have answered or not.
+    /// The replica sets that were sent a request and may hold state for the transaction, whether or
+    /// not they responded.
     asked: RefCell<BTreeSet<GroupId>>,
-    /// Where rows lie in several replica sets: those that need a parent when it commits, with the number of the statement
-    /// that left them so.
+    /// Foreign key checks deferred to commit, each with the number of the statement that deferred
+    /// it. Used only if the data spans several replica sets.
     orphans: RefCell<Vec<(u64, Orphan)>>,
-    /// There as well: when foreign keys are judged, from the statement behind this number on.
+    /// The history of `SET CONSTRAINTS` modes, each with the number of the statement after which it
+    /// applies. Used only if the data spans several replica sets.
     judged: RefCell<Vec<(u64, Judged)>>,
-    /// The number of its first statement that has locked rows for it.
+    /// The number of the first statement that locked rows, if any.
     locked_by: Cell<Option<u64>>,
-    /// The version of the bucket map by which the rows that it has written were last known to be where it left them.
+    /// The last bucket map version at which the transaction's writes were known to be on their
+    /// buckets' owners.
     map_version: Cell<u64>,
 }
 
-/// Whether what a transaction has found, in whatever replica sets, was so at one moment.
+/// The consistency of a transaction's reads across replica sets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Moments {
-    /// Perhaps at several, as far as anybody knows.
+    /// The reads may reflect different points in time.
     #[default]
     Several,
-    /// So far. The next statement may find rows as of another one.
+    /// The reads so far reflect one point in time, but the next statement may not.
     One,
-    /// All of it is, and will be, of a snapshot of all replica sets.
+    /// All past and future reads come from one global snapshot.
     Snapshot,
 }
 
-/// A replica set's part of a transaction.
+/// A transaction's state on one participating replica set.
 #[derive(Clone, Debug, Default)]
 struct Part {
-    /// The attempt that it answered first.
+    /// The first attempt that the participant responded to.
     first_answered: Option<u64>,
-    /// Numbers of the statements that it has carried out, and whether they may have written.
+    /// The numbers of the statements that the participant executed, each with whether it may have
+    /// written.
     statements: Vec<(u64, bool)>,
 }
 
@@ -328,11 +352,11 @@ impl Part {
     }
 }
 
-/// Attempts are counted from 1.
+/// An attempt number that is never used, because attempts are numbered from 1.
 const NO_ATTEMPT: u64 = 0;
 
 impl Transaction {
-    /// One that begins.
+    /// Creates a new transaction. `began` is its start time in microseconds since 2000-01-01.
     pub fn begin(id: TransactionId, began: i64) -> Transaction {
         Transaction {
             id,
@@ -353,7 +377,7 @@ impl Transaction {
         }
     }
 
-    /// As a replica set knows it by a request.
+    /// Reconstructs a transaction on replica set `group` from the progress carried by a request.
     pub fn at(group: GroupId, progress: TransactionProgress) -> Transaction {
         let transaction = Transaction::begin(progress.id, progress.began);
         transaction.done.set(progress.done);
@@ -370,17 +394,17 @@ impl Transaction {
         self.id
     }
 
-    /// Microseconds since 2000, when it began.
+    /// Returns the start time, in microseconds since 2000-01-01.
     pub fn began(&self) -> i64 {
         self.began
     }
 
-    /// Statements that count.
+    /// Returns the number of statements that have completed and were not rolled back.
     pub fn done(&self) -> u64 {
         self.done.get()
     }
 
-    /// How far it has come at a replica set.
+    /// Returns the progress to include in a request to replica set `group`.
     pub fn progress(&self, group: GroupId) -> TransactionProgress {
         let parts = self.parts.borrow();
         let part = parts.get(&group);
@@ -400,12 +424,13 @@ impl Transaction {
         }
     }
 
-    /// The replica sets that have a part of it, and whether they may have written.
+    /// Returns the participating replica sets, each with whether it may have writes.
     pub fn parts(&self) -> Vec<(GroupId, bool)> {
         self.parts.borrow().iter().map(|(group, part)| (*group, part.has_written())).collect()
     }
 
-    /// Whether buckets may have moved away from under its writes, by the present version of the bucket map.
+    /// Returns whether buckets may have migrated away from the transaction's writes, given the
+    /// current bucket map version.
     pub fn may_have_lost_writes(&self, map_version: u64) -> bool {
         if !self.parts.borrow().values().any(Part::has_written) {
             self.map_version.set(map_version);
@@ -413,47 +438,51 @@ impl Transaction {
         self.map_version.get() != map_version
     }
 
-    /// Notes that its writes are still in place by this version of the bucket map.
+    /// Records that the transaction's writes are still on their buckets' owners as of
+    /// `map_version`.
     pub fn confirm_writes(&self, map_version: u64) {
         self.map_version.set(map_version);
     }
 
-    /// Notes that `group` is asked: it may keep something of the transaction, even if it never answers.
+    /// Records that a request is being sent to `group`, which may then hold state for the
+    /// transaction even if it never responds.
     pub fn ask(&self, group: GroupId) {
         self.asked.borrow_mut().insert(group);
     }
 
-    /// The replica sets to be told how it ends.
+    /// Returns the replica sets that must be notified of the transaction's outcome.
     pub fn involved(&self) -> BTreeSet<GroupId> {
         let answered = self.parts.borrow().keys().copied().collect();
         &*self.asked.borrow() | &answered
     }
 
-    /// Whether anything may have been written.
+    /// Returns whether the transaction may have written on any participant.
     pub fn has_written(&self) -> bool {
         self.parts.borrow().values().any(Part::has_written)
     }
 
-    /// A statement has succeeded that looked at rows of `group`; `wrote`: and may have changed some.
+    /// Records a successful statement that ran only on `group`. `wrote` is whether it may have
+    /// modified rows.
     pub fn advance(&self, group: GroupId, wrote: bool) {
         self.take_part(group, wrote);
         self.next_statement();
     }
 
-    /// The present statement has been carried out at `group`, and perhaps elsewhere.
+    /// Records that the current statement executed on `group`. It may also execute on other replica
+    /// sets.
     pub fn take_part(&self, group: GroupId, wrote: bool) {
         self.look(group);
         let number = self.done.get() + 1;
         self.parts.borrow_mut().entry(group).or_default().statements.push((number, wrote));
     }
 
-    /// The present statement has succeeded wherever it took part.
+    /// Records that the current statement succeeded on all its participants.
     pub fn next_statement(&self) {
         self.done.set(self.done.get() + 1);
     }
 
-    /// A statement that looked at rows of `group` was answered, if only with an error. They may be as of another moment
-    /// than those before.
+    /// Records that `group` responded to a statement, even if with an error. The rows that it read
+    /// may reflect a different point in time than earlier reads.
     pub fn look(&self, group: GroupId) {
         if self.reads.get() == Moments::One {
             self.reads.set(Moments::Several);
@@ -463,10 +492,10 @@ impl Transaction {
         parts.entry(group).or_default().first_answered.get_or_insert(attempt);
     }
 
-    /// What was written behind the first `done` statements does not count any more, nor does a request that is still
-    /// on its way.
+    /// Rolls back to the state after the first `done` statements, and invalidates any request still
+    /// in flight.
     pub fn go_back(&self, done: u64) {
-        assert!(done <= self.done.get(), "back to a statement that is still to come");
+        assert!(done <= self.done.get(), "cannot roll back to a future statement");
         self.done.set(done);
         for part in self.parts.borrow_mut().values_mut() {
             part.statements.retain(|(number, _)| *number <= done);
@@ -477,61 +506,67 @@ impl Transaction {
         self.next_attempt();
     }
 
-    /// The next attempt is the first one at a statement that may [begin anew](Transaction::restart_statement).
+    /// Marks the next attempt as the first attempt of a statement that may be
+    /// [restarted](Transaction::restart_statement).
     pub fn begin_statement(&self) {
         self.statement_from.set(self.attempt.get() + 1);
     }
 
-    /// The present statement begins anew: nobody has seen what it has read and written so far.
+    /// Restarts the current statement, discarding its reads and writes. The client has not seen any
+    /// of them.
     pub fn restart_statement(&self) {
         self.go_back(self.done.get());
         let from = self.statement_from.get();
         self.void.set((from, self.attempt.get()));
-        // Nobody has seen anything of these parts yet: a leader that has lost one may begin it anew.
+        // The client has seen nothing from participants that joined during this statement, so a new
+        // leader may start them again.
         for part in self.parts.borrow_mut().values_mut() {
             part.first_answered.take_if(|first| *first >= from);
         }
     }
 
-    /// The last statement has locked rows, which the client counts on until the transaction ends.
+    /// Records that the last statement locked rows, which the client relies on until the
+    /// transaction ends.
     pub fn note_locks(&self) {
         self.locked_by.set(self.locked_by.get().or(Some(self.done.get())));
     }
 
-    /// Whether a statement that counts has locked rows.
+    /// Returns whether any statement that was not rolled back has locked rows.
     pub fn has_locked(&self) -> bool {
         self.locked_by.get().is_some()
     }
 
-    /// Whether everything it has found was so at one moment: if it has written nothing, nothing has to be compared.
+    /// Returns whether all reads reflect one point in time, in which case a read-only transaction
+    /// needs no validation.
     pub fn is_of_one_moment(&self) -> bool {
         self.reads.get() != Moments::Several
     }
 
-    /// What it has found so far was so at one moment.
+    /// Records that all reads so far reflect one point in time.
     pub fn found_at_one_moment(&self) {
         if self.reads.get() == Moments::Several {
             self.reads.set(Moments::One);
         }
     }
 
-    /// It reads a snapshot of all replica sets from now on.
+    /// Records that the transaction reads from a global snapshot from now on.
     pub fn take_global_snapshot(&self) {
         self.reads.set(Moments::Snapshot);
     }
 
-    /// The snapshot that it read, if any, is given up for a new one, of other replica sets perhaps.
+    /// Abandons the global snapshot, if any, so that a new one can be taken, possibly over
+    /// different replica sets.
     pub fn drop_global_snapshot(&self) {
         self.reads.set(Moments::Several);
     }
 
-    /// The present statement leaves rows without a parent, to be judged when the transaction commits.
+    /// Defers foreign key checks of the current statement until commit.
     pub fn defer(&self, orphans: Vec<Orphan>) {
         let number = self.done.get() + 1;
         self.orphans.borrow_mut().extend(orphans.into_iter().map(|orphan| (number, orphan)));
     }
 
-    /// The rows that it has left without a parent.
+    /// Returns the foreign key checks deferred until commit.
     pub fn orphans(&self) -> Vec<Orphan> {
         self.orphans.borrow().iter().map(|(_, orphan)| orphan.clone()).collect()
     }
@@ -540,18 +575,19 @@ impl Transaction {
         !self.orphans.borrow().is_empty()
     }
 
-    /// When the foreign keys are judged that its next statement concerns.
+    /// Returns the constraint modes (immediate or deferred) that apply to the next statement.
     pub fn judged(&self) -> Judged {
         let judged = self.judged.borrow();
         judged.last().map_or_else(|| Judged::all(When::AsDeclared), |(_, judged)| judged.clone())
     }
 
-    /// `SET CONSTRAINTS`, as the present statement.
+    /// Records the constraint modes set by the current statement, a `SET CONSTRAINTS`.
     pub fn set_judged(&self, judged: Judged) {
         self.judged.borrow_mut().push((self.done.get() + 1, judged));
     }
 
-    /// Rows and bytes written through other instances, as upper estimates: they tell whether its commit may be large.
+    /// Returns upper estimates of the rows and bytes written through other instances, which
+    /// indicate whether the commit may be large.
     pub fn written(&self) -> (usize, usize) {
         self.written.get()
     }
@@ -561,13 +597,13 @@ impl Transaction {
         self.written.set((rows_before.saturating_add(rows), bytes_before.saturating_add(bytes)));
     }
 
-    /// A statement is about to be run once more, here or elsewhere.
+    /// Advances the attempt number before a statement is run or retried on any instance.
     pub fn next_attempt(&self) {
         self.attempt.set(self.attempt.get() + 1);
     }
 }
 
-/// What a session brings to planning and execution.
+/// The session state that planning and execution need.
 #[derive(Clone, Debug)]
 pub struct SessionContext {
     pub user: UserId,
@@ -575,21 +611,22 @@ pub struct SessionContext {
     pub values: SessionValues,
     /// `search_path`, with `$user` replaced.
     pub search_path: Arc<[String]>,
-    /// For functions that read or change settings, see [`super::functions`].
+    /// The session's settings, for SQL functions that read or change them.
     pub settings: Rc<RefCell<Settings>>,
-    /// For a statement that looks at them.
+    /// The session's prepared statements and cursors, filled in for statements that query them.
     pub objects: Rc<SessionObjects>,
-    /// For `pg_notify`.
+    /// The `LISTEN`/`NOTIFY` state, for `pg_notify`.
     pub channels: Rc<Channels>,
-    /// What `nextval` gave it.
+    /// The sequence values for `currval` and `lastval`.
     pub sequences: Rc<RefCell<SessionSequences>>,
-    /// The session is on another instance: its settings are read here, not changed.
+    /// Whether the session is on another instance, in which case its settings are read-only.
     pub is_elsewhere: bool,
-    /// The transaction that its statements belong to; `None`: each is one of its own.
+    /// The current multi-statement transaction, or `None` if each statement commits by itself.
     pub transaction: Option<Rc<Transaction>>,
 }
 
-/// What SQL functions say of a session of `user`.
+/// Returns the values of session information functions, such as `current_user`, for a new session
+/// of `user`.
 pub fn session_values(user: &Arc<str>, backend_pid: i32, style: &TextStyle) -> SessionValues {
     SessionValues {
         current_user: user.clone(),
@@ -601,46 +638,47 @@ pub fn session_values(user: &Arc<str>, backend_pid: i32, style: &TextStyle) -> S
     }
 }
 
-/// One execution of a statement.
+/// The inputs for one execution of a statement.
 #[derive(Clone, Copy)]
 pub struct Call<'a> {
     pub prepared: &'a Arc<Prepared>,
-    /// Values of `$1`…, of the types the plan gives them.
+    /// The values of `$1`, `$2`, …, with the types that the plan expects.
     pub params: &'a [Datum],
     pub context: &'a SessionContext,
     pub interrupt: &'a Interrupt,
 }
 
-/// What came of a statement tried without waiting.
+/// The result of trying to run a statement without waiting.
 #[derive(Debug)]
 pub enum Attempt {
     Done(Outcome),
-    /// Nothing was done or written; run it with [`Engine::execute`].
+    /// The statement must wait and has had no effect. Run it with [`Engine::execute`].
     MustWait,
 }
 
-/// What came of a statement.
+/// The outcome of a statement.
 #[derive(Debug)]
 pub struct Outcome {
-    /// On an error the rows written so far are thrown away.
+    /// The statement's result. On error, any rows already written are discarded.
     pub result: SqlResult<Done>,
-    /// Rows, completion and error alike wait for it: an error too may tell of what is not committed.
+    /// The commit barrier that holds back the reply, if any. It also applies to errors, because an
+    /// error can reveal uncommitted data.
     pub gate: Option<Gate>,
 }
 
-/// A statement that succeeded.
+/// The command tag and notices of a successful statement.
 #[derive(Debug, Default)]
 pub struct Done {
     pub tag: Tag,
     pub notices: Vec<Notice>,
 }
 
-/// What `CommandComplete` says.
+/// The contents of a `CommandComplete` message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Tag {
-    /// As `SELECT`, `INSERT 0` or `CREATE TABLE`.
+    /// The command name, such as `SELECT`, `INSERT 0` or `CREATE TABLE`.
     pub words: &'static str,
-    /// Rows returned or changed, for the statements that count them.
+    /// The number of rows returned or affected, for commands that report one.
     pub rows: Option<u64>,
 }
 
@@ -659,7 +697,7 @@ impl From<CommandTag> for Tag {
     }
 }
 
-/// A message beside the result.
+/// A notice or warning sent to the client in addition to a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
     /// `WARNING`, `NOTICE` or `INFO`.
@@ -673,31 +711,31 @@ impl Notice {
     }
 }
 
-/// Why a running statement should end.
+/// The reason for interrupting a statement or session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reason {
-    /// A `CancelRequest`.
+    /// A `CancelRequest` was received.
     Cancelled,
-    /// `statement_timeout`.
+    /// `statement_timeout` expired.
     TimedOut,
-    /// The server stops.
+    /// The server is shutting down.
     Shutdown,
-    /// `pg_terminate_backend`.
+    /// The session was terminated, for example by `pg_terminate_backend`.
     Terminated,
-    /// Others may have the advisory locks that the session had.
+    /// The session's advisory locks were lost and may now be held by other sessions.
     LocksLost,
-    /// The client did not say who it is for too long.
+    /// The client did not authenticate in time.
     LoginTimedOut,
-    /// `idle_in_transaction_session_timeout`.
+    /// `idle_in_transaction_session_timeout` expired.
     IdleInTransaction,
-    /// `idle_session_timeout`.
+    /// `idle_session_timeout` expired.
     IdleSession,
-    /// The client is gone.
+    /// The client disconnected.
     Disconnected,
 }
 
 impl Reason {
-    /// `57014`, `57P01`, `25P03` or `57P05`.
+    /// Returns the error to report: SQLSTATE 57014, 57P01, 25P03, 57P05 or 08006.
     pub fn error(self) -> SqlError {
         let (state, message) = match self {
             Reason::Cancelled => {
@@ -729,7 +767,7 @@ impl Reason {
     }
 }
 
-/// Whether the statement being run should end; looked at by whoever runs it.
+/// A session's interrupt flag, which the code that executes a statement polls.
 #[derive(Debug, Default)]
 pub struct Interrupt {
     reason: Cell<Option<Reason>>,
@@ -740,12 +778,13 @@ impl Interrupt {
         self.reason.get()
     }
 
-    /// `Err` with the reason's error, if there is one.
+    /// Returns the interrupt's error if one has been raised.
     pub fn check(&self) -> SqlResult<()> {
         self.reason.get().map_or(Ok(()), |reason| Err(reason.error()))
     }
 
-    /// The first reason stays, except that the end of the connection outweighs the others.
+    /// Raises an interrupt. The first reason is kept, except that `Disconnected` overrides any
+    /// other.
     pub fn raise(&self, reason: Reason) {
         if self.reason.get().is_none() || reason == Reason::Disconnected {
             self.reason.set(Some(reason));
@@ -783,7 +822,8 @@ mod tests {
         transaction.advance(group, false);
         let whole = first_answered();
         assert!(whole.is_some());
-        // The client has seen the first statement: only who has that one may go on.
+        // The client has seen the first statement's result, so only the leader that executed it may
+        // continue.
         transaction.begin_statement();
         transaction.next_attempt();
         transaction.restart_statement();

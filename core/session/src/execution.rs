@@ -1,4 +1,4 @@
-//! One execution of a statement: the plain call, or the wait where one is needed.
+//! Executes one statement, synchronously if possible and as a future otherwise.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::output::Stretch;
 use super::rows::{Presentation, ResultFormats, RowWriter};
 use super::sessions::Sessions;
 
-/// What is executed.
+/// A statement to execute, with its parameters, result formats and limits.
 #[derive(Clone, Copy)]
 pub(super) struct Execution<'a> {
     pub prepared: &'a Arc<Prepared>,
@@ -24,20 +24,20 @@ pub(super) struct Execution<'a> {
     pub formats: &'a ResultFormats,
     pub context: &'a SessionContext,
     pub timeout: Option<Duration>,
-    /// Bytes that its result may have, beside the limit of any.
+    /// The maximum result size in bytes for this execution, in addition to the session's limit.
     pub result_bytes: usize,
 }
 
-/// Where the rows go.
+/// The destination of a statement's result rows.
 pub(super) enum Rows<'a> {
-    /// To the client.
+    /// The client's reply buffer.
     Reply,
-    /// Into the buffer of a portal, to be sent piece by piece.
+    /// A portal's buffer, from which the rows are sent incrementally.
     Portal(&'a mut Vec<u8>, &'a Memory),
 }
 
-/// Runs a statement. Rows, notices and whatever follows wait for its gate; so does its error.
-/// Gives the tag of the completion, which is not written yet.
+/// Runs a statement and returns its command tag, which the caller must still write. Its rows,
+/// notices or error, and all later output, are held until its commit barrier opens.
 pub(super) async fn run<E: Engine>(
     client: &mut ClientStream,
     engine: &E,
@@ -50,10 +50,10 @@ pub(super) async fn run<E: Engine>(
     let columns = prepared.columns.as_deref().unwrap_or(&[]);
     let limit = client.sessions.limits.result_bytes.min(result_bytes);
     let shown = Presentation { formats, style: &context.values.style, encoding: client.encoding };
-    // What follows this place in the replies depends on the outcome.
+    // All output after this offset depends on the statement's outcome.
     let mut mark = client.out.bytes.len();
 
-    // The time that a statement took is known in the turn behind it.
+    // EXPLAIN ANALYZE must wait, because the clock only advances in the next turn.
     let must_wait = client.is_in_doubt() || prepared.analyzes.is_some();
     let (buffer, kept) = rows_to.buffer(&mut client.out);
     let mut rows = RowWriter::new(buffer, columns, shown, limit, kept);
@@ -62,7 +62,7 @@ pub(super) async fn run<E: Engine>(
         Attempt::Done(outcome) => outcome,
         Attempt::MustWait => {
             rows.restart();
-            // Replies to earlier statements need not wait for this one.
+            // Replies to earlier statements do not have to wait for this one.
             client.hand_over();
             mark = client.out.bytes.len();
             let (buffer, kept) = rows_to.buffer(&mut client.out);
@@ -91,7 +91,7 @@ pub(super) async fn run<E: Engine>(
     settle(client, outcome, mark)
 }
 
-/// The last line of an `EXPLAIN ANALYZE`.
+/// Appends the final `Execution Time` line of `EXPLAIN ANALYZE`.
 fn add_time(outcome: Outcome, time: Duration, rows: &mut RowWriter<'_>) -> Outcome {
     let line = format!("Execution Time: {:.3} ms", time.as_secs_f64() * 1_000.0);
     match rows.row(&[Datum::text(line)]) {
@@ -100,7 +100,7 @@ fn add_time(outcome: Outcome, time: Duration, rows: &mut RowWriter<'_>) -> Outco
     }
 }
 
-/// Commits a transaction; what follows waits until it is durable.
+/// Commits a transaction. All later output is held until the commit is durable.
 pub(super) async fn commit<E: Engine>(
     client: &mut ClientStream,
     engine: &E,
@@ -124,10 +124,11 @@ pub(super) async fn commit<E: Engine>(
     settle(client, outcome, mark)
 }
 
-/// Waits until nothing that was answered can be taken back any more.
+/// Waits until no reply written so far can be retracted.
 ///
 /// # Errors
-/// What the client was told where the present response has failed; that of an interrupt.
+/// Returns the error sent to the client if the current response has failed. Also fails on an
+/// interrupt.
 pub(super) async fn certainty<E: Engine>(
     client: &mut ClientStream,
     engine: &E,
@@ -141,7 +142,7 @@ pub(super) async fn certainty<E: Engine>(
     wait(engine, (&client.shared, &client.sessions), timeout, done).await.result.map(drop)
 }
 
-/// Waits for the end of what was asked of the engine, or until it is interrupted.
+/// Awaits an engine operation, interrupting it on cancellation or when `timeout` expires.
 async fn wait<E: Engine>(
     engine: &E,
     (shared, sessions): (&Shared, &Sessions),
@@ -151,7 +152,8 @@ async fn wait<E: Engine>(
     let timer = timeout.map(|t| engine.deadline(engine.now() + t));
     shared.begin_statement();
     let running = async {
-        // Where it runs now, an earlier change may never have happened.
+        // The operation may run on a leader that lacks this session's earlier writes, so wait for
+        // them to commit first.
         if let Err(error) = shared.certainty().await {
             return Outcome { result: Err(error), gate: None };
         }
@@ -162,7 +164,8 @@ async fn wait<E: Engine>(
     outcome
 }
 
-/// Puts the gate in front of the reply, with what announced it, and writes what is written either way.
+/// Places the outcome's commit barrier before the reply that starts at `mark`. Writes the notices
+/// on success, and discards the reply's rows on error.
 fn settle(client: &mut ClientStream, outcome: Outcome, mark: usize) -> SqlResult<Tag> {
     if let Some(gate) = &outcome.gate {
         client.gate(mark, gate);

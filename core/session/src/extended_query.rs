@@ -1,4 +1,4 @@
-//! The extended protocol: statements are parsed, bound and executed by messages of their own.
+//! The extended query protocol: `Parse`, `Bind`, `Describe`, `Execute` and `Close`.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -161,7 +161,7 @@ impl<E: Engine> Conversation<E> {
     async fn run_portal(&mut self, name: &str, max_rows: u32) -> SqlResult<()> {
         let portal = self.portals.get_mut(name)?;
         let Some(prepared) = portal.prepared.clone() else { return Ok(()) };
-        // Whatever comes of it, it runs once.
+        // A portal runs only once, even if it fails.
         portal.state = PortalState::Finished;
         let is_last = self.client.sync_follows().await;
         self.join(&prepared, is_last).await?;
@@ -222,7 +222,7 @@ impl<E: Engine> Conversation<E> {
         Ok(())
     }
 
-    /// Runs the query of a portal and keeps all of its rows there.
+    /// Runs a portal's query and buffers all its rows in the portal.
     pub(super) async fn suspend_portal(
         &mut self,
         name: &str,
@@ -239,7 +239,7 @@ impl<E: Engine> Conversation<E> {
         self.say(None).await
     }
 
-    /// Closing what does not exist is no error.
+    /// Handles a `Close` message. Closing a nonexistent statement or portal is not an error.
     pub(super) fn close(&mut self, target: Target<'_>) {
         match target {
             Target::Statement(name) => self.statements.remove(name),
@@ -250,8 +250,8 @@ impl<E: Engine> Conversation<E> {
     }
 }
 
-/// Sends the next rows of a suspended portal: `max_rows` of them, or all for 0. As in PostgreSQL the
-/// portal stays suspended when exactly the last row was sent.
+/// Sends the next `max_rows` rows of a suspended portal, or all of them if `max_rows` is 0. As in
+/// PostgreSQL, the portal stays suspended if the limit is reached exactly at the last row.
 fn send_rows(client: &mut ClientStream, portal: &mut Portal, max_rows: u32) {
     let PortalState::Suspended { rows, kept, sent, tag } = &mut portal.state else { return };
     let rest = &rows[*sent..];
@@ -274,7 +274,8 @@ fn send_rows(client: &mut ClientStream, portal: &mut Portal, max_rows: u32) {
     complete(client, tag);
 }
 
-/// Frees what was sent of a portal, now and then: it is counted no more, so it may be no more than what is left.
+/// Frees the sent prefix of `rows` once it is at least as large as the remainder. Sent bytes are no
+/// longer accounted for, so this bounds the unaccounted memory while keeping the copying amortized.
 pub(super) fn forget_sent(rows: &mut Vec<u8>, sent: &mut usize) {
     if *sent >= rows.len() - *sent {
         rows.drain(..*sent);
@@ -283,8 +284,8 @@ pub(super) fn forget_sent(rows: &mut Vec<u8>, sent: &mut usize) {
     }
 }
 
-/// The type that a client declares a parameter with. One of a user counts as unknown: the place of the parameter tells
-/// it.
+/// Returns the type for a parameter OID declared by the client. User-defined types are treated as
+/// unknown and inferred from the parameter's context.
 fn parameter_type(oid: u32) -> SqlResult<SqlType> {
     if oid == 0 || oid >= TableId::FIRST_USER.0 {
         return Ok(SqlType::Unknown);
@@ -294,7 +295,8 @@ fn parameter_type(oid: u32) -> SqlResult<SqlType> {
     })
 }
 
-/// `08P01` when a `Bind` does not fit its statement.
+/// Fails with SQLSTATE 08P01 if the number of parameters or result formats in `Bind` does not match
+/// the statement.
 fn check_counts(bind: &Bind<'_>, parameters: usize, columns: usize) -> SqlResult<()> {
     let given = bind.parameters.count();
     if given != parameters {
@@ -303,7 +305,7 @@ fn check_counts(bind: &Bind<'_>, parameters: usize, columns: usize) -> SqlResult
             bind.statement
         )));
     }
-    // Without columns the formats do not matter.
+    // Result formats are irrelevant if the statement returns no columns.
     if columns > 0 && !bind.result_formats.fit(columns) {
         return Err(basalt_pgwire::protocol_violation(format!(
             "bind message has {} result formats but query has {columns} columns",
@@ -336,7 +338,7 @@ fn fill_parameters(
     Ok(())
 }
 
-/// A binary value in UTF-8.
+/// Converts a binary-format value that may contain text from the client encoding to UTF-8.
 pub(super) fn decode_binary(
     ty: SqlType,
     bytes: &[u8],
@@ -348,7 +350,8 @@ pub(super) fn decode_binary(
     if ty.element().is_none() {
         return encoding.decode(bytes);
     }
-    // ASCII is the same in both; lengths and oids are not text.
+    // ASCII needs no conversion. Anything else is rejected, because an array's lengths and OIDs
+    // must not be converted as text.
     match binary_format::decode_sent(ty, bytes) {
         Ok(value) if text_format::to_string(ty, &value).is_ascii() => Ok(Cow::Borrowed(bytes)),
         _ => Err(SqlError::unsupported(format_args!(
@@ -368,12 +371,12 @@ mod tests {
         let (mut sent, mut most) = (0, 0);
         while sent < rows.len() {
             let left = rows.len() - sent;
-            assert_eq!(usize::from(rows[sent]), 100 - left, "the rest is as it was");
+            assert_eq!(usize::from(rows[sent]), 100 - left, "unsent bytes are unchanged");
             sent += 1;
             forget_sent(&mut rows, &mut sent);
             most = most.max(rows.capacity() - (rows.len() - sent));
             assert!(rows.capacity() <= 2 * left, "{} for {left}", rows.capacity());
         }
-        assert_eq!(most, 49, "it is not moved at every step");
+        assert_eq!(most, 49, "compaction is amortized");
     }
 }

@@ -1,9 +1,9 @@
-//! How much a session does before others have their turn.
+//! Fairness between sessions: the amount of work that one session may do per turn.
 //!
-//! An instance answers nobody while a session works: no client, no peer, no cancel request, and a
-//! leader whose heartbeats stay away is replaced. So a session that has many short statements at once
-//! does its share of them in a turn and the rest in later ones; a statement that is long by itself is
-//! cut into slices instead ([`crate::exec::slice`]).
+//! While a session runs, its instance responds to no other client, peer or cancel request, and a
+//! leader that misses its heartbeats is replaced. A session with many short statements therefore
+//! runs only a quota of them per turn and the rest in later turns. A single long statement is
+//! divided into time slices by the executor instead.
 //!
 //! ```text
 //!   turn 1            turn 2            turn 3
@@ -11,27 +11,28 @@
 //!   B: SELECT         … heartbeats …    B: SELECT
 //! ```
 //!
-//! Those that wait go on in the order they came. What is left out: the text of a single statement is
-//! read in one go, however long it is.
+//! Waiting sessions resume in FIFO order. As a limitation, a single statement is always parsed in
+//! one turn, however long it is.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
 use basalt_runtime::{Completion, Resolver, Spawner};
 
-/// Statements of one session in a turn: about a millisecond of the shortest, and more than clients
-/// keep in a pipeline.
+/// The number of statements that a session may run per turn. This takes about a millisecond for the
+/// shortest statements, and exceeds typical pipeline depths.
 const STATEMENTS: u32 = 256;
-/// Bytes of text of one session that are read in a turn: some milliseconds.
+/// The number of bytes of SQL text that a session may parse per turn, which takes a few
+/// milliseconds.
 const TEXT_BYTES: usize = 64 << 10;
-/// Sessions that go on in a turn out of those that wait: with their shares, a fraction of an election
-/// timeout.
+/// The number of waiting sessions that resume per turn. Their quotas add up to a fraction of the
+/// election timeout.
 const RESUMED: usize = 4;
 
-/// The turns of an instance, as its sessions see them.
+/// An instance's turn counter and the queue of sessions waiting for a later turn.
 #[derive(Debug)]
 pub struct Turns {
-    /// From 1: a new session has no share of any turn yet.
+    /// The current turn number. It starts at 1, so that a new session's quota counts as expired.
     number: Cell<u64>,
     waiting: RefCell<VecDeque<Resolver<()>>>,
 }
@@ -43,7 +44,7 @@ impl Default for Turns {
 }
 
 impl Turns {
-    /// A turn begins: those who wait longest go on.
+    /// Starts a turn and resumes the sessions that have waited longest.
     pub fn begin(&self) {
         self.number.set(self.number.get() + 1);
         let mut waiting = self.waiting.borrow_mut();
@@ -53,12 +54,12 @@ impl Turns {
         }
     }
 
-    /// Whether a session waits for the next turn.
+    /// Returns whether any session is waiting for a later turn.
     pub fn are_wanted(&self) -> bool {
         !self.waiting.borrow().is_empty()
     }
 
-    /// Resolves in a later turn.
+    /// Returns a completion that resolves in a later turn.
     pub(super) fn later(&self, spawner: &Spawner) -> Completion<()> {
         let (completion, resolver) = spawner.completion();
         self.waiting.borrow_mut().push_back(resolver);
@@ -66,7 +67,7 @@ impl Turns {
     }
 }
 
-/// What a session may still do in a turn.
+/// A session's remaining quota for the current turn.
 #[derive(Debug, Default)]
 pub(super) struct Share {
     turn: u64,
@@ -75,8 +76,8 @@ pub(super) struct Share {
 }
 
 impl Share {
-    /// Takes a statement of `text_bytes` out of the share of this turn; `false` if that is used up.
-    /// The last statement may be longer than what is left.
+    /// Charges one statement of `text_bytes` bytes to the quota. Returns `false` if the quota was
+    /// already used up. The last statement may exceed the remaining bytes.
     pub fn take(&mut self, turns: &Turns, text_bytes: usize) -> bool {
         let turn = turns.number.get();
         if self.turn != turn {

@@ -1,6 +1,7 @@
-//! SQL functions that look at the session's settings.
+//! SQL functions that access session state, such as `current_setting`, `set_config` and
+//! `pg_notify`.
 //!
-//! [`SessionFunctions`] answers these and passes every other function on to the catalog.
+//! [`SessionFunctions`] implements these and delegates all other functions to the catalog.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::roles::{PUBLIC_NAME, role_denied};
@@ -13,11 +14,11 @@ use super::engine::SessionContext;
 use super::settings::NO_ROLE;
 use crate::listen_notify;
 
-/// The functions of a session over those of the catalog.
+/// A function provider that layers the session's functions over the catalog's.
 #[derive(Clone, Copy)]
 pub struct SessionFunctions<'a> {
     pub context: &'a SessionContext,
-    /// `None`: functions of the catalog are refused.
+    /// The provider for all other functions. If `None`, they fail as unsupported.
     pub catalog: Option<&'a dyn CatalogFunctions>,
 }
 
@@ -32,10 +33,11 @@ impl CatalogFunctions for SessionFunctions<'_> {
 }
 
 impl SessionFunctions<'_> {
-    /// Whether `role` is a role that the user may take; `false` for `none`, and where there is no catalog to ask.
+    /// Returns `true` if the session user may assume `role`. Returns `false` for `none`, or if no
+    /// catalog is available.
     ///
     /// # Errors
-    /// As those of `SET ROLE`.
+    /// Fails like `SET ROLE` if the role does not exist or the user is not a member of it.
     fn has_role(&self, role: &str) -> SqlResult<bool> {
         let (Some(catalog), Some(has_role)) = (self.catalog, named("pg_has_role").next()) else {
             return Ok(false);
@@ -59,8 +61,8 @@ impl SessionFunctions<'_> {
     }
 }
 
-/// The value of `name(args)`, or `None` if the function is not about the session. Arguments are of
-/// the types in the function table; those of strict functions are not NULL.
+/// Evaluates `name(args)`, or returns `None` if it is not a session function. The arguments have
+/// the types declared in the function table, and are not NULL for strict functions.
 fn call(of: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
     let context = of.context;
     match (name, args) {
@@ -81,7 +83,7 @@ fn call(of: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<SqlResu
     }
 }
 
-/// `pg_notify(channel, payload)`; NULL is taken for an empty text.
+/// Implements `pg_notify(channel, payload)`. NULL is treated as an empty string.
 fn notify(context: &SessionContext, channel: &Datum, payload: &Datum) -> SqlResult<Datum> {
     if context.is_elsewhere {
         let what = "pg_notify() in a statement that runs on another instance";
@@ -105,8 +107,8 @@ fn current_setting(context: &SessionContext, name: &str, missing_ok: bool) -> Sq
     }
 }
 
-/// `set_config(name, value, is_local)`. Where the transaction ends with the statement, so would a local change: it
-/// is checked and then given up.
+/// Implements `set_config(name, value, is_local)`. Outside a transaction block, a local change
+/// would end with the statement, so it is validated and then discarded.
 fn set_config(
     of: &SessionFunctions<'_>,
     name: &Datum,

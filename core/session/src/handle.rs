@@ -1,12 +1,13 @@
-//! A session as its owner sees it: bytes in, bytes out, and the few things that may happen to it.
+//! The instance's handle to a session, through which it delivers input and signals and collects
+//! output.
 //!
-//! The owner (the instance) and the task of the session share one [`Shared`]; nothing else passes
-//! between them. Both sides run on one thread, in turns:
+//! The instance and the session task communicate only through one [`SessionShared`]. Both run on
+//! the same thread and never concurrently:
 //!
 //! ```text
-//!   Event::Bytes  ──► Handle::receive ──► inbox ──► the task, when polled ──► output
-//!   Event::Closed ──► Handle::closed                                            │
-//!   gate opens    ──────────────────────────────► FlushList ──► Handle::drain ◄─┘ ──► Effect::Write
+//!   Event::Bytes  ──► receive ──► inbox ──► the task, when polled ──► output
+//!   Event::Closed ──► closed                                            │
+//!   barrier opens ──────────────────────────────► FlushList ──► drain ◄─┘ ──► Effect::Write
 //! ```
 
 use std::cell::{Cell, RefCell};
@@ -25,27 +26,28 @@ use super::output::{FlushTicket, Output};
 use crate::activity::Status;
 use crate::listen_notify::{Channels, Notification};
 
-/// What the owner must do for a connection now.
+/// The I/O that the instance must now perform for a connection.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Flush {
-    /// To be written; may be empty.
+    /// The bytes to write. May be empty.
     pub bytes: Bytes,
-    /// Close after writing.
+    /// Whether to close the connection after writing.
     pub close: bool,
-    /// Where the client is told that what it was to hear was not done, or that nobody knows.
+    /// The SQLSTATEs of errors that replaced replies whose commit failed or has an unknown outcome.
     pub errors: Vec<SqlState>,
-    /// Stop (`true`) or go on (`false`) reading from the connection; `None` for no change.
+    /// Whether to pause (`true`) or resume (`false`) reading from the connection. `None` means no
+    /// change.
     pub throttle: Option<bool>,
 }
 
-/// A session; clones are the same session.
+/// A handle to a session. Clones refer to the same session.
 #[derive(Clone, Debug)]
 pub struct Handle {
     pub(super) shared: Rc<Shared>,
 }
 
 impl Handle {
-    /// Bytes of the client have come.
+    /// Queues bytes received from the client and wakes the session task.
     pub fn receive(&self, bytes: Bytes) {
         let shared = &self.shared;
         if shared.ending.get().is_some() {
@@ -59,7 +61,7 @@ impl Handle {
         shared.wake();
     }
 
-    /// So many written bytes have left the shell.
+    /// Records that the host has sent `bytes` more bytes of output.
     pub fn flushed(&self, bytes: usize) {
         self.shared.output.borrow_mut().flushed(bytes);
         if self.shared.waits_for_room.get() {
@@ -67,13 +69,13 @@ impl Handle {
         }
     }
 
-    /// The connection is gone.
+    /// Ends the session because the connection has closed.
     pub fn closed(&self) {
         self.shared.output.borrow_mut().abandon();
         self.shared.end(Reason::Disconnected);
     }
 
-    /// A cancel request named this session: ends the statement it waits for, if any.
+    /// Handles a cancel request by interrupting the running statement, if any.
     pub fn cancel(&self) {
         if self.shared.executing.get() {
             self.shared.interrupt.raise(Reason::Cancelled);
@@ -81,18 +83,20 @@ impl Handle {
         }
     }
 
-    /// `pg_terminate_backend` named this session: what runs is interrupted, the client told and the connection
-    /// closed.
+    /// Handles `pg_terminate_backend`: interrupts any running statement, sends a fatal error and
+    /// closes the connection.
     pub fn terminate(&self) {
         self.shared.end(Reason::Terminated);
     }
 
-    /// Its advisory locks may be others' by now: it ends as by [`Handle::terminate`].
+    /// Terminates the session like [`SessionHandle::terminate`], because other sessions may now
+    /// hold its advisory locks.
     pub fn lose_locks(&self) {
         self.shared.end(Reason::LocksLost);
     }
 
-    /// Somebody notifies those who listen.
+    /// Queues a notification if the session listens on its channel. Terminates the session if its
+    /// queue overflows.
     pub fn notify(&self, notification: &Notification) {
         match self.shared.channels.notify(notification) {
             (true, true) => self.shared.end(Reason::Terminated),
@@ -101,20 +105,21 @@ impl Handle {
         }
     }
 
-    /// The server is about to stop: the client is told, and the connection closed, once what it has
-    /// asked is answered. Until then the session goes on.
+    /// Starts a graceful shutdown. The session finishes its current request, then sends a fatal
+    /// error and closes the connection.
     pub fn wind_down(&self) {
         if !self.shared.winding_down.replace(true) {
             self.shared.wake();
         }
     }
 
-    /// The server stops: what runs is interrupted, the client told and the connection closed.
+    /// Shuts down immediately: interrupts any running statement, sends a fatal error and closes the
+    /// connection.
     pub fn shutdown(&self) {
         self.shared.end(Reason::Shutdown);
     }
 
-    /// What to write, close or throttle now.
+    /// Returns the output that can be sent now, and whether to close or throttle the connection.
     pub fn drain(&self) -> Flush {
         let shared = &self.shared;
         let drained = shared.output.borrow_mut().drain();
@@ -133,46 +138,46 @@ impl Handle {
         }
     }
 
-    /// Who has logged in.
+    /// Returns the authenticated user, or `None` before login.
     pub fn user(&self) -> Option<UserId> {
         self.shared.status.user()
     }
 
-    /// What others see of the session; `None` before its login.
+    /// Returns the session's `pg_stat_activity` information, or `None` before login.
     pub fn backend(&self) -> Option<Backend> {
         self.shared.status.backend(self.shared.waits_for_room.get())
     }
 
-    /// Whether the task of the session has ended.
+    /// Returns whether the session task has finished.
     pub fn is_finished(&self) -> bool {
         self.shared.finished.get()
     }
 }
 
-/// What owner and task share.
+/// The state shared between the instance and a session task.
 #[derive(Debug)]
 pub(super) struct Shared {
     inbox: RefCell<VecDeque<Bytes>>,
     inbox_bytes: Cell<usize>,
-    /// Above so many bytes in the inbox reading is paused.
+    /// The inbox size in bytes above which reading is paused.
     inbox_limit: usize,
-    /// As last told to the owner.
+    /// The throttle state last reported to the instance.
     paused: Cell<bool>,
     pub output: RefCell<Output>,
     pub interrupt: Interrupt,
     pub status: Status,
     pub channels: Rc<Channels>,
-    /// A statement is running, so there is something to interrupt.
+    /// Whether a statement is running and can be interrupted.
     pub executing: Cell<bool>,
-    /// The session ends as soon as the task notices.
+    /// The reason to end the session as soon as the task next runs, if any.
     ending: Cell<Option<Reason>>,
-    /// The session ends as soon as nothing is left to answer.
+    /// Whether the session must end once its current request is complete.
     winding_down: Cell<bool>,
     logged_in: Cell<bool>,
     finished: Cell<bool>,
-    /// The task waits for what becomes of an earlier reply.
+    /// Whether the task is waiting for the commit barrier of an earlier reply.
     pub doubts: Cell<bool>,
-    /// The task waits until the client has read more of its output.
+    /// Whether the task is waiting for the client to read more output.
     pub waits_for_room: Cell<bool>,
     waker: RefCell<Option<Resolver<()>>>,
     ticket: FlushTicket,
@@ -201,7 +206,8 @@ impl Shared {
         }
     }
 
-    /// A completion for the next thing the owner does. An earlier one is given up.
+    /// Returns a completion that resolves the next time the instance wakes the session. It replaces
+    /// any earlier one.
     pub fn next_change(&self, spawner: &Spawner) -> Completion<()> {
         let (completion, resolver) = spawner.completion();
         *self.waker.borrow_mut() = Some(resolver);
@@ -225,30 +231,30 @@ impl Shared {
         Some(bytes)
     }
 
-    /// Whether bytes of the client wait to be taken.
+    /// Returns whether the inbox holds unread bytes.
     pub fn has_input(&self) -> bool {
         !self.inbox.borrow().is_empty()
     }
 
-    /// From here on the client may take its time.
+    /// Records a successful login, which disables the login timeout.
     pub fn logged_in(&self) {
         self.logged_in.set(true);
     }
 
-    /// Time for the login is up.
+    /// Ends the session if it has not logged in yet. Called when the login timeout expires.
     pub fn login_is_late(&self) {
         if !self.logged_in.get() {
             self.end(Reason::LoginTimedOut);
         }
     }
 
-    /// The task is over: what was written leaves, then the connection closes.
+    /// Marks the task as finished. The remaining output is sent, and then the connection closes.
     pub fn finish(&self) {
         self.finished.set(true);
         self.output.borrow_mut().finish();
     }
 
-    /// A statement begins that can be interrupted.
+    /// Marks the start of an interruptible statement.
     pub fn begin_statement(&self) {
         self.interrupt.clear();
         self.executing.set(true);
@@ -257,8 +263,9 @@ impl Shared {
         }
     }
 
-    /// Within [`drive`](super::client_stream::drive): waits until nothing that was answered can be taken back. Error:
-    /// what the client was told where the present response has failed; that of an interrupt.
+    /// Waits until no reply written so far can be retracted. Must be polled inside `drive`. Returns
+    /// the error sent to the client if the current response has failed, and also fails on an
+    /// interrupt.
     pub async fn certainty(&self) -> SqlResult<()> {
         poll_fn(|_| {
             if let Err(error) = self.interrupt.check() {
@@ -271,7 +278,7 @@ impl Shared {
             if output.is_certain() {
                 return Poll::Ready(Ok(()));
             }
-            basalt_runtime::sometimes!("session: a statement waits for the end of the one before");
+            basalt_runtime::sometimes!("session: a statement waits for the previous one to commit");
             self.doubts.set(true);
             Poll::Pending
         })
@@ -287,7 +294,7 @@ impl Shared {
         self.inbox_bytes.get() > self.inbox_limit
     }
 
-    /// Ends the session as soon as the task notices; the first reason is what the client is told.
+    /// Ends the session as soon as the task next runs. The client is sent the first reason given.
     pub fn end(&self, reason: Reason) {
         if self.ending.get().is_none() || reason == Reason::Disconnected {
             self.ending.set(Some(reason));

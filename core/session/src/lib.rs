@@ -1,41 +1,42 @@
-//! Client sessions: from messages of the protocol to statements and back to replies.
+//! Client sessions, which turn protocol messages into statements and their results into replies.
 //!
-//! A session is one `async fn` ([`task`]) on the instance's own executor; the only things it waits
-//! for are events: bytes of the client, the end of a statement that another instance runs, a timer.
+//! Each session is one `async fn` on the instance's executor. It waits only for events: bytes from
+//! the client, the result of a statement running on another instance, or a timer.
 //!
 //! ```text
-//!  Handle::receive ─► inbox ─► pgwire::Connection ─► Conversation ─► Engine::try_execute
-//!                                                        │   │            └► rows, gate
-//!                                             settings ──┘   └── statements, portals
-//!  Handle::drain ◄── Output (bytes behind commit gates) ◄── replies
+//!  receive ─► inbox ─► pgwire::Connection ─► Session ─► Engine::try_execute
+//!                                              │   │          └► rows, commit barrier
+//!                                   settings ──┘   └── statements, portals
+//!  drain ◄── output queue (held by commit barriers) ◄── replies
 //! ```
 //!
-//! A write is answered in memory when it is appended to the log; the reply is released when the log
-//! position commits ([`output`]). The session goes on to the next message meanwhile, so pipelined
-//! writes share their commit; what has to run on another instance, or for long, waits for it.
+//! The reply to a write is produced as soon as the write is appended to the log, but it is released
+//! only when that log position commits ([`output`]). Meanwhile the session continues with the next
+//! message, so pipelined writes share a commit. A statement that must run on another instance, or
+//! that runs for long, waits for the earlier commits first.
 //!
-//! | file | holds |
+//! | module | purpose |
 //! |---|---|
-//! | [`engine`] | what a session asks of the database |
-//! | [`sessions`], [`handle`] | what the owner of the sessions sees |
-//! | [`task`] | login, then messages to the end |
-//! | [`conversation`] | the state of a session, and what takes each message |
-//! | [`simple_query`], [`extended_query`] | what the messages of the two protocols do |
-//! | [`planning`] | plans, and when they are made anew |
-//! | [`block`] | transactions from `BEGIN` to `COMMIT` |
-//! | [`channels`] | `LISTEN` and `NOTIFY` |
+//! | [`engine`] | the database interface that sessions use |
+//! | [`sessions`], [`handle`] | the instance's interface to its sessions |
+//! | `lifecycle` | the session task, from login to cleanup |
+//! | `message_loop` | session state and message dispatch |
+//! | [`simple_query`], [`extended_query`] | the simple and extended query protocols |
+//! | [`planning`] | planning, and replanning of stale plans |
+//! | `transaction_block` | transaction blocks and savepoints |
+//! | `listen_notify` | `LISTEN` and `NOTIFY` |
 //! | [`copy`] | `COPY` |
-//! | [`named`], [`cursors`] | `PREPARE` and `EXECUTE`; cursors |
-//! | [`command`], [`settings`] | other statements the session carries out by itself |
+//! | `prepare_cursor`, [`cursors`] | `PREPARE`, `EXECUTE` and cursors |
+//! | `utility`, [`settings`] | other utility statements and run-time parameters |
 //! | [`temporary`] | temporary tables |
-//! | [`undo`], [`reversal`] | what `ROLLBACK` undoes of changes of the schema |
-//! | [`adoption`] | changes of tables that the transaction has written to |
-//! | [`functions`] | SQL functions that look at the session |
-//! | [`execution`], [`rows`] | one execution; result rows in the client's formats |
-//! | [`statement`] | prepared statements and portals |
-//! | [`status`], [`pid`] | what others see of a session, and name it by |
-//! | [`turns`] | how much a session does at once |
-//! | [`output`] | replies and the gates they wait for |
+//! | `undo_log`, `undo_table`, `undo_object` | rollback of schema changes |
+//! | `own_ddl` | DDL on tables that the transaction has written to |
+//! | [`functions`] | SQL functions that access session state |
+//! | [`execution`], [`rows`] | statement execution and result row encoding |
+//! | `portal` | prepared statements and portals |
+//! | `activity`, [`pid`] | `pg_stat_activity` state and process IDs |
+//! | `fairness` | limits on a session's work per turn |
+//! | [`output`] | the output queue and commit barriers |
 
 mod activity;
 mod client_stream;

@@ -1,4 +1,5 @@
-//! The life of a session, as one straight line: log in, then serve messages until the end.
+//! The lifecycle of a session task: authenticate, process messages until the connection ends, and
+//! clean up.
 
 use std::rc::Rc;
 
@@ -13,10 +14,10 @@ use super::pid;
 use super::sessions::Sessions;
 use crate::message_loop::Conversation;
 
-/// The superuser; whoever reaches the admin socket is logged in as this.
+/// The name of the superuser. Every connection on the admin socket is logged in as this user.
 pub const SUPERUSER: &str = "admin";
 
-/// A client that may come in.
+/// A client that has authenticated successfully.
 pub(super) struct LoggedIn {
     pub user: String,
     pub startup: Startup,
@@ -40,12 +41,14 @@ pub(super) async fn run<E: Engine>(
     let key = sessions.register(&handle, if login.startup.minor >= 2 { 32 } else { 4 });
     let mut conversation = Conversation::new(client, engine, login, &key);
     if conversation.greet(&key) {
-        // On the heap, as a client that has not logged in needs no room for what statements wait for.
+        // Box the future, so that a connection that has not logged in does not carry the large
+        // state of the message loop.
         Box::pin(conversation.serve()).await;
         conversation.roll_back();
     }
     conversation.flush();
-    // An instance that stops waits for connections that are open.
+    // Undo schema changes before closing the connection, because shutdown only waits for open
+    // connections.
     conversation.undo_changes().await;
     sessions.unregister(key.pid);
     handle.shared.finish();
@@ -55,7 +58,8 @@ pub(super) async fn run<E: Engine>(
     }
 }
 
-/// Ends the session if the client has not logged in when its time is up: connections are few.
+/// Spawns a timer that ends the session if the client has not logged in in time, because connection
+/// slots are limited.
 fn watch_login<E: Engine>(sessions: &Sessions, engine: &E, handle: &Handle) {
     let timer = engine.timer(engine.now() + sessions.limits.login);
     let shared = Rc::downgrade(&handle.shared);
@@ -67,7 +71,8 @@ fn watch_login<E: Engine>(sessions: &Sessions, engine: &E, handle: &Handle) {
     });
 }
 
-/// Startup and password. `None`: the connection is over, and the client was told why.
+/// Handles the startup packet and authentication. Returns `None` if the connection has ended, after
+/// sending the client any error.
 async fn log_in<E: Engine>(
     client: &mut ClientStream,
     engine: &E,
@@ -79,7 +84,8 @@ async fn log_in<E: Engine>(
             if pid::is_of(key.pid, client.sessions.instance) {
                 client.sessions.cancel(&key);
             } else {
-                // The client takes the end of this connection for the end of its request.
+                // Wait for delivery, because the client treats the closing of this connection as
+                // completion.
                 engine.cancel_elsewhere(key).await;
             }
             return None;
@@ -122,8 +128,8 @@ fn challenge<E: Engine>(
     client.connection.challenge(server, &mut client.out.bytes);
 }
 
-/// The connection gave an item that cannot come now: a bug of ours, told as such.
+/// Reports a connection event that is impossible during login as a fatal internal error.
 fn unreachable_item<T>(client: &mut ClientStream, item: &Item) -> Option<T> {
-    client.fatal(&SqlError::internal(format!("unexpected item during login: {item:?}")));
+    client.fatal(&SqlError::internal(format!("unexpected event during login: {item:?}")));
     None
 }

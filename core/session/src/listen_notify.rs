@@ -1,12 +1,13 @@
 //! `LISTEN`, `NOTIFY` and `UNLISTEN`.
 //!
-//! What a transaction says about channels is kept until it has committed for good, and then all instances are told:
+//! A transaction's channel actions are buffered until its commit is durable. Its notifications are
+//! then broadcast to all instances, without duplicates:
 //!
 //! ```text
-//!   BEGIN   NOTIFY jobs, '7'   NOTIFY jobs, '7'   COMMIT ──► once, to every session that listens on jobs
+//!   BEGIN   NOTIFY jobs, '7'   NOTIFY jobs, '7'   COMMIT ──► once, to every listener on jobs
 //! ```
-//! A client hears of notifications between its transactions. One that does not read them is disconnected when too many
-//! wait; where an instance cannot be reached, its clients do not hear of them.
+//! A client receives notifications between its transactions, and is disconnected if too many are
+//! queued for it. Clients of an unreachable instance miss the notification.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,18 +17,18 @@ use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 use super::engine::Engine;
 use crate::message_loop::Conversation;
 
-/// PostgreSQL's bounds, in bytes: what is as long is refused.
+/// PostgreSQL's size limits for channel names and payloads. Values must be strictly shorter.
 const CHANNEL_BYTES: usize = 64;
 const PAYLOAD_BYTES: usize = 8_000;
-/// Most bytes of notifications that wait for a client.
+/// The maximum total size of the notifications queued for one client.
 const WAITING_BYTES_MAX: usize = 8 << 20;
-/// Most bytes of what a transaction says about channels.
+/// The maximum total size of one transaction's channel actions.
 const SAID_BYTES_MAX: usize = 16 << 20;
 
-/// What a `NOTIFY` tells.
+/// A notification sent with `NOTIFY` or `pg_notify`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Notification {
-    /// The session that it comes from.
+    /// The process ID of the notifying session.
     pub pid: i32,
     pub channel: String,
     pub payload: String,
@@ -35,11 +36,11 @@ pub struct Notification {
 
 wire_struct!(Notification { pid, channel, payload });
 
-/// What a transaction says about channels.
+/// A `LISTEN`, `UNLISTEN` or `NOTIFY` that takes effect when its transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Said {
     Listen(String),
-    /// `None`: on all channels.
+    /// Stops listening on one channel, or on all channels if `None`.
     Unlisten(Option<String>),
     Notify {
         channel: String,
@@ -58,7 +59,8 @@ impl Said {
     }
 }
 
-/// What the functions of a statement say, each thing once, with its place among the others.
+/// The deduplicated channel actions of the functions called by one statement, in order of first
+/// occurrence.
 #[derive(Debug, Default)]
 pub struct SaidOnce {
     places: BTreeMap<Said, usize>,
@@ -66,8 +68,10 @@ pub struct SaidOnce {
 }
 
 impl SaidOnce {
+    /// Adds an action unless it is already present.
+    ///
     /// # Errors
-    /// `54000`.
+    /// Fails with SQLSTATE 54000 if the actions exceed the size limit.
     pub fn add(&mut self, said: Said) -> SqlResult<()> {
         let (place, bytes) = (self.places.len(), said.bytes());
         if self.places.contains_key(&said) {
@@ -83,7 +87,7 @@ impl SaidOnce {
         *self = SaidOnce::default();
     }
 
-    /// What was said first comes first.
+    /// Removes and returns all actions, in the order in which they were first added.
     fn take(&mut self) -> Vec<Said> {
         let mut all: Vec<(Said, usize)> = std::mem::take(self).places.into_iter().collect();
         all.sort_unstable_by_key(|(_, place)| *place);
@@ -97,22 +101,22 @@ fn check_bytes(bytes: usize) -> SqlResult<()> {
     }
     let message = "too many notifications in one transaction";
     Err(SqlError::new(SqlState::ProgramLimitExceeded, message)
-        .with_hint(format!("They may take {} MB.", SAID_BYTES_MAX >> 20)))
+        .with_hint(format!("The limit is {} MB.", SAID_BYTES_MAX >> 20)))
 }
 
-/// The channels of a session, as it and its instance know them.
+/// A session's `LISTEN`/`NOTIFY` state, shared between the session and its instance.
 #[derive(Debug, Default)]
 pub struct Channels {
     listens: RefCell<BTreeSet<String>>,
     waiting: RefCell<VecDeque<Notification>>,
-    /// Bytes of the notifications that wait.
+    /// The total size in bytes of the queued notifications.
     waiting_bytes: Cell<usize>,
-    /// What functions of the present statement have said.
+    /// The channel actions of functions called by the current statement.
     pub said: RefCell<SaidOnce>,
 }
 
 impl Channels {
-    /// The channels that the session listens on.
+    /// Returns the names of the channels that the session listens on.
     pub fn names(&self) -> Vec<String> {
         self.listens.borrow().iter().cloned().collect()
     }
@@ -131,7 +135,8 @@ impl Channels {
         }
     }
 
-    /// Keeps a notification for the client, if it listens; gives whether it does, and whether too many wait.
+    /// Queues a notification if the session listens on its channel. Returns whether it was queued,
+    /// and whether the queue now exceeds its size limit.
     pub fn notify(&self, notification: &Notification) -> (bool, bool) {
         if !self.listens.borrow().contains(&notification.channel) {
             return (false, false);
@@ -143,17 +148,17 @@ impl Channels {
         (true, self.waiting_bytes.get() > WAITING_BYTES_MAX)
     }
 
-    /// What the client is to hear, first one first.
+    /// Removes and returns the queued notifications, oldest first.
     pub fn take_waiting(&self) -> VecDeque<Notification> {
         self.waiting_bytes.set(0);
         std::mem::take(&mut *self.waiting.borrow_mut())
     }
 }
 
-/// `pg_notify`, and what `NOTIFY` checks as well.
+/// Validates the arguments of `NOTIFY` or `pg_notify` and returns the action.
 ///
 /// # Errors
-/// `22023`.
+/// Fails with SQLSTATE 22023 if the channel name is empty, or if it or the payload is too long.
 pub fn notify(channel: &str, payload: &str) -> SqlResult<Said> {
     let invalid = |message| Err(SqlError::new(SqlState::InvalidParameterValue, message));
     match () {
@@ -165,7 +170,8 @@ pub fn notify(channel: &str, payload: &str) -> SqlResult<Said> {
 }
 
 impl<E: Engine> Conversation<E> {
-    /// A statement has succeeded: what it said about channels holds when its transaction commits.
+    /// Adds the channel actions of a successful statement to its transaction block. Outside a
+    /// block, applies them as soon as the commit is durable.
     pub(super) async fn say(&mut self, said: Option<Said>) -> SqlResult<()> {
         let mut all = self.context.channels.said.borrow_mut().take();
         all.extend(said);
@@ -185,7 +191,8 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Does what a transaction has said about channels, once it is certain that it has committed.
+    /// Waits until the transaction's commit is durable, then applies its channel actions and sends
+    /// its notifications.
     pub(super) async fn settle_channels(&mut self, said: Vec<Said>) -> SqlResult<()> {
         if said.is_empty() {
             return Ok(());
@@ -201,7 +208,7 @@ impl<E: Engine> Conversation<E> {
             }
         }
         if !notifications.is_empty() {
-            // Each once, where it was first.
+            // Remove duplicates, keeping the first occurrence of each notification.
             notifications.sort_unstable();
             notifications.dedup_by(|next, first| next.0 == first.0);
             notifications.sort_unstable_by_key(|(_, place)| *place);

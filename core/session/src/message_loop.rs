@@ -1,12 +1,12 @@
-//! A session after login: what each message of the client does.
+//! The message loop of an authenticated session.
 //!
-//! Replies gather in the [`ClientStream`] and leave it when the session waits, at `Flush`, or when they
-//! are many. An error in an extended-protocol message makes the session ignore
-//! everything up to `Sync`; the simple protocol answers each `Query` with its own `ReadyForQuery`.
+//! Replies accumulate in the [`ClientStream`] and are sent when the session waits, on `Flush`, or
+//! when the buffer grows large. After an error in an extended-protocol message, the session ignores
+//! all messages until `Sync`. In the simple protocol, each `Query` gets its own `ReadyForQuery`.
 //!
-//! Outside of a transaction [`block`](super::block), what is executed before a `Sync` is one transaction. Most often
-//! that is one statement, and `Sync` is there already when it runs: then it needs no block. Portals end with their
-//! transaction.
+//! Outside a transaction block, all statements executed before a `Sync` form one transaction.
+//! Usually there is only one statement and the `Sync` has already arrived when it runs, in which
+//! case no implicit block is needed. Portals are closed when their transaction ends.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -34,33 +34,33 @@ use crate::portal::{Portals, Statements};
 use crate::transaction_block::Block;
 use crate::utility;
 
-/// The one database.
+/// The name of the only database.
 pub const DATABASE: &str = "basalt";
 
-/// A logged-in session.
+/// The state of an authenticated session, owned by its task.
 pub(super) struct Conversation<E> {
     pub(super) client: ClientStream,
     pub(super) engine: Rc<E>,
     pub(super) context: SessionContext,
-    /// The transaction block it is in.
+    /// The current transaction block, if any.
     pub(super) block: Option<Block>,
     pub(super) settings: Rc<RefCell<Settings>>,
-    /// The changes of settings that are in force; see [`Settings::changes`].
+    /// The value of the settings' change counter when they were last applied to `context`.
     pub(super) changes_in_force: u64,
-    /// The changes of settings that the client was told of.
+    /// The value of the settings' change counter when they were last reported to the client.
     changes_reported: u64,
     pub(super) statements: Statements,
     pub(super) portals: Portals,
     pub(super) cursors: Cursors,
     pub(super) temporary: Temporary,
-    /// Done by transactions that did not commit, and still to be taken back.
+    /// Undo steps left by ended transactions that still have to be executed.
     pub(super) undone: Vec<Step>,
     share: Share,
     startup_settings: Vec<(String, String)>,
-    /// Who logged in.
+    /// The role that authenticated (the session user).
     login: Role,
-    /// The role has changed in this session. Prepared statements may have been checked for another one, so they are
-    /// planned anew.
+    /// Whether the current role has ever changed in this session. Prepared statements are then
+    /// replanned, because their privileges may have been checked for another role.
     pub(super) has_changed_role: bool,
 }
 
@@ -104,15 +104,16 @@ impl<E: Engine> Conversation<E> {
             temporary: Temporary::default(),
             undone: Vec::new(),
             share: Share::default(),
-            // Those of the packet count more.
+            // Settings from the startup packet come last, because they override the role's
+            // defaults.
             startup_settings: [credentials.settings, startup.settings].concat(),
             login: Role { id: credentials.id, superuser },
             has_changed_role: false,
         }
     }
 
-    /// Takes the startup packet's settings and tells the client it may begin. `false`: a setting was
-    /// wrong, which ends the connection.
+    /// Applies the startup settings and sends the first `ReadyForQuery`. Returns `false` after
+    /// sending a fatal error if a setting is invalid.
     pub fn greet(&mut self, key: &CancelKey) -> bool {
         for (name, value) in std::mem::take(&mut self.startup_settings) {
             let is_role = name.eq_ignore_ascii_case("role");
@@ -136,7 +137,7 @@ impl<E: Engine> Conversation<E> {
         true
     }
 
-    /// Serves messages until the connection ends.
+    /// Processes messages until the connection ends.
     pub async fn serve(&mut self) {
         while let Some(item) = self.client.next(&*self.engine).await {
             if let Item::Frame(frame) = item {
@@ -157,12 +158,12 @@ impl<E: Engine> Conversation<E> {
         }
         if self.client.take_failed_block() {
             basalt_runtime::sometimes!(
-                "session: a block failed when its last reply was taken back"
+                "session: a block failed because its last reply was retracted"
             );
             self.fail();
         }
         if self.client.has_failed() && frame.tag != b'S' {
-            basalt_runtime::sometimes!("session: a message behind a reply that was taken back");
+            basalt_runtime::sometimes!("session: a message arrived after a retracted reply");
             self.fail();
             return self.client.connection.skip_to_sync();
         }
@@ -194,7 +195,7 @@ impl<E: Engine> Conversation<E> {
                 self.close(target);
                 Ok(())
             }
-            // The stream itself deals with these.
+            // `ClientStream` handles these messages itself.
             Message::CopyData(_)
             | Message::CopyDone
             | Message::CopyFail(_)
@@ -207,7 +208,8 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Answers a message that could not be understood.
+    /// Reports an error for a message that was not executed, and resynchronizes the protocol as its
+    /// tag requires.
     async fn refuse(&mut self, tag: u8, error: &SqlError) {
         self.fail();
         self.client.error(error);
@@ -235,8 +237,9 @@ impl<E: Engine> Conversation<E> {
         self.ready();
     }
 
-    /// Comes before a change of what the session keeps beyond its transaction: waits until nothing in the present
-    /// response can be taken back. Error: it was, or the session was interrupted.
+    /// Waits until no part of the current response can be retracted. This must precede any change
+    /// to session state that outlives the transaction. Fails if the response was retracted or the
+    /// session was interrupted.
     pub(super) async fn certainty(&mut self) -> SqlResult<()> {
         if !self.client.is_gated() {
             return Ok(());
@@ -270,10 +273,12 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Checks that the user may `SET ROLE name`, and has the settings accept it.
+    /// Checks that the session user may `SET ROLE name`, and marks the role as allowed in the
+    /// settings.
     ///
     /// # Errors
-    /// `22023` where there is no such role, `42501` where the user is no member of it.
+    /// Fails with SQLSTATE 22023 if the role does not exist, or 42501 if the user is not a member
+    /// of it.
     pub(super) fn allow_role(&self, name: &str) -> SqlResult<()> {
         if name != settings::NO_ROLE && name != &*self.context.values.session_user {
             self.engine.role(self.login.id, name)?;
@@ -282,7 +287,7 @@ impl<E: Engine> Conversation<E> {
         Ok(())
     }
 
-    /// Makes the role of the settings the current user, with its rights and no others.
+    /// Makes the `role` setting the current user, so that only that role's privileges apply.
     fn apply_role(&mut self) {
         let session_user = self.context.values.session_user.clone();
         let role = self.settings.borrow().role().map(|name| Arc::from(&*name));
@@ -301,7 +306,7 @@ impl<E: Engine> Conversation<E> {
         self.settings.borrow_mut().set_superuser(role.superuser);
     }
 
-    /// Lets the next statement see the settings as they are now.
+    /// Copies the current settings into the session context, so that the next statement sees them.
     pub(super) fn put_settings_in_force(&mut self) {
         self.apply_role();
         let settings = self.settings.borrow();
@@ -322,15 +327,15 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// What reading the client's texts looks at. The settings are in force.
+    /// Returns the context for parsing values in text format. The settings must already be applied.
     pub(super) fn text_context(&self) -> TextContext<'_> {
         let transaction = self.context.transaction.as_ref();
         let now = transaction.map_or_else(|| self.engine.wall(), |t| t.began());
         TextContext::new(&self.context.values.style, now)
     }
 
-    /// Comes before each statement: where this turn had enough of them, waits for a later one. Error:
-    /// the session was interrupted meanwhile.
+    /// Yields before a statement if the session has used up its share of this turn, the turn is
+    /// full, or the output queue is full. Fails if the session is interrupted while it waits.
     pub(super) async fn take_turn(&mut self, text_bytes: usize) -> SqlResult<()> {
         if self.share.take(&self.client.sessions.turns, text_bytes)
             && !self.engine.turn_is_full()
@@ -343,7 +348,8 @@ impl<E: Engine> Conversation<E> {
         Ok(())
     }
 
-    /// As [`Conversation::check_writable`]; `42809` for a change of the rows of a materialized view.
+    /// Runs [`Session::check_writable`], and also fails with SQLSTATE 42809 if the statement
+    /// modifies a materialized view.
     pub(super) fn check_may_run(&mut self, prepared: &Prepared) -> SqlResult<()> {
         if let Some(view) = &prepared.touches.changes_view {
             let message = format!("cannot change materialized view \"{view}\"");
@@ -352,7 +358,8 @@ impl<E: Engine> Conversation<E> {
         self.check_writable(prepared)
     }
 
-    /// As [`Conversation::check_block`] and [`check_populated`]; `25006` for a statement that writes or locks while the session only reads.
+    /// Runs [`Session::check_block`] and [`check_populated`], and also fails with SQLSTATE
+    /// 25006 if the statement writes or locks rows in a read-only transaction.
     pub(super) fn check_writable(&mut self, prepared: &Prepared) -> SqlResult<()> {
         self.check_block(prepared)?;
         check_populated(prepared)?;
@@ -371,9 +378,10 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Waits for something that is part of the present statement, in the time that it has.
+    /// Awaits a future as part of the current statement, subject to the statement timeout and
+    /// cancellation.
     pub(super) async fn wait_for<T>(&mut self, asked: impl Future<Output = T>) -> T {
-        // Replies to earlier statements need not wait for this.
+        // Replies to earlier statements do not have to wait for this future.
         self.client.hand_over();
         let shared = self.client.shared.clone();
         let timeout = self.settings.borrow().timeouts().statement;
@@ -396,7 +404,7 @@ pub(super) fn execution<'a>(
     Execution { prepared, params, formats, context, timeout, result_bytes: usize::MAX }
 }
 
-/// What `pg_stat_activity` says after a `ReadyForQuery` with this status.
+/// Returns the `pg_stat_activity` state that corresponds to a `ReadyForQuery` status.
 fn shown_state(status: u8) -> BackendState {
     match status {
         b'T' => BackendState::IdleInTransaction,

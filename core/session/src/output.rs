@@ -1,35 +1,40 @@
-//! What a session has answered and what of it may leave.
+//! A session's output queue, which holds replies back until the data that they depend on is
+//! committed.
 //!
-//! The leader executes at append and releases at commit: a statement is answered in memory the
-//! moment it ran, but its reply must not be seen before the log position it depends on is committed.
-//! So the output is one stream of bytes in order, in which a stretch may start with a *gate*:
-//!
-//! ```text
-//!   bytes   [reply 1][reply 2        ][reply 3][reply 4]
-//!   gates            ▲ Pending                 ▲ Open
-//!   drain   ────────►│   nothing behind a closed gate leaves, open gate or not
-//! ```
-//!
-//! Pipelined writes therefore do not wait for one another: statement 3 runs while reply 2 is gated. But it
-//! does not run anywhere else, nor for a leader that was replaced meanwhile, before it is known what became of
-//! statement 2: what followed it in the log is gone if it is.
-//!
-//! A gate may be *undone* (another leader's entry took the place of the one it waits for) or *lost* (nobody knows). A
-//! response is all that is told up to one `ReadyForQuery`, and fails or succeeds by itself. So an error takes the place
-//! of the rest of this response, and the connection goes on:
+//! The leader executes a statement when it appends to the log, and releases the reply when that log
+//! position commits. The output is therefore one ordered byte stream in which a segment may start
+//! with a *commit barrier*:
 //!
 //! ```text
-//!   before  [UPDATE 1][Ready][INSERT 0 1][Ready][SELECT 1][Ready]
-//!   gates             ▲ Open  ▲ Undone          (none)
-//!   leaves  [UPDATE 1][Ready][ERROR 40001][Ready][SELECT 1][Ready]
+//!   bytes     [reply 1][reply 2        ][reply 3][reply 4]
+//!   barriers           ▲ Pending                 ▲ Open
+//!   drain     ────────►│   nothing after a pending barrier is sent, even past an open one
 //! ```
 //!
-//! If the response is still being written, it has failed for its session, too ([`Output::failure`]). If it left a block
-//! open, that has failed ([`Output::take_failed_block`]), and nothing more is done in a block before this is known. What
-//! a session keeps beyond a transaction (settings, say) changes only when nothing in the same response can fail so.
+//! Pipelined writes thus do not wait for each other: statement 3 runs while reply 2 is held. This
+//! is safe on the same leader, because if statement 2's log entry is lost, so is everything after
+//! it. Statement 3 does not run on another instance, or after a leader change, until the outcome of
+//! statement 2 is known.
 //!
-//! A gate wakes whoever waits: opening it puts the connections behind it on the list of connections
-//! to be flushed ([`FlushList`]), which the owner works off at the end of a turn.
+//! A barrier can also be *aborted* (another leader's entry replaced the awaited one) or have an
+//! *unknown* outcome. A *response* is all output up to one `ReadyForQuery`, and each succeeds or
+//! fails independently. When a barrier fails, the rest of its response is retracted and replaced by
+//! an error, and the connection stays open:
+//!
+//! ```text
+//!   before    [UPDATE 1][Ready][INSERT 0 1][Ready][SELECT 1][Ready]
+//!   barriers  ▲ Open           ▲ Aborted          (none)
+//!   sent      [UPDATE 1][Ready][ERROR 40001][Ready][SELECT 1][Ready]
+//! ```
+//!
+//! If the session is still writing that response, it sees the failure through
+//! [`OutputQueue::failure`]. If the response left a transaction block open, the block fails
+//! ([`OutputQueue::take_failed_block`]), so a block does no further work until its earlier barriers
+//! are resolved. Session state that outlives a transaction, such as settings, changes only once
+//! nothing in the current response can be retracted.
+//!
+//! Resolving a barrier adds the connections that wait for it to the [`FlushList`], which the
+//! instance processes at the end of each turn.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -40,20 +45,21 @@ use basalt_exec::{Memory, Pool};
 use basalt_pgwire::{Severity, backend};
 use bytes::{Bytes, BytesMut};
 
-/// Whether what a reply depends on is committed.
+/// The commit status of the log position that a reply depends on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum GateState {
     Pending,
-    /// Pending, and decided by another leader than the one the replies behind it come from.
+    /// Still pending, but leadership has changed, so a different leader will decide the outcome.
     Doubtful,
     Open,
-    /// It never happened.
+    /// The log entry was replaced and will never commit.
     Undone,
-    /// It will never be known here whether it committed.
+    /// This instance will never learn whether the entry committed.
     Lost,
 }
 
-/// A condition replies wait for; clones are the same gate. One gate may serve all replies of a turn.
+/// A barrier that holds replies back until a log position commits. Clones refer to the same
+/// barrier, and one barrier may serve all replies of a turn.
 #[derive(Clone, Debug)]
 pub struct Gate {
     inner: Rc<GateInner>,
@@ -62,7 +68,7 @@ pub struct Gate {
 #[derive(Debug)]
 struct GateInner {
     state: Cell<GateState>,
-    /// Connections to flush when the state changes.
+    /// The connections to flush when the barrier is resolved.
     waiting: RefCell<Vec<FlushTicket>>,
 }
 
@@ -73,7 +79,7 @@ impl Default for Gate {
 }
 
 impl Gate {
-    /// A pending gate.
+    /// Creates a pending barrier.
     pub fn new() -> Gate {
         let state = Cell::new(GateState::Pending);
         Gate { inner: Rc::new(GateInner { state, waiting: RefCell::default() }) }
@@ -83,7 +89,7 @@ impl Gate {
         self.inner.state.get()
     }
 
-    /// Whether it is not known yet what becomes of the replies behind it.
+    /// Returns whether the barrier's outcome is still undecided.
     fn is_closed(&self) -> bool {
         matches!(self.state(), GateState::Pending | GateState::Doubtful)
     }
@@ -92,30 +98,32 @@ impl Gate {
         !matches!(self.state(), GateState::Pending | GateState::Open)
     }
 
-    /// The leader behind it was replaced: its end takes longer, and may be any.
+    /// Marks the barrier as in doubt after a leader change. It may now take longer to resolve and
+    /// have any outcome.
     pub fn doubt(&self) {
-        assert!(self.is_closed(), "a gate {:?} is in doubt", self.state());
+        assert!(self.is_closed(), "barrier is already resolved as {:?}", self.state());
         self.inner.state.set(GateState::Doubtful);
     }
 
-    /// Lets the replies behind it go.
+    /// Resolves the barrier as committed, releasing the replies that it holds.
     pub fn open(&self) {
         self.settle(GateState::Open);
     }
 
-    /// Takes the replies behind it back.
+    /// Resolves the barrier as aborted. The replies that it holds are replaced by SQLSTATE 40001.
     pub fn undo(&self) {
         self.settle(GateState::Undone);
     }
 
-    /// Gives the replies behind it up.
+    /// Resolves the barrier with an unknown outcome. The replies that it holds are replaced by
+    /// SQLSTATE 08007.
     pub fn lose(&self) {
         self.settle(GateState::Lost);
     }
 
     fn settle(&self, state: GateState) {
         let before = self.state();
-        assert!(self.is_closed() || before == state, "a gate {before:?} became {state:?}");
+        assert!(self.is_closed() || before == state, "barrier went from {before:?} to {state:?}");
         self.inner.state.set(state);
         for ticket in self.inner.waiting.borrow_mut().drain(..) {
             ticket.request();
@@ -127,14 +135,14 @@ impl Gate {
     }
 }
 
-/// Connections that have something to flush, in the order they got it, each once.
+/// The connections that need flushing, in request order and without duplicates.
 #[derive(Clone, Debug, Default)]
 pub struct FlushList {
     conns: Rc<RefCell<Vec<ConnId>>>,
 }
 
 impl FlushList {
-    /// Moves the list to the end of `into`.
+    /// Moves all listed connections to the end of `into`.
     pub fn take(&self, into: &mut Vec<ConnId>) {
         into.append(&mut self.conns.borrow_mut());
     }
@@ -143,14 +151,14 @@ impl FlushList {
         self.conns.borrow().is_empty()
     }
 
-    /// What connection `conn` asks for a flush with.
+    /// Creates the ticket with which connection `conn` requests a flush.
     pub fn ticket(&self, conn: ConnId) -> FlushTicket {
         let inner = TicketInner { conn, listed: Cell::new(false), list: self.clone() };
         FlushTicket { inner: Rc::new(inner) }
     }
 }
 
-/// Puts one connection on the [`FlushList`].
+/// A handle that adds one connection to the [`FlushList`].
 #[derive(Clone, Debug)]
 pub struct FlushTicket {
     inner: Rc<TicketInner>,
@@ -159,7 +167,7 @@ pub struct FlushTicket {
 #[derive(Debug)]
 struct TicketInner {
     conn: ConnId,
-    /// On the list and not yet flushed.
+    /// Whether the connection is on the list and has not been flushed yet.
     listed: Cell<bool>,
     list: FlushList,
 }
@@ -176,35 +184,36 @@ impl FlushTicket {
     }
 }
 
-/// Bytes in order with the gates between them: what a session writes replies into.
+/// A buffer into which a session writes replies, together with their commit barriers.
 #[derive(Debug)]
 pub struct Stretch {
     pub bytes: Vec<u8>,
-    /// Counts what of them belongs to long results; never more than there are.
+    /// The memory accounting for large results in `bytes`. It never exceeds the buffer's length.
     pub kept: Memory,
-    /// Offsets into `bytes`, not decreasing: bytes from there on need the gate.
+    /// The barriers, each with the offset in `bytes` from which it applies. Offsets never decrease.
     gates: VecDeque<(usize, Gate)>,
 }
 
 impl Stretch {
-    /// An empty one, whose long results count in `results`.
+    /// Creates an empty segment whose large results are charged to the `results` pool.
     pub fn new(results: &Rc<Pool>) -> Stretch {
         let kept = Memory::new(usize::MAX, results);
         Stretch { bytes: Vec::new(), kept, gates: VecDeque::new() }
     }
 
-    /// Takes everything from offset `len` on back.
+    /// Discards all bytes from offset `len` on.
     pub fn truncate(&mut self, len: usize) {
         self.bytes.truncate(len);
         self.kept.keep_at_most(len);
     }
 
-    /// Bytes from offset `at` on wait for `gate`. Offsets must not decrease.
+    /// Holds the bytes from offset `at` on until `barrier` opens. Offsets must not decrease between
+    /// calls.
     pub fn gate(&mut self, at: usize, gate: &Gate) {
-        assert!(at <= self.bytes.len(), "gate at {at} behind the end {}", self.bytes.len());
+        assert!(at <= self.bytes.len(), "barrier at {at} is past the end {}", self.bytes.len());
         match self.gates.back() {
             _ if gate.state() == GateState::Open => return,
-            Some((before, _)) => assert!(*before <= at, "gate at {at} before one at {before}"),
+            Some((before, _)) => assert!(*before <= at, "barrier at {at} precedes one at {before}"),
             None => {}
         }
         self.gates.push_back((at, gate.clone()));
@@ -214,22 +223,22 @@ impl Stretch {
         self.bytes.is_empty() && self.gates.is_empty()
     }
 
-    /// Whether any of it waits for a gate.
+    /// Returns whether the segment contains any barrier.
     pub fn is_gated(&self) -> bool {
         !self.gates.is_empty()
     }
 
-    /// As [`Output::is_certain`].
+    /// Returns whether all barriers in the segment are open.
     pub fn is_certain(&self) -> bool {
         are_open(&self.gates)
     }
 
-    /// As [`Output::is_in_doubt`].
+    /// Returns whether the segment's last barrier is in doubt or has failed.
     pub fn is_in_doubt(&self) -> bool {
         self.gates.back().is_some_and(|(_, gate)| gate.is_in_doubt())
     }
 
-    /// Empties it, keeping a buffer of ordinary size for the next replies.
+    /// Empties the segment. The buffer is kept for reuse unless it has grown large.
     fn clear(&mut self) {
         self.gates.clear();
         self.kept.keep_at_most(0);
@@ -241,34 +250,36 @@ impl Stretch {
     }
 }
 
-/// The largest buffer an idle session keeps.
+/// The largest buffer capacity that an idle session retains.
 const KEPT_BYTES: usize = 8 << 10;
 
-/// What may leave now.
+/// The output that can be sent now.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Drained {
-    /// May be empty.
+    /// The bytes to send. May be empty.
     pub bytes: Bytes,
-    /// Close the connection after these bytes.
+    /// Whether to close the connection after sending the bytes.
     pub close: bool,
-    /// Errors of the responses that have failed with their gate.
+    /// The SQLSTATEs of the responses whose barriers failed.
     pub errors: Vec<SqlState>,
 }
 
-/// The output of one connection.
+/// The output queue of one connection.
 #[derive(Debug)]
 pub struct Output {
     bytes: BytesMut,
-    /// Counts what of `bytes` and of those in flight belongs to long results.
+    /// The memory accounting for large results in `bytes` and in flight.
     kept: Memory,
-    /// Offsets into `bytes`, not decreasing.
+    /// The barriers, each with the offset in `bytes` from which it applies. Offsets never decrease.
     gates: VecDeque<(usize, Gate)>,
     ticket: FlushTicket,
-    /// Drained and not yet reported as flushed by the shell, in bytes.
+    /// The number of bytes drained but not yet reported as flushed by the host.
     in_flight: usize,
-    /// What the client was told in the place of the response that is being written: the rest of it is dropped.
+    /// The error that replaced the response still being written. The rest of that response is
+    /// dropped.
     failure: Option<SqlError>,
-    /// The last response has failed when it was written to its end, and the block with it that it left open.
+    /// Whether a complete response that left a transaction block open has failed, which aborts the
+    /// block.
     has_failed_block: bool,
     phase: Phase,
 }
@@ -276,7 +287,7 @@ pub struct Output {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     Open,
-    /// Close when everything has been drained.
+    /// The connection closes once all output has been drained.
     Closing,
     Closed,
 }
@@ -295,7 +306,7 @@ impl Output {
         }
     }
 
-    /// Takes over everything in `written`, which is left empty and may be written again.
+    /// Moves the contents of `written` to the end of the queue, leaving it empty for reuse.
     pub fn absorb(&mut self, written: &mut Stretch) {
         if written.is_empty() {
             return;
@@ -316,7 +327,7 @@ impl Output {
         written.clear();
     }
 
-    /// Nothing more will be written; the connection closes once all is drained.
+    /// Marks the output as complete. The connection closes once everything has been drained.
     pub fn finish(&mut self) {
         if self.phase == Phase::Open {
             self.phase = Phase::Closing;
@@ -324,7 +335,7 @@ impl Output {
         }
     }
 
-    /// The client is gone: nothing needs to leave any more.
+    /// Discards all output, because the client has disconnected.
     pub fn abandon(&mut self) {
         self.phase = Phase::Closed;
         self.bytes = BytesMut::new();
@@ -333,7 +344,8 @@ impl Output {
         self.kept.keep_at_most(0);
     }
 
-    /// Takes what may leave now.
+    /// Removes and returns the output up to the first pending barrier, replacing failed responses
+    /// with errors.
     pub fn drain(&mut self) -> Drained {
         self.ticket.served();
         if self.phase == Phase::Closed {
@@ -366,7 +378,7 @@ impl Output {
         }
         let bytes = self.bytes.split_to(len).freeze();
         if self.bytes.is_empty() && len > KEPT_BYTES {
-            // An empty buffer would still hold on to the large one.
+            // Replace the buffer, because even an empty one would keep the large allocation alive.
             self.bytes = BytesMut::new();
         }
         self.in_flight += len;
@@ -377,45 +389,48 @@ impl Output {
         Drained { bytes, close, errors }
     }
 
-    /// The shell sent so many drained bytes.
+    /// Records that the host has sent `bytes` of the drained bytes.
     pub fn flushed(&mut self, bytes: usize) {
         self.in_flight = self.in_flight.saturating_sub(bytes);
         self.kept.keep_at_most(self.pending());
     }
 
-    /// Bytes not yet known to have left: gated, queued, or in the shell.
+    /// Returns the number of bytes not yet known to be sent: held by a barrier, queued, or buffered
+    /// in the host.
     pub fn pending(&self) -> usize {
         self.bytes.len() + self.in_flight
     }
 
-    /// Whether what comes next has to wait until it is known what became of an earlier reply: its leader was replaced
-    /// before it could leave.
+    /// Returns whether the next statement must wait for the outcome of an earlier reply, because
+    /// the leader changed before that reply was released.
     pub fn is_in_doubt(&self) -> bool {
-        // Nothing runs behind such a gate, so it is the last one.
+        // No statement runs after an in-doubt barrier, so only the last one needs checking.
         self.failure.is_some() || self.gates.back().is_some_and(|(_, gate)| gate.is_in_doubt())
     }
 
-    /// Whether nothing that was answered can be taken back any more.
+    /// Returns whether no queued reply can still be retracted.
     pub fn is_certain(&self) -> bool {
         self.failure.is_none() && are_open(&self.gates)
     }
 
-    /// Why the response that is being written has failed, as the client was told.
+    /// Returns the error that replaced the response still being written, if any.
     pub fn failure(&self) -> Option<&SqlError> {
         self.failure.as_ref()
     }
 
-    /// Whether the client was told that its block has failed, which the session does not know yet. Asked once.
+    /// Returns and clears the flag indicating that the client was told that its transaction block
+    /// failed, which the session has yet to handle.
     pub fn take_failed_block(&mut self) -> bool {
         std::mem::take(&mut self.has_failed_block)
     }
 
-    /// Stops dropping output after a failed response, so that a fatal error still reaches the client.
+    /// Stops discarding output after a failed response, so that a fatal error still reaches the
+    /// client.
     pub fn clear_failure(&mut self) {
         self.failure = None;
     }
 
-    /// Tells an error in the place of what a response tells from `at` on.
+    /// Replaces the rest of the response from offset `at` with `error`.
     fn fail_response(&mut self, at: usize, error: SqlError) {
         let is_last = end_of_response(&self.bytes[at..]).is_none();
         let ends_connection = is_last && self.phase == Phase::Closing;
@@ -431,14 +446,15 @@ impl Output {
         self.kept.keep_at_most(self.pending());
     }
 
-    /// What the next `ReadyForQuery` from `at` on says.
+    /// Returns the status byte of the first `ReadyForQuery` at or after offset `at`.
     fn status_after(&mut self, at: usize) -> Option<&mut u8> {
         let ready = at + end_of_response(&self.bytes[at..])?;
         self.bytes.get_mut(ready + 5)
     }
 
-    /// Puts `reply` in the place of everything from `at` up to the next `ReadyForQuery`, but for the settings that are
-    /// told there. `false`: that is still to come.
+    /// Replaces everything from `at` up to the next `ReadyForQuery` with `reply`, but keeps
+    /// `ParameterStatus` messages. Returns `false` if that `ReadyForQuery` has not been written
+    /// yet.
     fn replace_response(&mut self, at: usize, reply: &[u8]) -> bool {
         let old = self.bytes.split_off(at);
         let end = end_of_response(&old);
@@ -460,7 +476,7 @@ fn are_open(gates: &VecDeque<(usize, Gate)>) -> bool {
     gates.iter().all(|(_, gate)| gate.state() == GateState::Open)
 }
 
-/// The messages that `bytes` are made of, each whole.
+/// Iterates over the complete protocol messages in `bytes`.
 fn messages(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let length = bytes.get(1..5)?.try_into().ok().map(u32::from_be_bytes)?;
@@ -470,7 +486,7 @@ fn messages(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Where the next `ReadyForQuery` begins.
+/// Returns the offset of the first `ReadyForQuery` in `bytes`, if any.
 fn end_of_response(bytes: &[u8]) -> Option<usize> {
     let mut at = 0;
     for message in messages(bytes) {
@@ -485,18 +501,19 @@ fn end_of_response(bytes: &[u8]) -> Option<usize> {
 fn undone() -> SqlError {
     let message = "could not serialize access: leadership changed before the commit";
     SqlError::new(SqlState::SerializationFailure, message)
-        .with_detail("Nothing was changed: another entry took the place of the change in the log.")
+        .with_detail("Nothing was changed, because the log entry was replaced by a new leader.")
         .with_hint("Retry the transaction.")
 }
 
-/// `08007`: a leader was replaced, or the session ended, before the commit was confirmed.
+/// Returns the error (SQLSTATE 08007) for a commit that was not confirmed before a leader change or
+/// the end of the session.
 pub fn outcome_unknown() -> SqlError {
     let message = "outcome of the transaction is unknown";
     SqlError::new(SqlState::TransactionResolutionUnknown, message)
         .with_detail(
             "A leader was replaced, or the session ended, before the commit was confirmed.",
         )
-        .with_hint("Check whether the change was made before it is repeated.")
+        .with_hint("Check whether the change was applied before retrying it.")
 }
 
 #[cfg(test)]
@@ -554,7 +571,7 @@ mod tests {
         output.flushed(700);
         assert_eq!(pool.used(), 250);
         output.abandon();
-        assert_eq!(pool.used(), 0, "nobody will read them");
+        assert_eq!(pool.used(), 0, "abandoned output is released");
     }
 
     #[test]
@@ -572,7 +589,8 @@ mod tests {
         assert_eq!(drained(&mut output), "bcd");
     }
 
-    /// Now and then a part of what may leave is kept for a later turn: the connection is listed for it.
+    /// `buggify!` sometimes holds back part of the releasable output, and puts the connection on
+    /// the flush list again for a later turn.
     #[test]
     fn what_leaves_in_pieces_leaves_whole_and_in_order() {
         use basalt_runtime::{Rng, probe};
@@ -627,13 +645,13 @@ mod tests {
         assert!(list.is_empty());
     }
 
-    /// Messages of which each is its tag only; `Z` ends a response.
+    /// Writes one empty message per character of `tags`. `Z` ends a response.
     fn say(output: &mut Output, tags: &str, gate: Option<&Gate>) {
         let text: String = tags.chars().map(|tag| format!("{tag}\0\0\0\u{4}")).collect();
         write(output, &text, gate);
     }
 
-    /// The tags of what leaves, with the SQLSTATEs of errors.
+    /// Returns the tags of the drained messages, with errors shown as their SQLSTATE.
     fn heard(drained: &Drained) -> String {
         let told = messages(&drained.bytes).map(|message| {
             let text = String::from_utf8_lossy(message);
@@ -670,7 +688,7 @@ mod tests {
         assert_eq!((drained.errors.len(), output.failure()), (2, None));
         lost.lose();
         assert_eq!(heard(&output.drain()), "(08007)");
-        assert!(output.is_in_doubt(), "the rest is still to come");
+        assert!(output.is_in_doubt(), "the response is still incomplete");
         say(&mut output, "fS", Some(&Gate::new()));
         assert_eq!(heard(&output.drain()), "S");
         say(&mut output, "gZh", None);
@@ -717,8 +735,8 @@ mod tests {
     }
 
     proptest! {
-        /// Responses of which some fail, whenever gates are settled and replies handed over: each is whole or ends in its
-        /// error, and is told in its order.
+        /// Regardless of when barriers are resolved and replies are submitted, responses are sent
+        /// in order and each is complete or ends with its error.
         #[test]
         fn each_response_is_told_to_its_end_or_has_an_error(
             responses in prop::collection::vec((1usize..4, 0usize..5, 0u8..3), 1..12),
@@ -750,8 +768,8 @@ mod tests {
             prop_assert_eq!(left, expected);
         }
 
-        /// Whatever the order of writing, opening and draining: the bytes that left are a prefix of
-        /// those written, and it ends at the first closed gate.
+        /// In any order of writing, opening and draining, the bytes sent are the prefix of the
+        /// written bytes up to the first pending barrier.
         #[test]
         fn what_leaves_is_the_longest_released_prefix(
             steps in prop::collection::vec((0u8..3, 0usize..6), 1..60),

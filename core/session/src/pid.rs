@@ -1,27 +1,28 @@
-//! Process ids of sessions, unique in the cluster: any instance can tell whose session one names.
+//! Session process IDs. They are unique in the cluster, and any instance can determine which
+//! instance hosts a given ID.
 //!
-//! | bits | |
+//! | bits | contents |
 //! |---|---|
-//! | 31 | 0: clients read a positive signed number |
-//! | 18 to 30 | the id of the instance, its lowest bits |
-//! | 0 to 17 | the session there, never 0 |
+//! | 31 | 0, because clients expect a positive signed integer |
+//! | 18 to 30 | the low bits of the instance ID |
+//! | 0 to 17 | the session number on that instance, never 0 |
 //!
-//! Two members of one cluster would share ids only if 8,192 instances had joined between them.
+//! Two instances share process IDs only if their instance IDs differ by a multiple of 8,192.
 
 use basalt_base::InstanceId;
 
 const SESSION_BITS: u32 = 18;
 const INSTANCES: u64 = 1 << (31 - SESSION_BITS);
-/// Sessions of one instance at a time.
+/// The maximum number of concurrent sessions on one instance.
 pub const SESSIONS_MAX: u32 = (1 << SESSION_BITS) - 1;
 
-/// The id of session `number`, 1 to [`SESSIONS_MAX`], of an instance.
+/// Returns the process ID of session `number` (1 to [`SESSIONS_MAX`]) on `instance`.
 pub fn pid(instance: InstanceId, number: u32) -> u32 {
-    assert!((1..=SESSIONS_MAX).contains(&number), "session {number} of an instance");
+    assert!((1..=SESSIONS_MAX).contains(&number), "invalid session number {number}");
     ((instance.0 % INSTANCES) as u32) << SESSION_BITS | number
 }
 
-/// Whether a session of `instance` may have this id.
+/// Returns whether `pid` can belong to a session on `instance`.
 pub fn is_of(pid: u32, instance: InstanceId) -> bool {
     u64::from(pid >> SESSION_BITS) == instance.0 % INSTANCES && pid & SESSIONS_MAX != 0
 }

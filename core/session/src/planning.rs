@@ -1,4 +1,4 @@
-//! Plans of the client's statements, and when they have to be made anew.
+//! Planning of client statements, and replanning when a plan becomes stale.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,9 @@ use super::temporary;
 use crate::message_loop::Conversation;
 
 impl<E: Engine> Conversation<E> {
-    /// The plan that a statement shares with others that differ in their constants only, and its own
-    /// constants. `None`: it has to be planned as it is, if only to tell what is wrong with it and where.
+    /// Auto-parameterizes `sql`. Returns the plan shared by all statements that differ only in
+    /// their constants, and this statement's constants. Returns `None` if the statement must be
+    /// planned as written, for example to report an error at the right position.
     pub(super) fn plan_of_its_shape(&mut self, sql: &str) -> Option<(Arc<Prepared>, Vec<Datum>)> {
         let lifted = basalt_parser::lift(sql)?;
         let prepared = self.plan_now(&lifted.text, &lifted.types).ok()?;
@@ -26,7 +27,8 @@ impl<E: Engine> Conversation<E> {
         Some((prepared, constants))
     }
 
-    /// As [`Conversation::plan`]. For a temporary table there is a schema then.
+    /// Plans a statement like [`Session::plan`], and creates the session's temporary schema
+    /// first if the statement needs it.
     pub(super) async fn plan_of_client(
         &mut self,
         sql: &str,
@@ -40,7 +42,8 @@ impl<E: Engine> Conversation<E> {
         self.plan(sql, types).await
     }
 
-    /// The plan of one statement. What is wrong with it is told by the newest schema.
+    /// Plans one statement. If planning fails with an error that a stale catalog could explain,
+    /// refreshes the catalog and tries again.
     pub(super) async fn plan(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
         match self.plan_now(sql, types) {
             Err(error) if depends_on_schema(&error) => {
@@ -49,7 +52,7 @@ impl<E: Engine> Conversation<E> {
             }
             Ok(prepared) => {
                 let Err(doubt) = check_populated(&prepared) else { return Ok(prepared) };
-                // Another instance may have refreshed the view just now.
+                // Another instance may have just refreshed the view.
                 self.renew_catalog(&doubt).await?;
                 self.plan_now(sql, types)
             }
@@ -62,7 +65,8 @@ impl<E: Engine> Conversation<E> {
         self.wait_for(engine.renew_catalog(doubt, &shared.interrupt)).await
     }
 
-    /// The plan by the schema as it is known here, with the columns of session statements filled in.
+    /// Plans a statement against the local catalog, filling in the columns and parameters of
+    /// utility statements.
     fn plan_now(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
         if self.changes_in_force != self.settings.borrow().changes() {
             self.put_settings_in_force();
@@ -74,8 +78,9 @@ impl<E: Engine> Conversation<E> {
         Ok(Arc::new(own))
     }
 
-    /// The plan of a prepared statement, made anew if the schema changed since. Error: `0A000` when
-    /// its columns or parameters are not what the client was told.
+    /// Returns the plan of the prepared statement `name`, replanning it if it is stale, or `None`
+    /// for an empty statement. Fails with SQLSTATE 0A000 if replanning changes its columns or
+    /// parameters.
     pub(super) async fn current_plan(&mut self, name: &str) -> SqlResult<Option<Arc<Prepared>>> {
         let Some(prepared) = self.statements.get_mut(name)?.clone() else { return Ok(None) };
         let new = self.current(&prepared).await?;
@@ -85,8 +90,8 @@ impl<E: Engine> Conversation<E> {
         Ok(Some(new))
     }
 
-    /// This plan, or a new one of the same statement if the schema changed since. Error: `0A000` when its columns
-    /// or parameters are not what the client was told.
+    /// Returns `prepared` if it is still valid, and a new plan for the same statement otherwise.
+    /// Fails with SQLSTATE 0A000 if replanning changes its columns or parameters.
     pub(super) async fn current(&mut self, prepared: &Arc<Prepared>) -> SqlResult<Arc<Prepared>> {
         if self.changes_in_force != self.settings.borrow().changes() {
             self.put_settings_in_force();
@@ -102,7 +107,8 @@ impl<E: Engine> Conversation<E> {
     }
 }
 
-/// `55000` for a statement that reads the rows of a materialized view that is `WITH NO DATA`.
+/// Fails with SQLSTATE 55000 if the statement reads a materialized view that has not been
+/// populated.
 pub(super) fn check_populated(prepared: &Prepared) -> SqlResult<()> {
     let Some(view) = &prepared.touches.unpopulated_view else { return Ok(()) };
     if matches!(prepared.plan, Plan::Ddl(..) | Plan::Explain(_)) {
@@ -113,17 +119,19 @@ pub(super) fn check_populated(prepared: &Prepared) -> SqlResult<()> {
         .with_hint("Use the REFRESH MATERIALIZED VIEW command."))
 }
 
-/// For how long a statement is planned anew when its tables are redefined: as long as a change may be on its way
-/// from the catalog to the rows.
+/// The time limit for replanning a statement whose tables are being altered. It covers the delay
+/// between a catalog change and its application to the stored rows.
 const REDEFINED_PATIENCE: Duration = Duration::from_secs(5);
 
+/// The retry deadline for a statement that fails because its tables changed.
 #[derive(Default)]
 pub(super) struct Patience {
     until: Option<Mono>,
 }
 
 impl Patience {
-    /// Whether a statement that failed so is tried once more; `timeout` is that of statements.
+    /// Returns whether a statement that failed with `error` should be replanned and retried.
+    /// `timeout` is the statement timeout, which also limits the retries.
     pub(super) fn lasts(&mut self, doubt: &SqlError, now: Mono, timeout: Option<Duration>) -> bool {
         let patience =
             timeout.map_or(REDEFINED_PATIENCE, |timeout| timeout.min(REDEFINED_PATIENCE));
@@ -131,11 +139,11 @@ impl Patience {
     }
 }
 
-/// Whether a plan is as it would be made now: what a name stands for depends on the search path, and the value of a
-/// literal on the style.
+/// Returns whether a plan is still valid. Besides the catalog version, name resolution depends on
+/// the search path, and literal values depend on the format settings.
 fn is_current(prepared: &Prepared, version: CatalogVersion, context: &SessionContext) -> bool {
     match &prepared.plan {
-        // They give the rows of something that may have been made anew.
+        // These return the rows of a statement or cursor that may have been recreated.
         Plan::Session(SessionStmt::Execute { .. } | SessionStmt::Fetch { .. }) => false,
         Plan::Session(_) => true,
         _ => {
@@ -146,8 +154,8 @@ fn is_current(prepared: &Prepared, version: CatalogVersion, context: &SessionCon
     }
 }
 
-/// The client has been told parameters and columns: a new plan must have the same. The columns may be
-/// those of another table of the same name, as in PostgreSQL.
+/// Checks that a new plan has the same parameters and columns that the client was given for the old
+/// one. As in PostgreSQL, the columns may come from a different table with the same name.
 fn same_shape(old: &Prepared, new: &Prepared) -> SqlResult<()> {
     let told = |prepared: &Prepared| -> Option<Vec<(String, SqlType, i32)>> {
         let columns = prepared.columns.as_ref()?;

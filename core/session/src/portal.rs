@@ -1,4 +1,4 @@
-//! Prepared statements and portals of a session, by name.
+//! A session's prepared statements and portals, by name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use basalt_types::Datum;
 use super::engine::Tag;
 use super::rows::ResultFormats;
 
-/// A prepared statement; `None`: an empty one.
+/// A prepared statement. `None` is the empty statement.
 type Statement = Option<Arc<Prepared>>;
 
 /// The prepared statements of a session.
@@ -25,12 +25,13 @@ pub(super) struct Statements {
 #[derive(Debug)]
 struct Named {
     statement: Statement,
-    /// Microseconds since 2000.
+    /// The time of preparation, in microseconds since 2000-01-01.
     prepared_at: i64,
 }
 
 impl Statements {
-    /// Adds a statement at the time `now`, microseconds since 2000. Only the unnamed one may be replaced.
+    /// Stores a statement prepared at `now` (microseconds since 2000-01-01). Fails if a named
+    /// statement already exists or there are `limit` of them. The unnamed statement is replaced.
     pub fn insert(
         &mut self,
         name: &str,
@@ -71,7 +72,7 @@ impl Statements {
         found.ok_or_else(|| no_statement(name))
     }
 
-    /// As `pg_prepared_statements` shows them.
+    /// Returns the named statements as rows of `pg_prepared_statements`.
     pub fn rows(&self) -> Vec<PreparedRow> {
         let row = |(name, of): (&String, &Named)| PreparedRow {
             name: name.clone(),
@@ -82,7 +83,7 @@ impl Statements {
         self.named.iter().map(row).collect()
     }
 
-    /// Whether there was such a statement.
+    /// Removes a statement and returns whether it existed.
     pub fn remove(&mut self, name: &str) -> bool {
         if name.is_empty() {
             self.unnamed.take().is_some()
@@ -96,7 +97,7 @@ impl Statements {
     }
 }
 
-/// `26000`.
+/// Returns the error (SQLSTATE 26000) for a prepared statement that does not exist.
 pub(super) fn no_statement(name: &str) -> SqlError {
     let message = if name.is_empty() {
         "unnamed prepared statement does not exist".to_owned()
@@ -109,18 +110,18 @@ pub(super) fn no_statement(name: &str) -> SqlError {
 pub(super) fn too_many(what: &str, limit: usize) -> SqlError {
     let message = format!("a session may have at most {limit} {what}");
     SqlError::new(SqlState::ConfigurationLimitExceeded, message)
-        .with_hint("Close those that are not needed any more.")
+        .with_hint("Close the ones that are no longer needed.")
 }
 
-/// A statement with its parameters, about to run or part-way through its rows.
+/// A portal: a statement with bound parameters that is ready to run or has been partially fetched.
 #[derive(Debug, Default)]
 pub(super) struct Portal {
-    /// `None` for an empty statement.
+    /// The statement's plan, or `None` for the empty statement.
     pub prepared: Option<Arc<Prepared>>,
     pub params: Vec<Datum>,
     pub formats: ResultFormats,
     pub state: PortalState,
-    /// Microseconds since 2000.
+    /// The creation time, in microseconds since 2000-01-01.
     pub made_at: i64,
 }
 
@@ -128,10 +129,11 @@ pub(super) struct Portal {
 pub(super) enum PortalState {
     #[default]
     Fresh,
-    /// It ran; rows from `sent` on, whole messages, wait for the next `Execute`.
+    /// The statement has run. The `DataRow` messages in `rows` from offset `sent` on are waiting
+    /// for the next `Execute`.
     Suspended {
         rows: Vec<u8>,
-        /// Counts them, if they are many.
+        /// The memory accounting for `rows`.
         kept: Memory,
         sent: usize,
         tag: Tag,
@@ -139,7 +141,7 @@ pub(super) enum PortalState {
     Finished,
 }
 
-/// The portals of a session. The unnamed one keeps its buffers for the next `Bind`.
+/// The portals of a session. The unnamed portal's buffers are reused by the next `Bind`.
 #[derive(Debug, Default)]
 pub(super) struct Portals {
     unnamed: Portal,
@@ -148,7 +150,8 @@ pub(super) struct Portals {
 }
 
 impl Portals {
-    /// A fresh portal to be filled, made at the time `now`. Only the unnamed one may be replaced.
+    /// Creates a portal at time `now` for the caller to fill in. Fails if a named portal already
+    /// exists or there are `limit` of them. The unnamed portal is replaced.
     pub fn make(&mut self, name: &str, limit: usize, now: i64) -> SqlResult<&mut Portal> {
         if name.is_empty() {
             self.unnamed_exists = true;
@@ -168,7 +171,7 @@ impl Portals {
         Ok(self.named.entry(name.to_owned()).or_insert(portal))
     }
 
-    /// As `pg_cursors` shows them.
+    /// Returns the portals as rows of `pg_cursors`.
     pub fn rows(&self) -> Vec<CursorRow> {
         let unnamed = self.unnamed_exists.then_some(("", &self.unnamed));
         let named = self.named.iter().map(|(name, portal)| (name.as_str(), portal));
@@ -195,7 +198,7 @@ impl Portals {
         })
     }
 
-    /// Whether there was such a portal.
+    /// Closes a portal and returns whether it existed.
     pub fn remove(&mut self, name: &str) -> bool {
         if name.is_empty() {
             let existed = std::mem::take(&mut self.unnamed_exists);
@@ -206,7 +209,7 @@ impl Portals {
         self.named.remove(name).is_some()
     }
 
-    /// The end of a transaction ends its portals.
+    /// Closes all portals, as at the end of a transaction.
     pub fn clear(&mut self) {
         if self.unnamed_exists {
             self.remove("");

@@ -1,7 +1,8 @@
-//! Statements about others by name: `PREPARE`, `EXECUTE`, `DECLARE`, `FETCH`, `MOVE`, `LOCK TABLE`.
+//! Statements that refer to a named statement, cursor or table: `PREPARE`, `EXECUTE`, `DECLARE`,
+//! `FETCH`, `MOVE` and `LOCK TABLE`.
 //!
-//! What they name is kept as the extended protocol keeps it, and shared with it: a statement of a `Parse` may be
-//! executed by `EXECUTE`, and the other way round.
+//! Prepared statements share one namespace with the extended protocol, so `EXECUTE` can run a
+//! statement created by `Parse`, and `Bind` can use one created by `PREPARE`.
 
 use std::ops::Range;
 
@@ -21,7 +22,7 @@ use crate::message_loop::{Conversation, execution};
 use crate::{transaction_block, utility};
 
 impl<E: Engine> Conversation<E> {
-    /// The columns and the parameters of a statement that the session carries out.
+    /// Returns the result columns and parameter types of a utility statement.
     pub(super) fn shape_of(
         &self,
         stmt: &SessionStmt,
@@ -51,7 +52,8 @@ impl<E: Engine> Conversation<E> {
         Ok((columns, Vec::new()))
     }
 
-    /// The formats of what a text of the simple protocol gives.
+    /// Returns the result formats for a statement in the simple protocol: text, except for `FETCH`
+    /// from a binary cursor.
     pub(super) fn formats_of(&self, plan: &Plan) -> ResultFormats {
         match plan {
             Plan::Session(SessionStmt::Fetch { name, .. })
@@ -63,7 +65,7 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Carries out a statement that names another one or a cursor.
+    /// Executes `PREPARE`, `EXECUTE`, `DECLARE`, `FETCH`, `MOVE` or `LOCK TABLE`.
     pub(super) async fn about_named(
         &mut self,
         stmt: &SessionStmt,
@@ -97,13 +99,14 @@ impl<E: Engine> Conversation<E> {
                 self.fetch(name, (*fetch, *moves), formats).await
             }
             SessionStmt::Lock { tables, mode, waits } => self.lock(tables, mode, *waits).await,
-            _ => Err(SqlError::internal("a statement that names none came to these")),
+            _ => Err(SqlError::internal("unexpected statement on the PREPARE and cursor path")),
         }
     }
 
-    /// `LOCK TABLE`. The weaker modes keep out only who redefines the table: so does every use of it. The others are
-    /// advisory: they keep out transactions that lock the table, too, as those of two migrations do, but nobody who
-    /// reads or writes without that. Transactions are serializable with or without it.
+    /// Executes `LOCK TABLE`. The weaker modes conflict only with DDL, as any use of the table
+    /// does. The stronger modes take an advisory lock: it blocks other transactions that also lock
+    /// the table, such as a concurrent migration, but not plain reads and writes. Transactions are
+    /// serializable with or without the lock.
     async fn lock(&mut self, tables: &[QualifiedName], mode: &str, waits: bool) -> SqlResult<Tag> {
         if self.block.is_none() {
             return Err(transaction_block::only_in_block("LOCK TABLE"));
@@ -121,7 +124,8 @@ impl<E: Engine> Conversation<E> {
             let table = schema.unwrap_or_default() + &quote_identifier(name);
             let look = format!("SELECT 1 FROM {table} LIMIT 0");
             if let Some(is_shared) = is_shared {
-                // Before the transaction reads anything: it sees what the one has written that had the lock.
+                // Lock before the transaction reads anything, so that it sees the previous holder's
+                // writes.
                 let planned = self.plan(&look, &[]).await?;
                 for table in &planned.touches.reads {
                     let lock = AdvisoryLock { key: AdvisoryKey::of_table(*table), is_shared };
@@ -182,12 +186,12 @@ impl<E: Engine> Conversation<E> {
     }
 }
 
-/// A part of a statement's text.
+/// Returns the given byte range of a statement's text.
 fn part<'p>(prepared: &'p Prepared, place: &Range<usize>) -> &'p str {
     prepared.text.get(place.clone()).unwrap_or_default()
 }
 
-/// The error of a value that does not fit, in the words for parameters.
+/// Rewrites a cast error for argument `number` of `EXECUTE` in PostgreSQL's wording for parameters.
 fn not_coerced(mut error: SqlError, number: usize, ty: SqlType) -> SqlError {
     error.fields.position = None;
     let types = error.message.strip_prefix("cannot cast type ").and_then(|m| m.split_once(" to "));

@@ -1,8 +1,8 @@
-//! Result rows, written in the formats the client asked for.
+//! Encodes result rows in the formats that the client requested.
 //!
-//! Values come as [`Datum`]s from the executor, or as stored bytes on the point path. Storage keeps
-//! values in PostgreSQL's binary form, so a stored value goes to a binary column as it is and to a
-//! text column through a few digits, without a `Datum` between for the common types.
+//! Values arrive as [`Datum`]s from the executor, or as stored bytes from the point lookup path.
+//! Storage uses PostgreSQL's binary format, so a stored value is copied directly to a binary
+//! column, and a stored string also to a text column, without an intermediate `Datum`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{Memory, RowSink};
@@ -12,22 +12,23 @@ use basalt_plan::ResultColumn;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, RowRef, SqlType, TextStyle, binary_format, text_format};
 
-/// Bytes of a result that are not counted; what is counted grows in steps of as many.
+/// The number of bytes of a result that are exempt from memory accounting. Beyond it, memory is
+/// reserved in steps of this size.
 const UNCOUNTED_BYTES: usize = 64 << 10;
 
-/// The formats of a result's columns: none (all text), one for all, or one a column.
+/// The formats of a result's columns: none (all text), one for all columns, or one per column.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResultFormats {
     codes: Vec<Format>,
 }
 
 impl ResultFormats {
-    /// The same for every column.
+    /// Returns formats that use `format` for every column.
     pub fn all(format: Format) -> ResultFormats {
         ResultFormats { codes: vec![format] }
     }
 
-    /// Takes over the codes of a `Bind`, keeping the allocation.
+    /// Replaces the formats with the codes from a `Bind` message, reusing the allocation.
     pub fn assign(&mut self, formats: Formats<'_>) {
         self.codes.clear();
         self.codes.extend((0..formats.count()).map(|k| formats.of(k)));
@@ -42,7 +43,7 @@ impl ResultFormats {
     }
 }
 
-/// How values become bytes for a client.
+/// The formats, settings and encoding that determine how values are encoded for a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Presentation<'a> {
     pub formats: &'a ResultFormats,
@@ -50,15 +51,15 @@ pub struct Presentation<'a> {
     pub encoding: Encoding,
 }
 
-/// Appends `DataRow` messages to a buffer.
+/// A row sink that appends `DataRow` messages to a buffer.
 #[derive(Debug)]
 pub struct RowWriter<'a> {
     out: &'a mut Vec<u8>,
     columns: &'a [ResultColumn],
     shown: Presentation<'a>,
-    /// The buffer may grow to this length.
+    /// The maximum length of the buffer.
     limit: usize,
-    /// It is counted up to this length; beyond it, more has to be taken.
+    /// The buffer length up to which memory is reserved. Writing beyond it needs a new reservation.
     counted: usize,
     kept: &'a Memory,
     rows: u64,
@@ -66,8 +67,8 @@ pub struct RowWriter<'a> {
 }
 
 impl<'a> RowWriter<'a> {
-    /// At most `limit` bytes of rows are taken, and as many as `kept` has room for, which counts them as
-    /// long as the rows are kept.
+    /// Creates a writer that appends at most `limit` bytes to `out`. The rows are charged to
+    /// `memory` for as long as they are buffered, and writing fails if it is exhausted.
     pub fn new(
         out: &'a mut Vec<u8>,
         columns: &'a [ResultColumn],
@@ -81,7 +82,7 @@ impl<'a> RowWriter<'a> {
         RowWriter { out, columns, shown, limit, counted, kept, rows: 0, start }
     }
 
-    /// Rows written so far.
+    /// Returns the number of rows written so far.
     pub fn rows(&self) -> u64 {
         self.rows
     }
@@ -107,7 +108,8 @@ impl<'a> RowWriter<'a> {
         Ok(())
     }
 
-    /// Each value is bounded by itself, so that the buffer never holds more than one beyond the limit.
+    /// Writes the values of one row. The limit is checked after each value, so the buffer exceeds
+    /// it by at most one value.
     fn values(
         &mut self,
         mut column: impl FnMut(&mut Self, usize, &mut DataRow) -> SqlResult<()>,
@@ -122,7 +124,7 @@ impl<'a> RowWriter<'a> {
         data.end(self.out)
     }
 
-    /// Counts what was written since the last time, and room for some more.
+    /// Reserves memory for the bytes written since the last reservation, plus some headroom.
     #[cold]
     fn count(&mut self) -> SqlResult<()> {
         if self.out.len() > self.limit {
@@ -152,7 +154,7 @@ impl<'a> RowWriter<'a> {
         }
     }
 
-    /// A value whose text is not what the client reads.
+    /// Writes a value whose text must be converted to the client encoding.
     fn converted(&mut self, k: usize, value: &Datum, data: &mut DataRow) -> SqlResult<()> {
         let ty = self.columns[k].ty;
         let is_binary = self.shown.formats.of(k) == Format::Binary;
@@ -200,7 +202,8 @@ impl<'a> RowWriter<'a> {
             SqlType::Jsonb if bytes.first() == Some(&binary_format::JSONB_VERSION) => {
                 data.bytes(self.out, &bytes[1..])
             }
-            // Wide values are rare and cost an allocation; fixed ones fit the stack.
+            // Other types are decoded first. Only variable-width values allocate, and they are
+            // rare.
             _ => {
                 let value = binary_format::decode(ty, bytes)?;
                 self.datum(k, &value, data)
@@ -209,22 +212,22 @@ impl<'a> RowWriter<'a> {
     }
 }
 
-/// Whether values of the type may have letters beyond ASCII in them.
+/// Returns whether values of the type can contain non-ASCII characters.
 pub fn may_have_text(ty: SqlType) -> bool {
     let ty = ty.element().unwrap_or(ty);
     matches!(ty.info().category, 'C' | 'E' | 'S')
         || matches!(ty, SqlType::Json | SqlType::Jsonb | SqlType::Jsonpath | SqlType::Unknown)
 }
 
-/// `54000`.
+/// Returns the error (SQLSTATE 54000) for a result that exceeds the size limit.
 fn too_large() -> SqlError {
     SqlError::new(SqlState::ProgramLimitExceeded, "the result of the statement is too large")
-        .with_hint("Ask for fewer rows, with LIMIT or a narrower condition.")
+        .with_hint("Select fewer rows with LIMIT or a more selective condition.")
 }
 
 impl RowSink for RowWriter<'_> {
-    /// Error: 54000 for a result too large, 53200 where all results together are, and `XX000` for a
-    /// row of another width.
+    /// Appends a row. Fails with SQLSTATE 54000 if this result is too large, 53200 if all buffered
+    /// results together are, and XX000 if the row has the wrong number of columns.
     fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
         self.check_width(values.len())?;
         self.write(|writer, k, data| writer.datum(k, &values[k], data))
@@ -276,7 +279,7 @@ mod tests {
         ]
     }
 
-    /// A row from stored bytes and one from values are the same bytes, in both formats.
+    /// A row encodes to the same bytes from stored bytes as from datums, in both formats.
     #[test]
     fn stored_rows_and_value_rows_agree() {
         let columns: Vec<ResultColumn> = values().iter().map(|(ty, _)| column(*ty)).collect();
@@ -328,7 +331,7 @@ mod tests {
         let error = writer.row(&row).unwrap_err();
         assert_eq!(error.state, SqlState::OutOfMemory);
         writer.restart();
-        assert_eq!(pool.used(), 7, "as much as stays");
+        assert_eq!(pool.used(), 7, "only the remaining bytes stay charged");
         for _ in 0..50 {
             writer.row(&row).unwrap();
         }
@@ -337,8 +340,8 @@ mod tests {
         assert_eq!(pool.used(), 0);
     }
 
-    /// A row that selects one long value often ends at the limit, not at the end of the row; from
-    /// values and from stored bytes, in text and in binary.
+    /// A row that repeats one long value fails as soon as it reaches the limit, not at the end of
+    /// the row. This holds for datums and stored bytes, in text and binary format.
     #[test]
     fn one_row_is_bounded() {
         let columns: Vec<ResultColumn> = (0..1_000).map(|_| column(SqlType::Text)).collect();

@@ -1,25 +1,25 @@
-//! What a session remembers of sequences: `currval` and `lastval`.
+//! Per-session sequence state for `currval` and `lastval`.
 
 use std::collections::BTreeMap;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, wire_struct};
 
-/// The values that `nextval` gave this session last.
+/// The most recent value of each sequence that the session has used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionSequences {
     values: BTreeMap<TableId, i64>,
-    /// Whose value `lastval` is.
+    /// The sequence of the most recent `nextval` call, which `lastval` refers to.
     last: Option<TableId>,
 }
 
 impl SessionSequences {
-    /// `nextval` gave a value.
+    /// Records a value returned by `nextval`.
     pub fn given(&mut self, sequence: TableId, value: i64) {
         self.last = Some(sequence);
         self.set(sequence, value);
     }
 
-    /// `setval` set it.
+    /// Records a value assigned by `setval`.
     pub fn set(&mut self, sequence: TableId, value: i64) {
         self.values.insert(sequence, value);
     }
@@ -28,7 +28,7 @@ impl SessionSequences {
         self.values.get(&sequence).copied()
     }
 
-    /// `55000` before the first `nextval`.
+    /// Returns `lastval`. Fails with SQLSTATE 55000 before the first `nextval`.
     pub fn last_value(&self) -> SqlResult<i64> {
         self.last.and_then(|last| self.current_value(last)).ok_or_else(|| {
             let message = "lastval is not yet defined in this session";

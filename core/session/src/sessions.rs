@@ -1,4 +1,4 @@
-//! All sessions of an instance: what they share, how one is opened, how one is cancelled.
+//! The session registry of an instance: shared state, opening sessions and canceling statements.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,22 +21,22 @@ use crate::fairness::Turns;
 use crate::lifecycle;
 use crate::listen_notify::Notification;
 
-/// Bounds of one session. At each the client sees what is said here.
+/// Per-session resource limits. Each field describes the behavior at the limit.
 #[derive(Clone, Copy, Debug)]
 pub struct SessionLimits {
-    /// A larger message ends the connection (08P01).
+    /// The maximum size of a message. A larger one ends the connection with SQLSTATE 08P01.
     pub message_bytes: usize,
-    /// Received and not yet looked at: reading pauses above.
+    /// The amount of unprocessed input above which reading is paused.
     pub input_bytes: usize,
-    /// Written and not yet sent: the next message waits above.
+    /// The amount of unsent output above which the next message waits.
     pub output_bytes: usize,
-    /// Bytes of one result (54000).
+    /// The maximum size of one result. A larger one fails with SQLSTATE 54000.
     pub result_bytes: usize,
-    /// Named prepared statements (53400).
+    /// The maximum number of named prepared statements. More fail with SQLSTATE 53400.
     pub statements: usize,
-    /// Named portals (53400).
+    /// The maximum number of named portals. More fail with SQLSTATE 53400.
     pub portals: usize,
-    /// From the connection to the end of the login (57014).
+    /// The time allowed from connecting to completing authentication. Expiry is SQLSTATE 57014.
     pub login: Duration,
 }
 
@@ -54,35 +54,35 @@ impl Default for SessionLimits {
     }
 }
 
-/// The sessions of an instance.
+/// The registry and shared state of all sessions on an instance.
 #[derive(Debug)]
 pub struct Sessions {
     pub(super) spawner: Spawner,
     pub(super) limits: SessionLimits,
-    /// Counts results that clients have not read yet.
+    /// The memory pool for results that clients have not read yet.
     pub(super) results: Rc<Pool>,
     pub(super) rng: RefCell<Rng>,
     flush: FlushList,
     pub(super) turns: Turns,
-    /// Sessions that are logged in, by process id.
+    /// The authenticated sessions, by process ID.
     cancellable: RefCell<BTreeMap<u32, Cancellable>>,
     pub(super) instance: InstanceId,
-    /// Where the search for a free [`pid`] begins.
+    /// The session number at which the search for a free process ID starts.
     next_number: Cell<u32>,
     pub(super) counters: RefCell<Counters>,
 }
 
-/// What all sessions together did.
+/// Cumulative statistics over all sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Statements that completed.
+    /// The number of completed statements.
     pub statements: u64,
-    /// Errors told to clients.
+    /// The number of errors sent to clients, by SQLSTATE.
     pub errors: BTreeMap<SqlState, u64>,
-    /// Transactions, statements outside of transaction blocks among them.
+    /// The number of committed transactions, including statements outside transaction blocks.
     pub commits: u64,
     pub rollbacks: u64,
-    /// Sessions that `pg_terminate_backend` has ended.
+    /// The number of sessions ended by `pg_terminate_backend`.
     pub terminated: u64,
 }
 
@@ -91,7 +91,7 @@ impl Counters {
         *self.errors.entry(state).or_default() += 1;
     }
 
-    /// A transaction has ended.
+    /// Counts a commit or a rollback.
     pub fn transaction(&mut self, is_committed: bool) {
         self.commits += u64::from(is_committed);
         self.rollbacks += u64::from(!is_committed);
@@ -105,7 +105,8 @@ struct Cancellable {
 }
 
 impl Sessions {
-    /// `results`: what all results together may take until they are read (53200).
+    /// Creates the registry. `results` limits the total memory of unread results, beyond which
+    /// statements fail with SQLSTATE 53200.
     pub fn new(
         instance: InstanceId,
         spawner: Spawner,
@@ -113,7 +114,8 @@ impl Sessions {
         limits: SessionLimits,
         results: Rc<Pool>,
     ) -> Rc<Sessions> {
-        // Who ends a session by the id it read before this instance restarted should find nobody.
+        // Start at a random number, so that a process ID from before a restart is unlikely to match
+        // a new session.
         let first = rng.fork("process ids").below(u64::from(pid::SESSIONS_MAX)) as u32;
         Rc::new(Sessions {
             spawner,
@@ -129,7 +131,7 @@ impl Sessions {
         })
     }
 
-    /// Counts an error that the owner's outcome brought about.
+    /// Counts an error that the instance sent in place of a reply.
     pub fn count_error(&self, state: SqlState) {
         self.counters.borrow_mut().error(state);
     }
@@ -138,8 +140,8 @@ impl Sessions {
         self.counters.borrow().clone()
     }
 
-    /// Starts the session of a new connection: of a client at `remote`, at the time `now`, microseconds since
-    /// 2000.
+    /// Spawns the session for a new connection from the client address `remote`. `now` is in
+    /// microseconds since 2000-01-01.
     pub fn open<E: Engine>(
         self: &Rc<Sessions>,
         engine: &Rc<E>,
@@ -157,38 +159,39 @@ impl Sessions {
         handle
     }
 
-    /// Connections with something to drain.
+    /// Returns the list of connections that have output to drain.
     pub fn flush_list(&self) -> &FlushList {
         &self.flush
     }
 
-    /// The turns that sessions wait for.
+    /// Returns the queue of sessions that are waiting for a later turn.
     pub fn turns(&self) -> &Turns {
         &self.turns
     }
 
-    /// Sessions that are logged in.
+    /// Returns the number of authenticated sessions.
     pub fn count(&self) -> usize {
         self.cancellable.borrow().len()
     }
 
-    /// What others see of each session.
+    /// Returns the `pg_stat_activity` information of all authenticated sessions.
     pub fn backends(&self) -> Vec<Backend> {
         let sessions = self.cancellable.borrow();
         sessions.values().filter_map(|session| session.handle.backend()).collect()
     }
 
-    /// The session with this process id.
+    /// Returns the session with the given process ID, if any.
     pub fn by_pid(&self, pid: u32) -> Option<Handle> {
         self.cancellable.borrow().get(&pid).map(|session| session.handle.clone())
     }
 
-    /// Tells those of them that listen.
+    /// Delivers a notification to the local sessions that listen on its channel.
     pub fn notify(&self, notification: &Notification) {
         self.cancellable.borrow().values().for_each(|session| session.handle.notify(notification));
     }
 
-    /// Cancels what the session with this key runs; a wrong key does nothing.
+    /// Cancels the running statement of the session identified by `key`. Does nothing if the key is
+    /// wrong.
     pub fn cancel(&self, key: &CancelKey) {
         let sessions = self.cancellable.borrow();
         if let Some(session) = sessions.get(&key.pid)
@@ -198,7 +201,8 @@ impl Sessions {
         }
     }
 
-    /// Gives a logged-in session its cancel key, with a secret of `secret_bytes`.
+    /// Registers an authenticated session and returns its cancel key, with a secret of
+    /// `secret_bytes` bytes.
     pub(super) fn register(&self, handle: &Handle, secret_bytes: usize) -> CancelKey {
         let mut sessions = self.cancellable.borrow_mut();
         let mut number = self.next_number.get();
@@ -224,7 +228,8 @@ fn next(number: u32) -> u32 {
     number % pid::SESSIONS_MAX + 1
 }
 
-/// Compares without telling by its duration where the first difference is.
+/// Compares two secrets in constant time, so that timing does not reveal the position of the first
+/// difference.
 fn same(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |d, (x, y)| d | (x ^ y)) == 0
 }

@@ -1,16 +1,17 @@
-//! The settings of a session: `SET`, `SHOW`, `RESET`, and what the server reports unasked.
+//! Session settings (run-time parameters): `SET`, `SHOW`, `RESET` and `ParameterStatus` reporting.
 //!
-//! [`table`] has one row for each setting: its spelling, its default, which values it takes. A value
-//! has three sources, the later one winning: the table, the startup packet, `SET`. `RESET` goes back
-//! one step, to the startup packet. What `SET LOCAL` sets ends with the transaction, and a transaction that is
-//! rolled back takes every `SET` with it.
+//! [`table`] lists each setting with its name, default and accepted values. A value comes from the
+//! table's default, the startup packet or `SET`, in increasing order of precedence. `RESET`
+//! restores the startup value. `SET LOCAL` lasts until the end of the transaction, and a rollback
+//! reverts every `SET` made in the transaction.
 //!
-//! A value that PostgreSQL takes but Basalt could not honour is refused with `0A000` instead of being
-//! taken and ignored. Drivers send the encoding of their host in the startup packet without being asked, so there it
-//! is a warning, and UTF8 stays in force and is what the server reports. Settings that only tune a planner or a storage
-//! engine Basalt does not have are taken and shown: no answer depends on them.
+//! A value that PostgreSQL accepts but Basalt cannot honor is rejected with SQLSTATE 0A000 instead
+//! of being ignored. The exception is an unsupported `client_encoding` in the startup packet,
+//! because drivers send their host's encoding automatically. It produces a warning, and UTF8 stays
+//! in effect and is reported to the client. Settings that only tune PostgreSQL's planner or storage
+//! engine are accepted and shown, because no result depends on them.
 //!
-//! Names with a dot belong to applications: any may be set, to any text.
+//! Names that contain a dot are custom settings for applications, and accept any text.
 
 mod inert;
 mod table;
@@ -31,12 +32,12 @@ use table::{SETTINGS, Setting};
 
 pub use table::SERVER_VERSION;
 
-/// `SET ROLE NONE`.
+/// The value of the `role` setting after `SET ROLE NONE`.
 pub const NO_ROLE: &str = "none";
-/// Most bytes of names and values of applications' own settings.
+/// The maximum total size of the names and values of custom settings.
 const CUSTOM_BYTES_MAX: usize = 1 << 20;
 
-/// What a login fixes for the session.
+/// The session properties that are determined at login.
 #[derive(Clone, Debug)]
 pub struct Fixed<'a> {
     pub user: &'a str,
@@ -48,40 +49,40 @@ pub struct Fixed<'a> {
 pub struct Settings {
     user: String,
     superuser: bool,
-    /// From the startup packet, by position in the table.
+    /// The values from the startup packet, keyed by index in the settings table.
     startup: BTreeMap<usize, String>,
     custom_startup: BTreeMap<String, String>,
     given: Given,
-    /// The `SET` values at the start of the current transaction. Its modes follow the `default_transaction_*` among them,
-    /// even if those are changed meanwhile.
+    /// The `SET` values at the start of the current transaction. The transaction's modes come from
+    /// their `default_transaction_*` entries, even if those change later.
     began_with: Option<Rc<Values>>,
-    /// The role that may be set besides the user's own.
+    /// The role, other than the session user, that `SET ROLE` may currently select.
     allowed_role: Option<String>,
-    /// Values of the reported settings as the client knows them.
+    /// The values of the reported settings as last sent to the client.
     reported: Vec<String>,
     timeouts: Timeouts,
     read_only: bool,
     style: TextStyle,
     encoding: Encoding,
-    /// Grows with every change.
+    /// A counter that increases with every change.
     changes: u64,
 }
 
-/// What `SET` gave, in a transaction or outside.
+/// The values assigned with `SET` and `SET LOCAL`.
 #[derive(Clone, Debug, Default)]
 pub struct Given {
     now: Rc<Values>,
-    /// As it will be after the transaction, where that is something else.
+    /// The values that will apply after the transaction ends, if they differ from the current ones.
     lasting: Option<Rc<Values>>,
 }
 
 impl Given {
-    /// Whether both take the same memory.
+    /// Returns whether both share the same allocation for their current values.
     pub fn shares(&self, other: &Given) -> bool {
         Rc::ptr_eq(&self.now, &other.now)
     }
 
-    /// Bytes it takes, about.
+    /// Returns the approximate size in bytes.
     pub fn bytes(&self) -> usize {
         self.now.custom_bytes() + self.now.known.values().map(String::len).sum::<usize>()
     }
@@ -95,12 +96,12 @@ impl Values {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Values {
-    /// Values by the position of the setting in the table.
+    /// The values of built-in settings, keyed by index in the settings table.
     known: BTreeMap<usize, String>,
     custom: BTreeMap<String, String>,
 }
 
-/// `None` for no limit.
+/// The session's timeouts. `None` means no limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Timeouts {
     pub statement: Option<Duration>,
@@ -128,7 +129,8 @@ impl Settings {
         }
     }
 
-    /// Takes a setting of the startup packet. `Ok(Some(_))` is a warning: the value is not in force.
+    /// Applies a setting from the startup packet. Returns `Ok(Some(warning))` if the value was not
+    /// applied but the connection may proceed.
     pub fn start_with(&mut self, name: &str, text: &str) -> SqlResult<Option<SqlError>> {
         if is_custom(name) {
             self.custom_startup.insert(name.to_lowercase(), text.to_owned());
@@ -146,18 +148,17 @@ impl Settings {
         Ok(None)
     }
 
-    /// `SET name = values`.
+    /// Executes `SET name = values` at session scope.
     pub fn set(&mut self, name: &str, values: &[String]) -> SqlResult<()> {
         self.set_for(SetScope::Session, name, values)
     }
 
-    /// As [`Settings::set`], for the session or for the transaction only.
+    /// Executes `SET` or `SET LOCAL`, depending on `scope`.
     pub fn set_for(&mut self, scope: SetScope, name: &str, values: &[String]) -> SqlResult<()> {
         if is_custom(name) {
             let value = values.join(", ");
             if self.given.now.custom_bytes() + name.len() + value.len() > CUSTOM_BYTES_MAX {
-                let message =
-                    format!("settings of applications take more than {CUSTOM_BYTES_MAX} bytes");
+                let message = format!("custom settings exceed {CUSTOM_BYTES_MAX} bytes");
                 return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
             }
             self.change(scope, |given| {
@@ -166,7 +167,7 @@ impl Settings {
             return Ok(());
         }
         let at = find(name)?;
-        // It is about this transaction.
+        // The `transaction_*` settings always apply to the current transaction only.
         let scope = if is_of_transaction(name) { SetScope::Local } else { scope };
         let value = self.check(at, values)?;
         self.change(scope, |given| {
@@ -175,7 +176,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Checks new values of the setting at this position; returns them in the form in which they are stored.
+    /// Validates new values for the setting at index `at` and returns their canonical form.
     fn check(&self, at: usize, values: &[String]) -> SqlResult<String> {
         let value = value::check(&SETTINGS[at], values, &self.raw(at))?;
         let is_allowed =
@@ -186,12 +187,14 @@ impl Settings {
         Ok(value)
     }
 
-    /// Accepts this role from now on, until another one is allowed. The caller has checked that the user is a member.
+    /// Allows `SET ROLE role` until another role is allowed. The caller must have checked that the
+    /// user is a member of it.
     pub fn allow_role(&mut self, role: &str) {
         self.allowed_role = Some(role.to_owned());
     }
 
-    /// The role that is the current user; `None`: it is who logged in.
+    /// Returns the role selected with `SET ROLE`, or `None` if the current user is the session
+    /// user.
     pub fn role(&self) -> Option<Cow<'_, str>> {
         Some(self.raw(table::position("role"))).filter(|role| role != NO_ROLE)
     }
@@ -212,17 +215,17 @@ impl Settings {
         self.refresh();
     }
 
-    /// What `SET` gave so far, to go back to.
+    /// Returns a snapshot of the `SET` values, for restoring on rollback.
     pub fn given(&self) -> Given {
         self.given.clone()
     }
 
-    /// A transaction begins: its modes are the defaults as they are now.
+    /// Starts a transaction, capturing the current defaults for its modes.
     pub fn begin_transaction(&mut self) {
         self.began_with = Some(self.given.now.clone());
     }
 
-    /// Takes back what `SET` gave since.
+    /// Restores the `SET` values saved at a savepoint.
     pub fn go_back(&mut self, given: Given) {
         let changed = self.given.now != given.now;
         self.given = given;
@@ -231,13 +234,13 @@ impl Settings {
         }
     }
 
-    /// The transaction has ended, and what was set for it alone.
+    /// Ends a committed transaction, discarding its `SET LOCAL` values.
     pub fn end_transaction(&mut self) {
         let now = self.given.lasting.take().unwrap_or_else(|| self.given.now.clone());
         self.leave_transaction(Given { now, lasting: None });
     }
 
-    /// The transaction has ended without a trace: `given` is what `SET` gave before it.
+    /// Ends a rolled-back transaction, restoring the `SET` values saved at its start.
     pub fn roll_back(&mut self, given: Given) {
         self.leave_transaction(given);
     }
@@ -251,7 +254,7 @@ impl Settings {
         }
     }
 
-    /// Sets from one text, as `set_config` and the startup packet have it.
+    /// Sets a value given as a single string, as in `set_config` and the startup packet.
     pub fn set_text(&mut self, scope: SetScope, name: &str, text: &str) -> SqlResult<()> {
         let values = if is_custom(name) {
             vec![text.to_owned()]
@@ -261,7 +264,7 @@ impl Settings {
         self.set_for(scope, name, &values)
     }
 
-    /// `RESET name` and `SET name = DEFAULT`.
+    /// Executes `RESET name` or `SET name = DEFAULT`.
     pub fn reset(&mut self, scope: SetScope, name: &str) -> SqlResult<()> {
         if is_custom(name) {
             self.change(scope, |given| {
@@ -271,7 +274,7 @@ impl Settings {
         }
         let at = find(name)?;
         if SETTINGS[at].name == "session_authorization" {
-            // It is the user who logged in, always.
+            // The session user never changes, so there is nothing to reset.
             return Ok(());
         }
         SETTINGS[at].check_changeable()?;
@@ -281,12 +284,12 @@ impl Settings {
         Ok(())
     }
 
-    /// `RESET ALL`, which leaves the role.
+    /// Executes `RESET ALL`, which resets everything except the role and the transaction modes.
     pub fn reset_all(&mut self) {
         self.forget(|name| name != "role");
     }
 
-    /// Resets what `DISCARD ALL` resets.
+    /// Resets the settings for `DISCARD ALL`, including the role.
     pub fn discard(&mut self) {
         self.forget(|_| true);
     }
@@ -301,7 +304,8 @@ impl Settings {
         });
     }
 
-    /// The name as the table spells it and the value as `SHOW` prints it.
+    /// Returns a setting's canonical name and its value as `SHOW` prints it. Fails with SQLSTATE
+    /// 42704 if it is unknown.
     pub fn show<'a>(&'a self, name: &'a str) -> SqlResult<(&'a str, Cow<'a, str>)> {
         if is_custom(name) {
             let key = name.to_lowercase();
@@ -315,12 +319,12 @@ impl Settings {
         Ok((SETTINGS[at].name, self.shown(at)))
     }
 
-    /// Every setting as name, value, description, by name.
+    /// Iterates over the name, value and description of every built-in setting, sorted by name.
     pub fn all(&self) -> impl Iterator<Item = (&'static str, Cow<'_, str>, &'static str)> {
         SETTINGS.iter().enumerate().map(|(at, s)| (s.name, self.shown(at), s.description))
     }
 
-    /// Every setting as a row of `pg_settings`.
+    /// Returns every built-in setting as a row of `pg_settings`.
     pub fn rows(&self) -> Vec<SettingRow> {
         let row = |(at, setting): (usize, &Setting)| SettingRow {
             name: setting.name.to_owned(),
@@ -331,7 +335,7 @@ impl Settings {
         SETTINGS.iter().enumerate().map(row).collect()
     }
 
-    /// The reported settings whose value the client does not know yet; they count as told.
+    /// Returns the settings that need a new `ParameterStatus` message, and marks them as reported.
     pub fn unreported(&mut self) -> Vec<(&'static str, String)> {
         let reported = (0..SETTINGS.len()).filter(|at| SETTINGS[*at].reported);
         let now: Vec<(usize, String)> = reported.map(|at| (at, self.shown(at).into())).collect();
@@ -342,7 +346,8 @@ impl Settings {
         news
     }
 
-    /// What differs from a new session's, each as [`Settings::set_text`] takes it.
+    /// Returns all explicitly set values as name-value pairs, in the form that
+    /// [`Settings::set_text`] accepts.
     pub fn changed(&self) -> Vec<(String, String)> {
         let mut own: BTreeMap<usize, &String> =
             self.startup.iter().map(|(at, v)| (*at, v)).collect();
@@ -353,22 +358,24 @@ impl Settings {
         own.chain(custom).collect()
     }
 
-    /// `statement_timeout`, `lock_timeout`, `idle_in_transaction_session_timeout` and `idle_session_timeout`.
+    /// Returns the values of `statement_timeout`, `lock_timeout`,
+    /// `idle_in_transaction_session_timeout` and `idle_session_timeout`.
     pub fn timeouts(&self) -> Timeouts {
         self.timeouts
     }
 
-    /// A number that grows with every change of a setting.
+    /// Returns a counter that increases whenever a setting changes.
     pub fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// Whether statements must not write.
+    /// Returns whether the current transaction is read-only.
     pub fn read_only(&self) -> bool {
         self.read_only
     }
 
-    /// The first of notices, warnings and errors that the client wants to hear of, by `client_min_messages`.
+    /// Returns the lowest severity to send according to `client_min_messages`: 0 for notices, 1 for
+    /// warnings, 2 for errors.
     pub fn least_notice(&self) -> usize {
         match &*self.raw(table::position("client_min_messages")) {
             "warning" => 1,
@@ -377,22 +384,22 @@ impl Settings {
         }
     }
 
-    /// How values become text and text becomes values.
+    /// Returns the settings that control the text input and output of values.
     pub fn text_style(&self) -> &TextStyle {
         &self.style
     }
 
-    /// The encoding in which the client sends and reads text.
+    /// Returns the client encoding.
     pub fn client_encoding(&self) -> Encoding {
         self.encoding
     }
 
-    /// The schemas of `search_path` in order, unquoted; `$user` stays as it is.
+    /// Returns the unquoted schema names of `search_path`, in order. `$user` is not expanded.
     pub fn search_path(&self) -> Vec<String> {
         value::split_list(&self.raw(table::position("search_path")))
     }
 
-    /// The value in the unit of the table.
+    /// Returns the effective value of the setting at index `at`, in its base unit.
     fn raw(&self, at: usize) -> Cow<'_, str> {
         let setting = &SETTINGS[at];
         match setting.name {
@@ -416,7 +423,7 @@ impl Settings {
         value::shown(&SETTINGS[at], self.raw(at))
     }
 
-    /// Reads out the settings that statements look at.
+    /// Recomputes the cached values that statements use, and increments the version.
     fn refresh(&mut self) {
         let timeout = |name: &str| {
             let millis = self.raw(table::position(name)).parse::<u64>().unwrap_or(0);
@@ -440,18 +447,19 @@ impl Settings {
     }
 }
 
-/// Whether a setting is a mode of the present transaction, and ends with it.
+/// Returns whether `name` is a `transaction_*` setting, which lasts only for the current
+/// transaction.
 pub fn is_of_transaction(name: &str) -> bool {
     name.get(..12).is_some_and(|start| start.eq_ignore_ascii_case("transaction_"))
 }
 
-/// The position of a setting in the table. Error: 42704.
+/// Returns the index of a setting in the table. Fails with SQLSTATE 42704 if it is unknown.
 fn find(name: &str) -> SqlResult<usize> {
     let found = SETTINGS.iter().position(|s| s.name.eq_ignore_ascii_case(name));
     found.ok_or_else(|| unknown(name))
 }
 
-/// One text as the values `SET` would have: the elements of a list setting, else the text.
+/// Converts a single string to the argument list of `SET`, splitting it if the setting is a list.
 fn words(setting: &Setting, text: &str) -> Vec<String> {
     match setting.kind {
         table::Kind::List => value::split_list(text),
@@ -469,7 +477,7 @@ fn unknown(name: &str) -> SqlError {
 }
 
 impl Setting {
-    /// `55P02` for a setting that sessions cannot change.
+    /// Fails with SQLSTATE 55P02 if a session cannot change this setting.
     fn check_changeable(&self) -> SqlResult<()> {
         let why = match self.kind {
             table::Kind::Fixed => "cannot be changed",
@@ -490,7 +498,7 @@ mod tests {
         Settings::new(&Fixed { user: "bob", superuser: false })
     }
 
-    /// Runs `name = value` lines: what `SHOW` prints after each, or the error.
+    /// Applies each `name = value` line and returns the resulting `SHOW` output or error.
     fn run(script: &[&str]) -> Vec<String> {
         let mut settings = settings();
         let mut one = |line: &&str| -> SqlResult<String> {

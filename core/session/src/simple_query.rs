@@ -1,4 +1,4 @@
-//! The simple protocol: a text of statements, each run as it is read.
+//! The simple query protocol: a `Query` message with any number of statements, executed in order.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ impl<E: Engine> Conversation<E> {
         self.client.shared.status.begin(sql, self.engine.wall());
         self.statements.remove("");
         self.portals.remove("");
-        // What was announced before announces nothing of this.
+        // Any pending preamble belongs to an earlier message, not to this query.
         self.client.end_reply();
         if let Err(error) = self.batch(sql).await {
             self.fail();
@@ -31,8 +31,8 @@ impl<E: Engine> Conversation<E> {
         self.sync().await;
     }
 
-    /// Runs the statements of a text, after all of it was read: as in PostgreSQL, none runs of a text
-    /// that has a syntax error.
+    /// Executes the statements of a query string. As in PostgreSQL, the whole string is parsed
+    /// first, so that nothing runs if it has a syntax error.
     async fn batch(&mut self, sql: &str) -> SqlResult<()> {
         let pieces = match text::statements(sql)? {
             Text::One(Some(range)) => {
@@ -61,7 +61,8 @@ impl<E: Engine> Conversation<E> {
         Ok(())
     }
 
-    /// Runs one statement of a text; the last one commits them before it is said to be complete.
+    /// Executes one statement of a query string. After the last one, the implicit transaction is
+    /// committed before `CommandComplete` is written.
     async fn run_part(&mut self, sql: &str, range: Range<usize>, is_last: bool) -> SqlResult<()> {
         let start = range.start;
         let text = &sql[range];
@@ -76,7 +77,7 @@ impl<E: Engine> Conversation<E> {
         self.join(&prepared, is_last).await?;
         let mut done = self.direct(&prepared, &constants).await.map_err(|mut error| {
             if !constants.is_empty() {
-                // It would be one in another text.
+                // The position refers to the parameterized text, not to the client's.
                 error.fields.position = None;
             }
             error
@@ -101,7 +102,8 @@ impl<E: Engine> Conversation<E> {
         Ok(())
     }
 
-    /// Runs a statement with no parameters but its own constants and sends all of its rows as text.
+    /// Executes a statement whose only parameters are its extracted `constants`, and sends its row
+    /// description and all its rows.
     async fn direct(&mut self, prepared: &Arc<Prepared>, constants: &[Datum]) -> SqlResult<Tag> {
         if prepared.params.len() != constants.len() {
             return Err(SqlError::new(SqlState::UndefinedParameter, "there is no parameter $1"));
@@ -128,8 +130,9 @@ impl<E: Engine> Conversation<E> {
         self.after_statement(&prepared, noted, ran).await
     }
 
-    /// Gives the table that `CREATE TABLE AS` has made its rows, or a materialized view. If that fails, a new table goes
-    /// again, in a transaction when that is rolled back.
+    /// Records a completed statement's side effects, then populates the table of `CREATE TABLE AS`
+    /// or a materialized view. If populating a new table fails, the table is dropped, either
+    /// immediately or when the transaction block rolls back.
     pub(super) async fn fill(
         &mut self,
         prepared: &Prepared,
@@ -143,7 +146,8 @@ impl<E: Engine> Conversation<E> {
             return Ok(made);
         };
         if let Some(clear) = &filling.clear {
-            // Nobody sees it empty in between, unless it was before.
+            // Use one transaction so that other sessions never see the view empty, unless it
+            // already was.
             if filling.undo.is_none() {
                 self.begin_implicitly();
             }
@@ -153,7 +157,7 @@ impl<E: Engine> Conversation<E> {
             (Ok(_), _) if filling.clear.is_some() => Ok(made),
             (Ok(Tag { rows, .. }), _) => Ok(Tag { words: "SELECT", rows }),
             (Err(error), Some(undo)) if self.block.is_none() => {
-                // The client is told of the first error.
+                // Ignore a failure to drop the table, because the client needs the original error.
                 let _ = self.run_own(undo).await;
                 Err(error)
             }
@@ -161,7 +165,8 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Runs a statement that is part of what the client asked for.
+    /// Executes internally generated SQL on the client's behalf, in its transaction and with its
+    /// privileges.
     pub(super) async fn run_own(&mut self, sql: &str) -> SqlResult<Tag> {
         let formats = ResultFormats::default();
         let prepared = self.plan(sql, &[]).await?;
@@ -171,7 +176,8 @@ impl<E: Engine> Conversation<E> {
         self.say(None).await.map(|()| tag)
     }
 
-    /// `TRUNCATE` as part of a transaction: the rows are deleted.
+    /// Executes `TRUNCATE` transactionally by deleting all rows, and restarts the tables' sequences
+    /// if requested.
     pub(super) async fn delete_all(
         &mut self,
         (tables, restarts): (&[ObjectName], bool),

@@ -1,10 +1,12 @@
 //! Temporary tables.
 //!
-//! They are tables like others, in a schema of the session's own, `pg_temp_7` for the session with process id 7, that its
-//! search path begins with. So they work wherever rows lie. The session drops the schema when it ends; what sessions left
-//! that ended with their instance is dropped when another one there makes its first temporary table.
+//! They are ordinary tables in a per-session schema, such as `pg_temp_7` for process ID 7, which
+//! comes first in the session's search path. They therefore work wherever their rows are stored.
+//! The session drops the schema when it ends. Schemas left over after an instance crash are dropped
+//! when another session on that instance creates its first temporary table.
 //!
-//! What `ON COMMIT` says, and what `ROLLBACK` undoes, is done before the client is told that the transaction is over.
+//! `ON COMMIT` actions, and the drops required by `ROLLBACK`, run before the client is told that
+//! the transaction has ended.
 
 use std::sync::Arc;
 
@@ -22,32 +24,34 @@ use super::pid;
 use super::rows::{Presentation, ResultFormats, RowWriter};
 use crate::message_loop::Conversation;
 
-/// The temporary tables of a session, as far as the ends of transactions concern them.
+/// A session's temporary schema, and the temporary tables that need an action at the end of a
+/// transaction.
 #[derive(Debug, Default)]
 pub(super) struct Temporary {
-    /// Its schema, once it may have a table.
+    /// The name of the session's temporary schema, once it has been assigned.
     schema: Option<String>,
     tables: Vec<Table>,
-    /// Statements to be run before the client hears of the end of the transaction.
+    /// The statements to run before the end of the transaction is reported to the client.
     due: Vec<String>,
 }
 
 #[derive(Debug)]
 struct Table {
-    /// The name with its schema, as SQL writes it.
+    /// The quoted, schema-qualified table name.
     name: String,
     on_commit: OnCommit,
-    /// The present transaction has made it.
+    /// Whether the current transaction created the table.
     is_new: bool,
 }
 
 impl Temporary {
-    /// What the search path begins with.
+    /// Returns the name of the temporary schema, which comes first in the search path.
     pub fn schema(&self) -> Option<&str> {
         self.schema.as_deref()
     }
 
-    /// A transaction has ended, if only one of a single statement.
+    /// Queues the `ON COMMIT` actions and drops that are due at the end of a transaction, including
+    /// a single-statement one.
     pub fn end_transaction(&mut self, is_committed: bool) {
         let due = &mut self.due;
         self.tables.retain_mut(|table| {
@@ -65,7 +69,7 @@ impl Temporary {
     }
 }
 
-/// Whether a statement makes a temporary table, and what `ON COMMIT` says of it.
+/// Returns the `ON COMMIT` action if the statement creates a temporary table, and `None` otherwise.
 pub(super) fn made_by(prepared: &Prepared) -> Option<OnCommit> {
     match &prepared.plan {
         Plan::Ddl(change, _) => change.temporary,
@@ -74,7 +78,8 @@ pub(super) fn made_by(prepared: &Prepared) -> Option<OnCommit> {
 }
 
 impl<E: Engine> Conversation<E> {
-    /// Gives the session its schema for temporary tables, unless it has it.
+    /// Assigns the session's temporary schema if it has none, after dropping any orphaned ones of
+    /// this instance.
     pub(super) async fn open_temporary(&mut self) -> SqlResult<()> {
         if self.temporary.schema.is_some() {
             return Ok(());
@@ -98,7 +103,7 @@ impl<E: Engine> Conversation<E> {
         Ok(())
     }
 
-    /// A statement has made a temporary table.
+    /// Registers the temporary table that a statement created, if any.
     pub(super) fn note_temporary(&mut self, prepared: &Prepared) {
         let Some(on_commit) = made_by(prepared) else { return };
         let Plan::Ddl(change, _) = &prepared.plan else { return };
@@ -112,38 +117,40 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Does what the end of a transaction asks for.
+    /// Runs the statements queued at the end of a transaction.
     pub(super) async fn settle_temporary(&mut self) {
         for sql in std::mem::take(&mut self.temporary.due) {
-            // The table may be gone already.
+            // Ignore errors, because the table may already have been dropped.
             let _ = self.run_apart(&sql).await;
         }
     }
 
-    /// Drops the temporary tables of the session.
+    /// Drops the session's temporary schema and all its tables.
     pub(super) async fn close_temporary(&mut self) {
         if let Some(schema) = std::mem::take(&mut self.temporary).schema {
-            // Otherwise the next one does it.
+            // If this fails, a later session drops the orphaned schema.
             let _ = self.run_apart(&drop_schema(&schema)).await;
         }
     }
 
-    /// The only value that a query of our own gives, as text; see [`Conversation::run_apart`].
+    /// Runs an internal query with [`Session::run_internal`] and returns its first value as
+    /// text, or `None` for NULL or no rows.
     pub(super) async fn ask_apart(&self, sql: &str) -> SqlResult<Option<String>> {
         let rows = self.run_apart(sql).await?;
         let row = first_row(&rows).next();
         Ok(row.flatten().map(|value| String::from_utf8_lossy(value).into_owned()))
     }
 
-    /// Runs a statement of our own beside the client's transaction. The client hears nothing of it, and cannot interrupt it.
-    /// Gives its rows as messages.
+    /// Runs an internal statement as the superuser, outside the client's transaction, and returns
+    /// its rows as `DataRow` messages. The client sees no output and cannot interrupt it.
     pub(super) async fn run_apart(&self, sql: &str) -> SqlResult<Vec<u8>> {
         let context = self.context_apart();
         let prepared = self.engine.prepare(&context, sql, &[])?;
         self.run_prepared_apart(&context, &prepared).await
     }
 
-    /// All rights, and so no schema but `pg_catalog` to search: the client may have made what it finds in others.
+    /// Returns the context for internal statements. They run with superuser privileges, so only
+    /// `pg_catalog` is searched, because the client could create objects in other schemas.
     pub(super) fn context_apart(&self) -> SessionContext {
         SessionContext {
             user: ADMIN,
@@ -176,10 +183,10 @@ impl<E: Engine> Conversation<E> {
     }
 }
 
-/// The tag and the length of a `DataRow`.
+/// The size of the tag and length fields of a `DataRow` message.
 const DATA_ROW_HEADER: usize = 5;
 
-/// The values of a result that has at most one row, from its messages.
+/// Iterates over the values of an encoded result that has at most one row.
 pub(super) fn first_row(rows: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
     backend::values_of(rows.get(DATA_ROW_HEADER..).unwrap_or_default())
 }

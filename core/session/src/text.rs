@@ -1,22 +1,22 @@
-//! The statements in a query text, as byte ranges.
+//! Splits a query string into statements, given as byte ranges.
 //!
-//! Almost every text is one statement without a semicolon inside; that is seen without parsing. Any
-//! other text is cut into pieces, of which only one at a time is read.
+//! Almost every query string is a single statement with no embedded semicolon, which is detected
+//! without parsing. Any other string is split into pieces that are parsed one at a time.
 
 use std::ops::Range;
 
 use basalt_base::SqlResult;
 use basalt_parser::{Piece, Pieces};
 
-/// The statements of a query text, in order.
+/// The statements of a query string, in order.
 pub(super) enum Text<'a> {
-    /// One that needs no reading to be found; `None` for blanks.
+    /// A single statement that was identified without parsing, or `None` if the string is blank.
     One(Option<Range<usize>>),
-    /// Any number of them.
+    /// An iterator over any number of statements.
     Pieces(Pieces<'a>),
 }
 
-/// The statements of `sql`, not read yet. Error: 54001 for a text that is too long.
+/// Splits `sql` into statements without parsing them. Fails with SQLSTATE 54001 if it is too long.
 pub(super) fn statements(sql: &str) -> SqlResult<Text<'_>> {
     Ok(match obviously_one(sql) {
         Some(only) => Text::One((!only.is_empty()).then_some(only)),
@@ -24,7 +24,8 @@ pub(super) fn statements(sql: &str) -> SqlResult<Text<'_>> {
     })
 }
 
-/// The only statement of `sql`; `None` for blanks and comments. Error: 42601 for several.
+/// Returns the range of the only statement in `sql`, or `None` if it has only whitespace and
+/// comments. Fails with SQLSTATE 42601 if it has several statements.
 pub(super) fn only_statement(sql: &str) -> SqlResult<Option<Range<usize>>> {
     if let Some(only) = obviously_one(sql) {
         return Ok((!only.is_empty()).then_some(only));
@@ -32,24 +33,26 @@ pub(super) fn only_statement(sql: &str) -> SqlResult<Option<Range<usize>>> {
     Ok(basalt_parser::parse_only(sql)?.map(|parsed| parsed.range))
 }
 
-/// Reads a statement, only to see whether it can be read.
+/// Parses one statement only to check its syntax.
 pub(super) fn check(sql: &str, piece: Piece) -> SqlResult<()> {
     basalt_parser::parse_piece(sql, piece).map(drop)
 }
 
-/// The range of the statement where no semicolon and no leading comment can hide another one.
+/// Returns the range of the statement if `sql` clearly has at most one. Returns `None` if a
+/// semicolon, comment or quote makes that uncertain.
 fn obviously_one(sql: &str) -> Option<Range<usize>> {
     let blank = |c: char| c.is_ascii_whitespace();
     let text = sql.trim_end_matches(|c| blank(c) || c == ';');
     let start = text.len() - text.trim_start_matches(blank).len();
     let body = &text[start..];
     let hidden = body.contains(';') || body.starts_with("--") || body.starts_with("/*");
-    // A semicolon cut off the end may have been part of a trailing comment or string.
+    // A trimmed trailing semicolon may have been part of a comment or string.
     let cut_open = text.len() < sql.len() && (body.contains("--") || body.contains("/*"));
     (!hidden && !cut_open && !ends_inside_quotes(body)).then_some(start..text.len())
 }
 
-/// Whether quotes are unbalanced, so that what was cut off the end may belong to a string.
+/// Returns whether the quotes in `body` may be unbalanced, so that the trimmed suffix could belong
+/// to a string.
 fn ends_inside_quotes(body: &str) -> bool {
     let odd = |quote: u8| body.bytes().filter(|b| *b == quote).count() % 2 == 1;
     odd(b'\'') || odd(b'"') || body.contains('$') && body.contains("$$")

@@ -1,4 +1,4 @@
-//! Transaction blocks: from `BEGIN` to `COMMIT` or `ROLLBACK`.
+//! Transaction blocks, from `BEGIN` to `COMMIT` or `ROLLBACK`.
 //!
 //! ```text
 //!             BEGIN                 error                  ROLLBACK TO
@@ -7,16 +7,20 @@
 //!      └─────────────────┴──────────────────────────┘
 //! ```
 //!
-//! The statements of one simple `Query`, or before one `Sync`, are a block without `BEGIN`. Changes of the schema and of
-//! rights take effect at once, and a block without `BEGIN` is committed before them. [`undo`] takes them back if the block
-//! does not commit; of those that cannot be a warning says that they stay. Every isolation level is taken, and every
-//! transaction is strictly serializable: PostgreSQL's levels promise no more.
+//! The statements of one simple `Query`, or those before one `Sync`, form an implicit block. Schema
+//! and privilege changes take effect immediately, and an implicit block is committed before them.
+//! If an explicit block does not commit, its undo log reverts them. For changes that cannot be
+//! reverted, the client gets a warning.
 //!
-//! Before a block changes a table whose rows it has used, it commits if it has written only to tables that it has made itself,
-//! and goes on as [another transaction](Conversation::go_on_anew). Otherwise nobody may see its writes yet, and the
-//! transaction [adopts](super::adoption) the change.
+//! Every isolation level is accepted, and every transaction is strictly serializable, which
+//! satisfies all of PostgreSQL's levels.
 //!
-//! What the transaction has read and written is kept where the rows are; see [`Transaction`].
+//! Before a block alters a table whose rows it has used, it [commits
+//! early](Session::commit_early) and continues as a new transaction, provided that it has
+//! written only to tables that it created. Otherwise its writes must stay invisible, and the
+//! transaction adopts the change instead (see `own_ddl`).
+//!
+//! The transaction's read set and writes are stored with the rows. See [`Transaction`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -44,39 +48,44 @@ use crate::listen_notify::{self, Said};
 use crate::message_loop::{Conversation, execution};
 use crate::utility;
 
-/// The block a session is in.
+/// The state of a session's current transaction block.
 #[derive(Debug)]
 pub(super) struct Block {
     transaction: Rc<Transaction>,
     pub(super) state: State,
     modes: TransactionModes,
     savepoints: Vec<Savepoint>,
-    /// What `SET` gave before.
+    /// The values assigned with `SET` before the block began, which a rollback restores.
     settings: Given,
-    /// Tables whose rows it has read or changed.
+    /// The tables whose rows the block has read or written.
     pub(super) used: BTreeSet<TableId>,
-    /// Tables whose rows it has changed, each with the number of statements completed before its last write to it.
+    /// The tables that the block has written to, each with the number of statements that had
+    /// completed before its last write to that table.
     pub(super) written: BTreeMap<TableId, u64>,
-    /// The definitions that its rows are known to satisfy, from the beginning of a change that it is to adopt until its rows
-    /// were checked against the new ones. It must not commit meanwhile.
+    /// The definitions that the transaction's rows are known to satisfy. Set from the start of a
+    /// schema change that the transaction adopts until the rows have been checked against the new
+    /// definitions. The block must not commit while this is set.
     pub(super) checked_against: Option<Definitions>,
-    /// What it has done for everybody to see.
+    /// The undo log of the block's schema and privilege changes, which are already visible to other
+    /// sessions.
     pub(super) steps: Vec<Step>,
-    /// What it has gone back behind, but has used the rows of: that is undone with its end, however it ends.
+    /// Changes that `ROLLBACK TO` could not undo yet because the transaction has used the affected
+    /// rows. They are undone when the block ends, whether or not it commits.
     pub(super) doomed: Vec<Step>,
-    /// What it has said about channels.
+    /// The block's pending `LISTEN`, `UNLISTEN` and `NOTIFY` actions.
     pub(super) said: Vec<Said>,
-    /// Bytes of that, and of what was taken back.
+    /// The total size in bytes of the channel actions, including ones rolled back to a savepoint.
     pub(super) said_bytes: usize,
-    /// Counts the savepoints.
+    /// The memory accounting for savepoints and channel actions.
     pub(super) kept: Memory,
-    /// The client was told that something in it is there for good.
+    /// Whether the client was already warned that the block made a change that cannot be rolled
+    /// back.
     has_warned: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum State {
-    /// Without `BEGIN`: it ends with the text, or with `Sync`.
+    /// A block without `BEGIN`, which ends with the query string or at `Sync`.
     Implicit,
     Open,
     Failed,
@@ -85,14 +94,14 @@ pub(super) enum State {
 #[derive(Debug)]
 struct Savepoint {
     name: String,
-    /// Statements done before it.
+    /// The number of statements completed before the savepoint.
     done: u64,
     settings: Given,
-    /// How many [steps](Block::steps) came before it.
+    /// The length of the [undo log](Block::undo_log) at the savepoint.
     steps: usize,
-    /// How much was [said](Block::said) before it.
+    /// The number of [channel actions](Block::channel_actions) at the savepoint.
     said: usize,
-    /// See [`Engine::locks_mark`].
+    /// The advisory lock position at the savepoint. See [`Engine::locks_mark`].
     locks: u64,
 }
 
@@ -101,18 +110,20 @@ impl Block {
         &self.transaction
     }
 
-    /// The position of the step that has made a table, if it has.
+    /// Returns the position of the undo step for the creation of `table`, or `None` if this block
+    /// did not create it.
     fn made_at(&self, table: TableId) -> Option<usize> {
         self.steps.iter().position(|step| step.makes_table(table))
     }
 
-    /// Whether a table goes with every rollback: it was made behind the last savepoint.
+    /// Returns whether `table` was created after the last savepoint, so that any rollback drops it.
     pub(super) fn is_new(&self, table: TableId) -> bool {
         let behind = self.savepoints.last().map_or(0, |savepoint| savepoint.steps);
         self.made_at(table).is_some_and(|at| at >= behind)
     }
 
-    /// Whether every rollback either drops the tables that it has written to, or keeps all of these writes.
+    /// Returns whether the writes so far can be committed early. This holds if every possible
+    /// rollback either drops a written table or keeps all writes to it.
     fn may_commit_early(&self) -> bool {
         self.written.iter().all(|(table, done)| {
             self.made_at(*table).is_some_and(|at| {
@@ -122,7 +133,8 @@ impl Block {
     }
 }
 
-/// Whether a statement ends a failed block, or the part of it that failed.
+/// Returns whether `stmt` is allowed in a failed block, because it ends the block or rolls back to
+/// a savepoint.
 fn is_way_out(stmt: &SessionStmt) -> bool {
     matches!(
         stmt,
@@ -131,7 +143,7 @@ fn is_way_out(stmt: &SessionStmt) -> bool {
 }
 
 impl<E: Engine> Conversation<E> {
-    /// What `ReadyForQuery` says.
+    /// Returns the transaction status byte for `ReadyForQuery`.
     pub(super) fn status(&self) -> u8 {
         match self.block.as_ref().map(|block| block.state) {
             None | Some(State::Implicit) => b'I',
@@ -140,7 +152,8 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// How long the client may now leave the session alone, and what ends it then.
+    /// Returns the idle timeout that applies in the current transaction state, or `None` if it is
+    /// disabled.
     pub(super) fn idle_limit(&self) -> Option<IdleLimit> {
         let timeouts = self.settings.borrow().timeouts();
         let (timeout, reason) = match self.status() {
@@ -174,14 +187,15 @@ impl<E: Engine> Conversation<E> {
         });
     }
 
-    /// Begins a block without `BEGIN`, unless there is one.
+    /// Starts an implicit block, unless a block is already in progress.
     pub(super) fn begin_implicitly(&mut self) {
         if self.block.is_none() {
             self.enter(State::Implicit);
         }
     }
 
-    /// As [`Conversation::end_implicitly`], for a statement that goes on: one of the portals is its own.
+    /// Commits an implicit block like [`Session::commit_implicit`], but keeps the portals,
+    /// because the running statement owns one of them.
     pub(super) async fn end_around(&mut self) -> SqlResult<()> {
         let portals = std::mem::take(&mut self.portals);
         let ended = self.end_implicitly().await;
@@ -189,7 +203,7 @@ impl<E: Engine> Conversation<E> {
         ended
     }
 
-    /// Commits a block without `BEGIN`.
+    /// Commits the current block if it is implicit.
     pub(super) async fn end_implicitly(&mut self) -> SqlResult<()> {
         if self.block.as_ref().is_some_and(|block| block.state == State::Implicit) {
             self.commit().await?;
@@ -197,14 +211,15 @@ impl<E: Engine> Conversation<E> {
         Ok(())
     }
 
-    /// A statement has failed, and with it the block.
+    /// Aborts the current block after a statement has failed. An implicit block is rolled back, and
+    /// an explicit one enters the failed state.
     pub(super) fn fail(&mut self) {
         let Some(block) = &mut self.block else { return };
         self.context.transaction = None;
         match block.state {
             State::Failed => {}
             State::Implicit => self.roll_back(),
-            // Savepoints may still be gone back to; what is kept for them waits.
+            // The client can still roll back to a savepoint, so the transaction's state is kept.
             _ if !block.savepoints.is_empty() => block.state = State::Failed,
             _ => {
                 block.state = State::Failed;
@@ -213,7 +228,7 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Ends the block without a trace.
+    /// Rolls back and ends the current block. Its schema changes are queued to be undone.
     pub(super) fn roll_back(&mut self) {
         let Some(block) = self.leave() else { return };
         self.undone.extend(block.steps.into_iter().chain(block.doomed));
@@ -237,7 +252,8 @@ impl<E: Engine> Conversation<E> {
         let mut committed =
             execution::commit(&mut self.client, &*self.engine, &block.transaction, timeout).await;
         if !block.steps.is_empty() && block.transaction.has_written() && committed.is_ok() {
-            // What becomes of its schema changes depends on whether the commit lasts.
+            // Wait until the commit is durable, because its outcome decides whether to undo the
+            // schema changes.
             let lasts = execution::certainty(&mut self.client, &*self.engine, None).await;
             committed = match lasts {
                 Ok(()) => committed,
@@ -260,7 +276,8 @@ impl<E: Engine> Conversation<E> {
         self.settle_temporary().await;
         match &committed {
             Ok(_) => self.undone.extend(block.steps.into_iter().filter_map(Step::committed)),
-            // Its rows may be committed, and need the new schema; or not, and need what was set aside.
+            // The outcome is unknown. Committed rows would need the new schema, and rolled-back
+            // rows would need the objects that are pending drop, so keep both.
             Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
                 if !block.steps.is_empty() {
                     self.client.notice(&Notice::warning(changes_in_doubt()));
@@ -285,7 +302,8 @@ impl<E: Engine> Conversation<E> {
         committed
     }
 
-    /// Frees the advisory locks of a transaction that has ended, or of the part of it that has failed.
+    /// Releases the transaction-level advisory locks of an ended transaction, or those acquired
+    /// since the last savepoint of a failed one.
     pub(super) async fn end_locks(&mut self) {
         let behind = match &self.block {
             None => 0,
@@ -299,7 +317,8 @@ impl<E: Engine> Conversation<E> {
             .await;
     }
 
-    /// `25P02` for a text that a failed block does not let through.
+    /// Fails with SQLSTATE 25P02 if the block has failed and `sql` is not allowed in a failed
+    /// block.
     pub(super) fn check_text(&self, sql: &str) -> SqlResult<()> {
         if self.status() != b'E' {
             return Ok(());
@@ -313,13 +332,16 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Whether a planned statement may run where the session is now. The client is told if that is for good.
+    /// Checks that a planned statement may run in the current block, and records the tables that it
+    /// uses. Warns the client if the statement cannot be rolled back.
     ///
     /// # Errors
-    /// `25P02` in a failed block; `25001` for what runs in none, `0A000` for a lasting change of a table whose rows the
-    /// block has used, and for a write to one whose change it has yet to undo.
+    /// - 25P02 in a failed block.
+    /// - 25001 for a statement that cannot run inside a transaction block.
+    /// - 0A000 for an irreversible change to a table whose rows the block has used, or for a write
+    ///   to a table that has a deferred undo step.
     pub(super) fn check_block(&mut self, prepared: &Prepared) -> SqlResult<()> {
-        // What a statement that has failed said about channels.
+        // Discard any channel actions left over from a failed statement.
         self.context.channels.said.borrow_mut().clear();
         let can_undo = self.block.is_some() && self.can_undo(prepared);
         let Some(block) = &mut self.block else { return Ok(()) };
@@ -338,7 +360,7 @@ impl<E: Engine> Conversation<E> {
                 let done = block.transaction.done();
                 block.written.extend(writes.iter().map(|table| (*table, done)));
             }
-            // It was committed before.
+            // The implicit block was already committed before this statement.
             _ if block.state == State::Implicit => {}
             Finality::NotInBlock(words) => {
                 let message = format!("{words} cannot run inside a transaction block");
@@ -348,7 +370,7 @@ impl<E: Engine> Conversation<E> {
                 if !can_undo && alters.iter().any(|table| block.used.contains(table)) {
                     return Err(refusal(prepared, Refusal::Lasting));
                 }
-                // ROLLBACK drops what is new, and with it whatever becomes of that.
+                // ROLLBACK drops newly created tables, which also undoes any later changes to them.
                 let is_new = |table: &TableId| block.is_new(*table);
                 let is_undone = temporary::made_by(prepared).is_some()
                     || can_undo
@@ -361,7 +383,7 @@ impl<E: Engine> Conversation<E> {
         Ok(())
     }
 
-    /// Tells the client, once in a block, that `ROLLBACK` does not undo something.
+    /// Warns the client, once per block, that `ROLLBACK` will not undo the given command.
     pub(super) fn warn_of_lasting(&mut self, words: &str) {
         let Some(block) = &mut self.block else { return };
         if !std::mem::replace(&mut block.has_warned, true) {
@@ -369,11 +391,12 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Comes before a statement. One that others follow begins a block with them, unless there is one; one that
-    /// cannot be part of it ends a block without `BEGIN`.
+    /// Sets up the transaction for the next statement. Starts an implicit block if there is no
+    /// block and more statements follow. Commits an implicit block before a non-transactional
+    /// statement.
     pub(super) async fn join(&mut self, prepared: &Prepared, is_last: bool) -> SqlResult<()> {
         if self.block.is_none() {
-            // The transaction before it, in the same text, may never have been.
+            // The previous transaction in the same query string may still fail to commit.
             self.certainty().await?;
         }
         match finality(&prepared.plan) {
@@ -389,7 +412,8 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Whether a schema change concerns rows that the block has used, and what it has written so far can be committed.
+    /// Returns whether a schema change affects rows that the block has used, and the block's writes
+    /// so far can be committed early.
     fn may_go_on_anew(&self, prepared: &Prepared) -> bool {
         let Some(block) = self.block.as_ref().filter(|block| block.state == State::Open) else {
             return false;
@@ -398,8 +422,8 @@ impl<E: Engine> Conversation<E> {
         (alters_used || !self.written_parents(prepared).is_empty()) && block.may_commit_early()
     }
 
-    /// Commits what the block has written so far: the rest of it is a transaction of its own, which sees the tables as they
-    /// are defined by then.
+    /// Commits the block's writes so far. The rest of the block runs as a new transaction, which
+    /// sees the table definitions that are current by then.
     async fn go_on_anew(&mut self) -> SqlResult<()> {
         let Some(transaction) = self.block.as_ref().map(|block| block.transaction.clone()) else {
             return Ok(());
@@ -410,10 +434,10 @@ impl<E: Engine> Conversation<E> {
         Ok(())
     }
 
-    /// The block goes on as a new transaction, of which nothing is done.
+    /// Continues the block with a new, empty transaction.
     fn replace_transaction(&mut self) {
         let Some(block) = &mut self.block else { return };
-        // `now()` stays as it was.
+        // Keep the start time so that `now()` does not change.
         let began = block.transaction.began();
         let next = Rc::new(Transaction::begin(self.engine.begin().id(), began));
         self.context.transaction = Some(next.clone());
@@ -425,8 +449,8 @@ impl<E: Engine> Conversation<E> {
         block.savepoints.iter_mut().for_each(|savepoint| savepoint.done = 0);
     }
 
-    /// The tables that a `TRUNCATE` empties as part of the transaction it is in, and whether their sequences begin
-    /// anew.
+    /// For a `TRUNCATE` inside a block, returns the tables to empty transactionally and whether to
+    /// restart their sequences. Returns `None` otherwise.
     pub(super) fn truncated_in_block<'p>(
         &self,
         prepared: &'p Prepared,
@@ -437,7 +461,7 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Carries out a statement about the session.
+    /// Executes a transaction control statement or another session-level utility statement.
     pub(super) async fn session_statement(
         &mut self,
         stmt: &SessionStmt,
@@ -487,7 +511,8 @@ impl<E: Engine> Conversation<E> {
                 let transaction = block.transaction.clone();
                 let mut undone = Ok(());
                 if done == 0 && !behind.is_empty() {
-                    // Nothing of the transaction counts, so it need not have seen what is taken back.
+                    // No statement of the transaction survives, so start a new transaction that has
+                    // never seen the reverted schema changes.
                     self.engine.roll_back(&transaction);
                     self.replace_transaction();
                     self.undone.extend(behind);
@@ -503,7 +528,7 @@ impl<E: Engine> Conversation<E> {
                 let pid = self.context.values.backend_pid;
                 self.engine.end_locks(pid, LocksEnd::Transaction { behind: behind_locks }).await;
                 if let (Err(_), Some(block)) = (&undone, &mut self.block) {
-                    // The transaction cannot go on, from whichever savepoint.
+                    // The undo failed, so the transaction cannot continue from any savepoint.
                     block.savepoints.clear();
                 }
                 undone.map(|()| tag("ROLLBACK"))
@@ -558,7 +583,7 @@ impl<E: Engine> Conversation<E> {
         self.set_modes(modes)
     }
 
-    /// Sets the modes of this transaction.
+    /// Sets the isolation level, access mode and deferrable mode of the current transaction.
     fn set_modes(&mut self, modes: TransactionModes) -> SqlResult<()> {
         if let Some(block) = &mut self.block {
             block.modes = modes.or(block.modes);
@@ -571,7 +596,7 @@ impl<E: Engine> Conversation<E> {
         Ok(())
     }
 
-    /// `COMMIT` and `ROLLBACK`.
+    /// Executes `COMMIT` or `ROLLBACK`, with `AND CHAIN` if `chain` is set.
     async fn end(&mut self, words: &'static str, chain: bool) -> SqlResult<Tag> {
         let state = self.block.as_ref().map(|block| block.state);
         if chain && !matches!(state, Some(State::Open | State::Failed)) {
@@ -594,7 +619,8 @@ impl<E: Engine> Conversation<E> {
             self.undo_changes().await;
             tag("ROLLBACK")
         };
-        // What follows in the same text may begin a transaction.
+        // Release the locks now, because the next statement in the query string may start a
+        // transaction.
         self.end_locks().await;
         if chain {
             self.certainty().await?;
@@ -603,27 +629,28 @@ impl<E: Engine> Conversation<E> {
         Ok(ended)
     }
 
-    /// The last statement of a block has failed, and the block goes on without it.
+    /// Rolls back the statement that just failed, so that the block can continue without it.
     pub(super) fn take_back_statement(&self) {
         if let Some(transaction) = &self.context.transaction {
             transaction.go_back(transaction.done());
         }
     }
 
-    /// How many savepoints may be gone back to.
+    /// Returns the number of active savepoints.
     pub(super) fn savepoints(&self) -> usize {
         self.block.as_ref().map_or(0, |block| block.savepoints.len())
     }
 
-    /// The newest savepoint of this name.
+    /// Returns the block and the index of the newest savepoint called `name`.
     ///
     /// # Errors
-    /// `25P01` outside of a block, `3B001` where there is none.
+    /// Fails with SQLSTATE 25P01 outside a transaction block, or 3B001 if the savepoint does not
+    /// exist.
     fn savepoint(&mut self, name: &str, what: &str) -> SqlResult<(&mut Block, usize)> {
         let block = self.block.as_mut().filter(|block| block.state != State::Implicit);
         let Some(block) = block else { return Err(only_in_block(what)) };
         let has_name = |savepoint: &Savepoint| savepoint.name == name;
-        let found = if basalt_runtime::canary!(BackToFirstSavepoint) {
+        let found = if basalt_runtime::canary!(UseOldestSavepoint) {
             block.savepoints.iter().position(has_name)
         } else {
             block.savepoints.iter().rposition(has_name)
@@ -636,7 +663,8 @@ impl<E: Engine> Conversation<E> {
     }
 }
 
-/// The settings that modes stand for: each is `transaction_` and `default_transaction_` with this name.
+/// Returns the settings that correspond to `modes`, as name-value pairs. Each name must be prefixed
+/// with `transaction_` or `default_transaction_`.
 pub(super) fn values_of(
     modes: TransactionModes,
 ) -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -655,13 +683,13 @@ pub(super) fn values_of(
     values.into_iter().filter_map(|(name, value)| Some((name, value?)))
 }
 
-/// Whether a statement can be taken back.
+/// The relationship between a statement and the enclosing transaction.
 enum Finality {
-    /// It can.
+    /// The statement is part of the transaction and is rolled back with it.
     None,
-    /// It takes effect at once and for good; it has this name.
+    /// The statement takes effect immediately, outside the transaction. Holds its command name.
     AtOnce(&'static str),
-    /// It runs in no block.
+    /// The statement cannot run inside a transaction block. Holds its command name.
     NotInBlock(&'static str),
 }
 
@@ -682,19 +710,20 @@ fn finality(plan: &Plan) -> Finality {
     }
 }
 
-/// `01000`.
+/// Returns the warning (SQLSTATE 01000) that `ROLLBACK` will not undo a command.
 fn stays(words: &str) -> SqlError {
-    let message = format!("{words} takes effect at once: ROLLBACK does not undo it");
+    let message = format!("{words} takes effect immediately and cannot be rolled back");
     SqlError::new(SqlState::Warning, message).with_detail(
-        "So it is with changes of what was there before the transaction, and of rights.",
+        "This applies to some changes to privileges and to objects that existed before the transaction.",
     )
 }
 
-/// `01000`.
+/// Returns the warning (SQLSTATE 01000) that schema changes were kept because the commit outcome is
+/// unknown.
 fn changes_in_doubt() -> SqlError {
-    let message = "the schema changes of the transaction stay, as it may have committed";
+    let message = "the transaction's schema changes were kept because it may have committed";
     SqlError::new(SqlState::Warning, message)
-        .with_detail("What it has dropped stays hidden, and its new constraints may be NOT VALID.")
+        .with_detail("Dropped objects remain hidden, and new constraints may be NOT VALID.")
 }
 
 fn in_failed_block() -> SqlError {
@@ -702,7 +731,7 @@ fn in_failed_block() -> SqlError {
     SqlError::new(SqlState::InFailedSqlTransaction, message)
 }
 
-/// `25P01`.
+/// Returns the error (SQLSTATE 25P01) for a command that requires a transaction block.
 pub(super) fn only_in_block(what: &str) -> SqlError {
     let message = format!("{what} can only be used in transaction blocks");
     SqlError::new(SqlState::NoActiveSqlTransaction, message)

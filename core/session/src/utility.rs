@@ -1,5 +1,5 @@
-//! Statements the session carries out by itself: settings, prepared statements. Those about transactions are in
-//! [`block`](super::block).
+//! Utility statements that the session executes by itself without waiting, such as `SET`, `SHOW`
+//! and `DEALLOCATE`. Transaction control statements are in `transaction_block`.
 
 use std::borrow::Cow;
 
@@ -21,7 +21,8 @@ use crate::message_loop::Conversation;
 use crate::portal::no_statement;
 use crate::transaction_block::values_of;
 
-/// The columns of what a statement returns. Error: 42704 for `SHOW` of an unknown setting.
+/// Returns the result columns of a utility statement, or `None` if it returns no rows. Fails with
+/// SQLSTATE 42704 for `SHOW` of an unknown setting.
 pub(super) fn columns(
     stmt: &SessionStmt,
     settings: &Settings,
@@ -39,7 +40,7 @@ pub(super) fn columns(
     })
 }
 
-/// Carries a statement out; rows are written in `formats`.
+/// Executes a non-blocking utility statement, writing any result rows in `formats`.
 pub(super) fn run<E: Engine>(
     session: &mut Conversation<E>,
     stmt: &SessionStmt,
@@ -128,12 +129,13 @@ pub(super) fn run<E: Engine>(
         | SessionStmt::RollbackTo { .. }
         | SessionStmt::Savepoint { .. }
         | SessionStmt::Release { .. } => {
-            Err(SqlError::internal("a statement that has to wait came to those that do not"))
+            Err(SqlError::internal("unexpected blocking statement on the non-blocking path"))
         }
     }
 }
 
-/// What a query is called if it locks rows: without a table there is nothing to lock.
+/// Returns the command name if the statement is a query that locks rows. A query that reads no
+/// table locks nothing.
 pub(super) fn locking(prepared: &Prepared) -> Option<&'static str> {
     let is_query = matches!(prepared.plan, Plan::Query(_)) && !prepared.touches.reads.is_empty();
     let skipping = prepared.touches.skips_locked.then_some(RowLock::Update);
@@ -143,13 +145,13 @@ pub(super) fn locking(prepared: &Prepared) -> Option<&'static str> {
     })
 }
 
-/// What a query is called if its WITH clause changes rows.
+/// Returns the command name if the statement is a query with a data-modifying `WITH` clause.
 pub(super) fn changing(prepared: &Prepared) -> Option<&'static str> {
     let is_query = matches!(prepared.plan, Plan::Query(_));
     (is_query && !prepared.touches.own_writes.is_empty()).then_some("SELECT")
 }
 
-/// What a statement is called if it changes rows, schema or rights.
+/// Returns the command name if the statement modifies rows, the schema or privileges.
 pub fn writing(plan: &Plan) -> Option<&'static str> {
     Some(match plan {
         Plan::Insert(_) => "INSERT",
@@ -182,7 +184,7 @@ pub fn writing(plan: &Plan) -> Option<&'static str> {
     })
 }
 
-/// The answer to an `Execute` of a portal that has given all its rows.
+/// Returns the command tag for an `Execute` of a portal that has already returned all its rows.
 pub(super) fn nothing_more(plan: &Plan) -> Tag {
     let (words, rows) = match plan {
         Plan::Insert(_) => ("INSERT 0", Some(0)),
@@ -209,7 +211,7 @@ fn set<E: Engine>(
         return Ok(());
     }
     if session.block.is_none() && is_of_transaction(name) {
-        // This statement is the transaction.
+        // Outside a block, the transaction ends with this statement, so the setting has no effect.
         return Ok(());
     }
     if let SetValue::Values(values) = value
@@ -224,7 +226,8 @@ fn set<E: Engine>(
     Ok(())
 }
 
-/// `SET SESSION CHARACTERISTICS` changes the defaults; `SET TRANSACTION` needs a transaction.
+/// Executes `SET SESSION CHARACTERISTICS`, which changes the session defaults, or `SET TRANSACTION`
+/// outside a block, which only warns.
 fn set_transaction<E: Engine>(
     session: &mut Conversation<E>,
     modes: TransactionModes,

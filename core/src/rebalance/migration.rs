@@ -522,7 +522,7 @@ async fn hand_over(me: &Shared) -> SqlResult<()> {
         match send_rows(me, term, own, to, buckets).await {
             Ok(attempt) => {
                 basalt_runtime::sometimes!("buckets: given to another replica set");
-                if basalt_runtime::canary!(OwnBeforeGiven) {
+                if basalt_runtime::canary!(OwnBeforeHandoff) {
                     tell_owner(me, own, (to, attempt), ids.clone()).await?;
                 }
                 change(me, term, BucketChange::Given { buckets: ids.clone(), attempt }).await?;

@@ -86,7 +86,7 @@ impl Arrived {
         let Some((ids, order)) = self.seen.get_mut(from) else { return true };
         if !ids.insert(id) {
             basalt_runtime::sometimes!("requests: one that arrived twice");
-            return basalt_runtime::canary!(CarryOutTwice);
+            return basalt_runtime::canary!(ExecuteTwice);
         }
         order.push_back(id);
         if order.len() > SEEN_MAX

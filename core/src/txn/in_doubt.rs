@@ -139,7 +139,7 @@ async fn ask_anchor(me: Shared, transaction: TransactionId, anchor: GroupId) {
         match ask_part(&me, anchor, PartRequest::Outcome { transaction }, deadline).await {
             Answer::Response(ResponseKind::Done) => Some(true),
             Answer::Response(ResponseKind::Failed(_)) => Some(false),
-            _ => basalt_runtime::canary!(AbortWithoutAnchor).then_some(false),
+            _ => basalt_runtime::canary!(AbortUnilaterally).then_some(false),
         }
     };
     let state = &mut *me.borrow_mut();

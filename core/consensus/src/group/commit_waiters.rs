@@ -82,7 +82,7 @@ impl Gates {
             return;
         }
         basalt_runtime::sometimes!("gates: a reply whose leader stepped down");
-        if basalt_runtime::canary!(AckAfterLosingLead) {
+        if basalt_runtime::canary!(AckAfterStepDown) {
             return self.committed(LogIndex(u64::MAX));
         }
         self.waiting.iter().for_each(|waiting| waiting.waiter.doubt());

@@ -1,15 +1,15 @@
-//! A line, cut into the values of its columns.
+//! Splits a line of text or CSV input into fields.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::copy::{CopyFormat, CopyKind};
 use memchr::memchr2;
 
-/// The fields of a line. Kept for the next one, so that lines cost no memory of their own.
+/// The fields of one line. The buffers are reused for the next line to avoid allocations.
 #[derive(Debug, Default)]
 pub struct Fields {
-    /// One behind the other, without quotes and backslashes.
+    /// The concatenated field values, with quotes and escapes removed.
     bytes: Vec<u8>,
-    /// Where each ends, and whether it is what stands for NULL.
+    /// For each field, its end offset in `bytes` and whether it matches the NULL string.
     ends: Vec<(usize, bool)>,
 }
 
@@ -18,17 +18,18 @@ impl Fields {
         self.ends.len()
     }
 
-    /// The bytes of a field, also of one that stands for NULL, and whether it does.
+    /// Returns the bytes of field `at` and whether it matches the NULL string. The bytes are
+    /// returned in either case.
     pub fn get(&self, at: usize) -> (&[u8], bool) {
         let start = if at == 0 { 0 } else { self.ends[at - 1].0 };
         let (end, is_null) = self.ends[at];
         (&self.bytes[start..end], is_null)
     }
 
-    /// Takes the fields of a line.
+    /// Replaces the contents with the fields of `line`.
     ///
     /// # Errors
-    /// `22P04` where quotes are left open.
+    /// Fails with SQLSTATE 22P04 on an unterminated quote or a corrupt end-of-copy marker.
     pub fn cut(&mut self, line: &[u8], format: &CopyFormat) -> SqlResult<()> {
         self.bytes.clear();
         self.ends.clear();
@@ -45,7 +46,8 @@ impl Fields {
         Ok(())
     }
 
-    /// Takes a field of text; how many bytes of the line it is.
+    /// Parses one text-format field and returns the number of input bytes consumed, excluding the
+    /// delimiter.
     fn text(&mut self, line: &[u8], delimiter: u8) -> SqlResult<usize> {
         let mut at = 0;
         while let Some(next) = memchr2(delimiter, b'\\', &line[at..]) {
@@ -60,7 +62,7 @@ impl Fields {
         Ok(line.len())
     }
 
-    /// Takes what stands behind a backslash; how many bytes it is.
+    /// Decodes the escape sequence after a backslash and returns the number of bytes consumed.
     fn escaped(&mut self, rest: &[u8]) -> SqlResult<usize> {
         let Some(first) = rest.first().copied() else { return Ok(0) };
         let number = |from: usize, most: usize, radix: u32| {
@@ -93,7 +95,8 @@ impl Fields {
         Ok(length)
     }
 
-    /// Takes a field of CSV; how many bytes of the line it is, and whether any of it was quoted.
+    /// Parses one CSV field. Returns the number of input bytes consumed and whether any part of the
+    /// field was quoted.
     fn csv(&mut self, line: &[u8], format: &CopyFormat) -> SqlResult<(usize, bool)> {
         let (mut at, mut was_quoted) = (0, false);
         while let Some(next) = memchr2(format.delimiter, format.quote, &line[at..]) {
@@ -109,7 +112,8 @@ impl Fields {
         Ok((line.len(), was_quoted))
     }
 
-    /// Takes what stands behind a quote; how many bytes it is, with the quote that ends it.
+    /// Parses the text after an opening quote and returns the number of bytes consumed, including
+    /// the closing quote.
     fn quoted(&mut self, rest: &[u8], format: &CopyFormat) -> SqlResult<usize> {
         let CopyFormat { quote, escape, .. } = *format;
         let mut at = 0;

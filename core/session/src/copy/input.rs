@@ -1,7 +1,8 @@
-//! Rows of a client: values of the columns that a COPY fills.
+//! Parses `COPY FROM` input into rows of values for the target columns.
 //!
-//! The binary form is, after a signature, flags and a header extension, for each row the count of its fields and for
-//! each of them its length and its bytes, as in `DataRow`; -1 in the place of a count ends it.
+//! The binary format starts with a signature, flags and a header extension. Each row is a field
+//! count followed by the length and bytes of each field, as in `DataRow`. A field count of -1 ends
+//! the data.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_pgwire::Encoding;
@@ -14,46 +15,48 @@ use super::lines::Lines;
 use crate::extended_query::decode_binary;
 use crate::rows::may_have_text;
 
-/// What begins the binary form.
+/// The signature at the start of the binary format.
 pub const SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0";
-/// Flags that a reader has to know, or refuse the data; PostgreSQL sets none of them.
+/// The header flags that a reader must reject if it does not recognize them. PostgreSQL sets none
+/// of them.
 const CRITICAL_FLAGS: u32 = 0xffff_0000;
 const FLAG_OIDS: u32 = 1 << 16;
-/// Most bytes of a row of the binary form (54000).
+/// The maximum size of a row in binary format. Larger rows fail with SQLSTATE 54000.
 const ROW_BYTES_MAX: usize = 32 << 20;
-/// Characters of a line or value that an error shows.
+/// The maximum number of characters of a line or value shown in an error.
 const SHOWN_MAX: usize = 100;
 
-/// Rows about to be inserted.
+/// A batch of parsed rows that are waiting to be inserted.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// One row behind the other.
+    /// The values of all rows, in row-major order.
     pub values: Vec<Datum>,
-    /// Where each of them came from.
+    /// The input position of each row.
     pub places: Vec<Place>,
-    /// Bytes they were read from.
+    /// The number of input bytes that the rows were parsed from.
     pub text_bytes: usize,
 }
 
-/// Where a row came from.
+/// The position of a row in the COPY input, for error context.
 #[derive(Debug)]
 pub struct Place {
     line: u64,
-    /// The beginning of the line; `None` for a row in the binary form.
+    /// The start of the line's text, or `None` in binary format.
     text: Option<Box<str>>,
 }
 
 impl Place {
-    /// The error that this row brought about.
+    /// Adds this row's position to `error` as its context.
     pub fn blame(&self, relation: &str, error: SqlError) -> SqlError {
-        // PostgreSQL looks for duplicates when it has forgotten the line.
+        // PostgreSQL omits the line's text for unique violations, because it checks them after
+        // discarding the line.
         let text = self.text.as_ref().filter(|_| error.state != SqlState::UniqueViolation);
         let text = text.map_or_else(String::new, |text| format!(": \"{text}\""));
         error.with_context(format!("COPY {relation}, line {}{text}", self.line))
     }
 }
 
-/// The beginning of a text, for people.
+/// Returns `bytes` as text, truncated for display in an error.
 fn shown(bytes: &[u8]) -> Box<str> {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 * SHOWN_MAX + 4)]);
     match text.char_indices().nth(SHOWN_MAX) {
@@ -62,6 +65,7 @@ fn shown(bytes: &[u8]) -> Box<str> {
     }
 }
 
+/// An incremental parser for `COPY FROM` data in any format.
 #[derive(Debug)]
 pub struct Input {
     relation: String,
@@ -83,7 +87,7 @@ struct Binary {
     is_complete: bool,
     is_over: bool,
     rows: u64,
-    /// So many more bytes have to come before the row that is being read can go on.
+    /// The number of additional bytes needed before parsing of the current row can continue.
     lacks: usize,
 }
 
@@ -110,7 +114,7 @@ impl Input {
         }
     }
 
-    /// Nothing more will come.
+    /// Marks the end of the input.
     pub fn finish(&mut self) {
         match &mut self.source {
             Source::Lines { lines, .. } => lines.finish(),
@@ -118,7 +122,7 @@ impl Input {
         }
     }
 
-    /// An error with the place where reading has come to.
+    /// Adds the current input line number to `error` as its context.
     pub fn place(&self, error: SqlError) -> SqlError {
         let line = match &self.source {
             Source::Lines { lines, .. } => lines.number + 1,
@@ -127,10 +131,11 @@ impl Input {
         error.with_context(format!("COPY {}, line {line}", self.relation))
     }
 
-    /// Adds the next row to a batch; `false` until it is complete, and at the end.
+    /// Parses the next row into `batch`. Returns `false` if no complete row is buffered or the data
+    /// has ended.
     ///
     /// # Errors
-    /// Those of the data, with the line and the column.
+    /// Fails on malformed data, with the line and column in the error context.
     pub fn next_row(
         &mut self,
         copy: &CopyIn,
@@ -164,7 +169,7 @@ impl Input {
     }
 }
 
-/// A line with its number.
+/// An input line and its line number.
 struct Line<'a> {
     number: u64,
     bytes: &'a [u8],
@@ -249,7 +254,7 @@ impl Line<'_> {
 }
 
 impl Binary {
-    /// The next bytes, if so many have come.
+    /// Consumes `length` bytes, or returns `None` and records the shortfall if fewer are buffered.
     fn take(&mut self, length: usize) -> Option<Vec<u8>> {
         let end = self.at.checked_add(length)?;
         self.lacks = end.saturating_sub(self.buffer.len());
@@ -307,7 +312,7 @@ impl Binary {
                 self.next_row(copy, encoding, batch)
             }
             None if bytes > ROW_BYTES_MAX => {
-                let message = format!("a row of COPY has more than {ROW_BYTES_MAX} bytes");
+                let message = format!("COPY row exceeds {ROW_BYTES_MAX} bytes");
                 Err(place(SqlError::new(SqlState::ProgramLimitExceeded, message)))
             }
             None if self.is_complete && bytes > 0 => {
@@ -321,7 +326,7 @@ impl Binary {
         }
     }
 
-    /// Reads what comes before the rows; `false` until it is complete.
+    /// Reads the file header. Returns `false` if it is still incomplete.
     fn header(&mut self) -> SqlResult<bool> {
         let there = self.buffer.len().min(SIGNATURE.len());
         if self.buffer[..there] != SIGNATURE[..there] || there < SIGNATURE.len() && self.is_complete
@@ -350,7 +355,8 @@ impl Binary {
         }
     }
 
-    /// Reads a row; `None` if it is not complete, `false` where the rows end.
+    /// Reads one row. Returns `Some(true)` for a row, `Some(false)` for the end-of-data marker, and
+    /// `None` if the row is incomplete.
     fn row(
         &mut self,
         copy: &CopyIn,

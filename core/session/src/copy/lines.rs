@@ -1,10 +1,11 @@
-//! The bytes of a client, cut into lines.
+//! Splits `COPY FROM` input into lines.
 //!
-//! What ends the first line ends all: `\n`, `\r` or `\r\n`. In text a backslash before it, in CSV quotes around it make
-//! it a part of a value.
+//! The first line's terminator (`\n`, `\r` or `\r\n`) must be used for all lines. A terminator is
+//! part of a value if it follows a backslash in text format, or is inside quotes in CSV.
 //!
-//! A line that is only `\.` ends text. In CSV it is data, as in PostgreSQL from version 18 on; but for the last line,
-//! because psql sends it as such up to version 17.
+//! In text format, a line that contains only `\.` ends the data. In CSV it is ordinary data, as in
+//! PostgreSQL 18 and later, unless it is the last line, because psql up to version 17 sends it as
+//! an end marker.
 
 use std::ops::Range;
 
@@ -12,7 +13,8 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::copy::{CopyFormat, CopyKind};
 use memchr::memchr3;
 
-/// Bytes of a line (54000): a row may have half as many, and each may stand behind a backslash.
+/// The maximum size of a line. Longer lines fail with SQLSTATE 54000. It is twice the maximum row
+/// size, because every byte may be escaped with a backslash.
 const LINE_BYTES_MAX: usize = 32 << 20;
 const END_MARK: &[u8] = b"\\.";
 
@@ -23,23 +25,24 @@ enum Newline {
     CrLf,
 }
 
+/// An incremental line splitter for text and CSV input.
 #[derive(Debug)]
 pub struct Lines {
     buffer: Vec<u8>,
-    /// Where the next line begins.
+    /// The offset at which the next line starts.
     start: usize,
-    /// How far it was looked at.
+    /// The offset up to which the buffer has been scanned for a terminator.
     seen: usize,
-    /// What was seen last leaves quotes open.
+    /// Whether the scan position is inside a quoted CSV field.
     in_quotes: bool,
-    /// The last byte seen takes the meaning from the one behind it.
+    /// Whether the last scanned byte escapes the next one.
     is_escaped: bool,
     newline: Option<Newline>,
-    /// Nothing more will come.
+    /// Whether all input has been received.
     is_complete: bool,
-    /// What comes is not looked at.
+    /// Whether the end-of-data marker was seen. Any further input is ignored.
     is_over: bool,
-    /// The number of the last line given, from 1; those within quotes count.
+    /// The 1-based number of the last line returned. Newlines inside quotes count as lines.
     pub number: u64,
 }
 
@@ -76,15 +79,17 @@ impl Lines {
         self.is_complete = true;
     }
 
-    /// The bytes of a line that [`Lines::next`] has given last.
+    /// Returns the bytes of the line that [`Lines::next`] returned last.
     pub fn bytes(&self, line: Range<usize>) -> &[u8] {
         &self.buffer[line]
     }
 
-    /// The next line, without what ends it; `None` until it is complete, and at the end.
+    /// Returns the buffer range of the next line, without its terminator. Returns `None` if no
+    /// complete line is buffered or the data has ended.
     ///
     /// # Errors
-    /// `22P04`; `54000`.
+    /// Fails with SQLSTATE 22P04 on inconsistent line terminators, or 54000 if the line is too
+    /// long.
     pub fn next(&mut self, format: &CopyFormat) -> SqlResult<Option<Range<usize>>> {
         if self.is_over {
             return Ok(None);
@@ -95,7 +100,7 @@ impl Lines {
         let line = match end {
             Some(end) => begin..end,
             None if self.buffer.len() - begin > LINE_BYTES_MAX => {
-                let message = format!("a line of COPY has more than {LINE_BYTES_MAX} bytes");
+                let message = format!("COPY line exceeds {LINE_BYTES_MAX} bytes");
                 return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
             }
             None if self.is_complete && begin < self.buffer.len() => {
@@ -107,7 +112,8 @@ impl Lines {
         if self.buffer[line.clone()] == *END_MARK {
             let is_last = self.start == self.buffer.len();
             if is_csv && is_last && !self.is_complete {
-                // What follows tells what it is.
+                // Wait for more input, because the marker ends the data only if it is the last
+                // line.
                 (self.start, self.seen) = (begin, begin);
                 return Ok(None);
             }
@@ -155,7 +161,8 @@ impl Lines {
         Ok(None)
     }
 
-    /// Ends a line at `at`, if that is what ends lines; `kind` and what to write in its place are for errors.
+    /// Ends the line at offset `at`, after checking that the terminator matches earlier lines.
+    /// `kind`, `for_lf` and `for_cr` supply the wording of the error and its hint.
     fn newline_at(
         &mut self,
         at: usize,
@@ -204,7 +211,8 @@ mod tests {
         }
     }
 
-    /// The lines of a text that comes in pieces of `size` bytes, with their numbers, or the error.
+    /// Splits `text`, fed in chunks of `size` bytes, and returns the numbered lines or the error
+    /// message.
     fn cut(kind: CopyKind, text: &str, size: usize) -> String {
         let format = format(kind);
         let mut lines = Lines::new();
@@ -244,7 +252,7 @@ mod tests {
             (Csv, "a\nb\r", "unquoted carriage return found in data"),
         ] {
             for size in [1, 2, 3, 100] {
-                assert_eq!(cut(kind, text, size), expected, "{text:?} in pieces of {size}");
+                assert_eq!(cut(kind, text, size), expected, "{text:?} in chunks of {size}");
             }
         }
     }

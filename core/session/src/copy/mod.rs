@@ -1,25 +1,28 @@
-//! `COPY`: the rows of a table as text, CSV or in PostgreSQL's binary form, from the client and to it.
+//! `COPY FROM STDIN` and `COPY TO STDOUT` in text, CSV and PostgreSQL's binary format.
 //!
 //! ```text
-//!   CopyData ─► lines ─► fields ─► values ─► INSERT … VALUES ($1, $2), ($3, $4) …      in one transaction
+//!   CopyData ─► lines ─► fields ─► values ─► INSERT … VALUES ($1, $2), …   in one transaction
 //!   CopyData ◄─ lines ◄─ the rows of a query
 //! ```
 //!
-//! Rows of the client are inserted some hundred at a time, by prepared statements like those of any client. So they find
-//! their way to whoever has them, and no more than these are kept here; what the client sends faster waits in its socket.
-//! Where such a statement finds a row that violates a constraint, its halves tell which one.
+//! Incoming rows are inserted a few hundred at a time with ordinary prepared statements, which
+//! route them to the replica sets that own them. Only one batch is held in memory, and a faster
+//! client is slowed by backpressure on its socket. If a batch violates a constraint, it is bisected
+//! to find the offending row.
 //!
-//! | file | holds |
+//! | module | purpose |
 //! |---|---|
-//! | [`lines`], [`fields`] | text and CSV, cut into rows and values |
-//! | [`input`] | values of a table's columns, from text and from the binary form |
-//! | [`output`] | rows as they are sent |
-//! | [`pages`] | tables of any size |
+//! | [`lines`], [`fields`] | splitting text and CSV into rows and fields |
+//! | [`input`] | parsing column values from text or binary input |
+//! | [`output`] | formatting outgoing rows |
+//! | [`pages`] | paginated output of tables of any size |
 //!
-//! The crate `csv` does not tell a quoted empty value from an unquoted one, which is NULL here.
+//! The `csv` crate is not used because it cannot distinguish a quoted empty string from an unquoted
+//! one, which is NULL.
 //!
-//! Left out: files and programs of the server. The rows of a query are gathered before the first one leaves, within the
-//! bounds of any result; a table has none ([`pages`]).
+//! Server-side files and programs are not supported. The result of a query is materialized before
+//! its first row is sent, so the usual result size limit applies. Copying a table has no such limit
+//! ([`pages`]).
 
 mod fields;
 mod input;
@@ -47,19 +50,20 @@ use crate::message_loop::{Conversation, execution};
 use input::{Batch, Input};
 use output::Output;
 
-/// Most rows that are inserted at once: a power of two, as all numbers of them.
+/// The maximum number of rows per `INSERT`. Like all batch sizes, it is a power of two.
 const ROWS_MAX: usize = 512;
-/// Most values of them.
+/// The maximum number of values per `INSERT`.
 const VALUES_MAX: usize = 4_096;
-/// Bytes of values from which on rows are inserted, however few they are.
+/// The input size at which a batch is inserted, regardless of its row count.
 const BATCH_BYTES: usize = 1 << 20;
-/// Bytes of a result that are written before others have their turn.
+/// The number of result bytes written before yielding to other sessions.
 const PORTION_BYTES: usize = 32 << 10;
-/// To read a row takes as long as to write so many.
+/// The approximate cost of parsing a row relative to writing one, used to scale the fairness charge
+/// for output.
 const WRITES_A_READ: usize = 8;
 
 impl<E: Engine> Conversation<E> {
-    /// Carries out a `COPY`, to its end.
+    /// Executes a `COPY` statement to completion.
     pub(super) async fn copy(&mut self, prepared: &Prepared, copy: &Copy) -> SqlResult<Tag> {
         self.check_may_run(prepared)?;
         let (table, is_from) = match copy {
@@ -85,7 +89,7 @@ impl<E: Engine> Conversation<E> {
         Ok(encoding)
     }
 
-    /// Inserts what the client sends; how many rows that are.
+    /// Inserts the rows that the client sends and returns the number inserted.
     async fn copy_in(&mut self, copy: &CopyIn) -> SqlResult<u64> {
         let encoding = self.copy_encoding(&copy.format)?;
         self.begin_implicitly();
@@ -115,7 +119,8 @@ impl<E: Engine> Conversation<E> {
                     let message = format!("COPY from stdin failed: {why}");
                     return Err(input.place(SqlError::new(SqlState::QueryCanceled, message)));
                 }
-                // A client that does not know yet what it has executed sends them behind it.
+                // A client may send these after `Execute`, before it knows that the statement is a
+                // COPY.
                 Message::Flush | Message::Sync => {}
                 _ => {
                     return Err(basalt_pgwire::protocol_violation(format!(
@@ -189,8 +194,9 @@ impl<E: Engine> Conversation<E> {
         Ok(run.map_err(for_good)?.rows.unwrap_or(0))
     }
 
-    /// The error with the line of the row that is to blame, if it is one of a row. The transaction fails with it, so it
-    /// does not matter what these attempts leave in it.
+    /// Bisects a failed batch to find the row that violates a constraint, and returns the error
+    /// with that row's line as context. Other errors are returned unchanged. The transaction is
+    /// about to abort, so rows inserted by these attempts do not matter.
     async fn blame(
         &mut self,
         loading: &mut Loading<'_>,
@@ -218,7 +224,7 @@ impl<E: Engine> Conversation<E> {
         place.blame(&loading.copy.relation, error)
     }
 
-    /// Sends the rows of a query; how many they are.
+    /// Sends the result of a query to the client and returns the row count.
     async fn copy_out(&mut self, copy: &CopyOut) -> SqlResult<u64> {
         let encoding = self.copy_encoding(&copy.format)?;
         let prepared = self.plan(&copy.query, &[]).await.map_err(without_position)?;
@@ -269,9 +275,10 @@ impl<E: Engine> Conversation<E> {
         Ok(count)
     }
 
-    /// Writes rows for the client, as [`Output::rows`] does, and counts them. Returns the bytes of `rows` that are done.
+    /// Writes rows to the client with [`CopyWriter::rows`] and updates the progress counters.
+    /// Returns the number of bytes of `rows` consumed.
     fn write_copied(&mut self, output: &Output<'_>, rows: &[u8], limit: usize) -> usize {
-        /// The tag and the length of a `CopyData`.
+        /// The size of the tag and length fields of a `CopyData` message.
         const HEADER_BYTES: u64 = 5;
         let before = self.client.out.bytes.len();
         let (taken, count) = output.rows(rows, limit, &mut self.client.out.bytes);
@@ -284,10 +291,10 @@ impl<E: Engine> Conversation<E> {
     }
 }
 
-/// The statements that insert the rows of a client.
+/// The prepared `INSERT` statements and progress of one `COPY FROM`.
 struct Loading<'a> {
     copy: &'a CopyIn,
-    /// For 1, 2, 4… rows, as far as they were needed.
+    /// The statements for 1, 2, 4, … rows, prepared on first use.
     inserts: Vec<Option<Arc<Prepared>>>,
     rows_max: usize,
     inserted: u64,
@@ -303,7 +310,7 @@ impl Loading<'_> {
         batch.places.len() >= self.rows_max || batch.text_bytes >= BATCH_BYTES
     }
 
-    /// How many of `left` rows the next statement inserts.
+    /// Returns how many of the `left` remaining rows the next statement inserts.
     fn next_count(&self, left: usize) -> usize {
         (1 << left.ilog2()).min(self.rows_max)
     }
@@ -321,7 +328,7 @@ impl Loading<'_> {
         };
         let values: Vec<String> = (0..rows).map(row).collect();
         let values = values.join(", ");
-        // An identity column takes what comes.
+        // As in PostgreSQL, COPY stores the supplied value in an identity column.
         let insert = format!("INSERT INTO {target} ({names}) OVERRIDING SYSTEM VALUE");
         match condition {
             None => format!("{insert} VALUES {values}"),
@@ -339,19 +346,21 @@ fn wire_format(format: &CopyFormat) -> Format {
     if format.kind == CopyKind::Binary { Format::Binary } else { Format::Text }
 }
 
-/// A place in the text of a statement of ours is none in the client's.
+/// Removes the error position, because it refers to internally generated SQL and not to the
+/// client's statement.
 fn without_position(mut error: SqlError) -> SqlError {
     error.fields.position = None;
     error
 }
 
-/// What a client has sent cannot be asked for once more, so nothing is planned anew.
+/// Converts a "table changed" error into a serialization failure. The statement cannot be replanned
+/// and restarted, because the COPY data cannot be transferred again.
 fn for_good(error: SqlError) -> SqlError {
     if !error.is_table_changed() {
         return without_position(error);
     }
     let message = "could not serialize access due to concurrent update";
     SqlError::new(SqlState::SerializationFailure, message)
-        .with_detail("The table was changed while its rows came.")
+        .with_detail("The table was altered during COPY.")
         .with_hint("The transaction might succeed if retried.")
 }

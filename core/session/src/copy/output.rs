@@ -1,4 +1,4 @@
-//! Rows as a COPY sends them, made of those that any query gives.
+//! Formats query results for `COPY TO`.
 
 use std::cell::Cell;
 
@@ -8,17 +8,19 @@ use basalt_plan::copy::{CopyFormat, CopyHeader, CopyKind, CopyOut, ForceQuote};
 
 use super::input::SIGNATURE;
 
+/// A formatter that converts `DataRow` messages into `CopyData` messages.
 pub struct Output<'a> {
     format: &'a CopyFormat,
-    /// For each column, whether its values are always in quotes.
+    /// For each column, whether `FORCE_QUOTE` applies.
     forced: Vec<bool>,
-    /// The binary signature is still to come. It goes in front of the first row, within one message, as PostgreSQL sends
-    /// it: psycopg takes nothing else.
+    /// Whether the binary header still has to be written. As in PostgreSQL, it is sent in the same
+    /// message as the first row, because psycopg requires that.
     begins: Cell<bool>,
 }
 
 impl Output<'_> {
-    /// Error: `42703` for a column to be quoted that the rows have not.
+    /// Creates a writer for the columns `names`. Fails with SQLSTATE 42703 if `FORCE_QUOTE` names a
+    /// column that is not in the result.
     pub fn new<'a>(copy: &'a CopyOut, names: &[&str]) -> SqlResult<Output<'a>> {
         let is_forced = |name: &&str| match &copy.force_quote {
             ForceQuote::None => false,
@@ -38,7 +40,7 @@ impl Output<'_> {
         })
     }
 
-    /// Appends what comes before the rows.
+    /// Appends the header line, if the format has one.
     pub fn begin(&self, names: &[&str], out: &mut Vec<u8>) {
         if self.format.kind != CopyKind::Binary && self.format.header != CopyHeader::None {
             backend::copy_data(out, |out| {
@@ -47,8 +49,8 @@ impl Output<'_> {
         }
     }
 
-    /// Appends the first of `rows`, which are whole `DataRow` messages, up to about `limit` bytes. Returns how many
-    /// bytes of them that were, and how many rows.
+    /// Converts leading messages of `rows`, which must be complete `DataRow` messages, until about
+    /// `limit` input bytes are consumed. Returns the number of bytes and rows consumed.
     pub fn rows(&self, rows: &[u8], limit: usize, out: &mut Vec<u8>) -> (usize, u64) {
         let (mut at, mut count) = (0, 0);
         while at < rows.len().min(limit) {
@@ -64,7 +66,7 @@ impl Output<'_> {
         (at, count)
     }
 
-    /// Appends what comes behind the rows.
+    /// Appends the trailer, if the format has one.
     pub fn end(&self, out: &mut Vec<u8>) {
         if self.format.kind == CopyKind::Binary {
             backend::copy_data(out, |out| self.binary(&(-1i16).to_be_bytes(), out));
@@ -123,7 +125,7 @@ impl Output<'_> {
     fn csv(&self, value: &[u8], is_forced: bool, out: &mut Vec<u8>) {
         let CopyFormat { delimiter, quote, escape, null, .. } = self.format;
         let is_plain = |byte: &u8| ![*delimiter, *quote, b'\n', b'\r'].contains(byte);
-        // Alone on its line this would end the data.
+        // Unquoted and alone on a line, this value would be read as the end-of-data marker.
         let is_end_mark = self.forced.len() == 1 && value == b"\\.";
         let is_quoted =
             is_forced || is_end_mark || value == null.as_bytes() || !value.iter().all(is_plain);
@@ -149,7 +151,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// What COPY writes it reads back, whatever the signs.
+        /// COPY output parses back to the same rows, including special characters.
         #[test]
         fn rows_there_and_back(
             rows in prop::collection::vec(

@@ -1,14 +1,16 @@
-//! A table that is more than one result may be, sent page by page in the order of its primary key.
+//! Keyset pagination for `COPY TO` of a table that exceeds the result size limit.
 //!
-//! Each page is a query for the rows behind the last key, and all of them are of one transaction. So no more than a page
-//! is kept here, whatever the table has, and wherever its rows are:
+//! Each page is a query for the rows after the last primary key sent, and all pages are read in one
+//! transaction. The session holds only one page at a time, regardless of the table's size and where
+//! its rows are stored:
 //!
 //! ```text
 //!   SELECT a, b, k FROM t ORDER BY k LIMIT 10000                    … k = 70
 //!   SELECT a, b, k FROM t WHERE k > $1 ORDER BY k LIMIT 16384       $1 = 70
 //! ```
-//! Where the key begins with a whole number, the next page looks twice as far ahead as the one before has come.
-//! Otherwise, or if too few rows are there, it looks at all that are left.
+//! If the first key column is an integer, the next page scans a key range twice as wide as the
+//! previous page covered. Otherwise, or after a range with too few rows, it scans all remaining
+//! rows.
 
 use basalt_base::{SqlResult, SqlState};
 use basalt_exec::{Memory, RowSink};
@@ -25,15 +27,15 @@ use crate::engine::Engine;
 use crate::message_loop::Conversation;
 use crate::rows::{Presentation, ResultFormats, RowWriter};
 
-/// Bytes of a page, about; a smaller table is sent as any result.
+/// The approximate maximum size of a page. A smaller table is sent as an ordinary result.
 pub const PAGE_BYTES: usize = 16 << 20;
-/// Rows of the first page. The next ones are as long as the bytes allow.
+/// The row count of the first page. Later pages adapt to the byte limit.
 const FIRST_ROWS: u64 = 10_000;
-/// And no more than these: to find the first ones takes no more memory than they do
-/// ([`TOP_ROWS_MAX`](crate::sql::plan::physical::TOP_ROWS_MAX)), where all rows of the table would be sorted for more.
+/// The maximum number of rows per page. Up to [`TOP_ROWS_MAX`], a top-N sort needs memory only for
+/// the page. A larger limit would sort the whole table.
 const ROWS_MAX: u64 = TOP_ROWS_MAX;
 
-/// The first value of a key, if it is a whole number.
+/// Returns the first value of `key` if it is an integer.
 fn whole_number(key: &[Datum]) -> Option<i64> {
     match key.first()? {
         Datum::Int2(value) => Some((*value).into()),
@@ -44,7 +46,7 @@ fn whole_number(key: &[Datum]) -> Option<i64> {
 }
 
 impl<E: Engine> Conversation<E> {
-    /// Sends the rows of a table; how many they are.
+    /// Sends a table page by page and returns the row count.
     pub(super) async fn copy_pages(
         &mut self,
         pages: &CopyPages,
@@ -94,7 +96,7 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Sends the first `width` columns of kept rows.
+    /// Sends the first `width` columns of one page of rows.
     async fn send_page(
         &mut self,
         rows: &Kept,

@@ -1,24 +1,28 @@
-//! Schema changes of tables that the block has used, while it has writes that nobody may see yet.
+//! Schema changes to tables that the current transaction block has used, while it has uncommitted
+//! writes.
 //!
-//! The change takes effect at once, as any other, and the transaction *adopts* the new definition: it goes on with all that it
-//! has read and written. So the change must leave the stored rows as they are; one that rewrites them is refused (a new
-//! primary key, a conversion of values, a computed column, a partial index or one on an expression).
+//! The change takes effect immediately, like any other DDL, and the transaction *adopts* the new
+//! definition: it continues with its existing reads and writes. The change must therefore leave
+//! stored rows untouched. Changes that rewrite rows are rejected (a new primary key, a type
+//! conversion, a computed column, a partial index or an expression index).
 //!
-//! A new constraint has to hold for the committed rows with the transaction's writes over them:
+//! A new constraint must hold for the committed rows as modified by the transaction's own writes:
 //!
 //! ```text
 //!   UPDATE t SET n = 0
-//!   ALTER TABLE t ADD CHECK (n >= 0)   1  add it NOT VALID: every write from now on obeys it, whoever makes it
+//!   ALTER TABLE t ADD CHECK (n >= 0)   1  add it as NOT VALID: all later writes must satisfy it
 //!                                      2  adopt the definition
-//!                                      3  look for a violating row, with a query in the transaction
-//!   COMMIT                             4  commit, if what that query has read is unchanged
+//!                                      3  search for a violating row, inside the transaction
+//!   COMMIT                             4  commit, if the rows read by that search are unchanged
 //!                                      5  VALIDATE CONSTRAINT
 //! ```
-//! From step 4 on all rows satisfy the constraint and it is enforced, so a crash before step 5 only leaves it marked
-//! `NOT VALID`. Until step 5 a `CHECK` [stands in](not_null_check) for `NOT NULL`. A unique index cannot be `NOT VALID`: it
-//! is built over the committed rows in step 1, so these must be free of duplicates, too.
+//! After step 4, all rows satisfy the constraint and it is enforced, so a crash before step 5 only
+//! leaves it marked `NOT VALID`. Until step 5, `NOT NULL` is represented by a [temporary
+//! `CHECK`](not_null_check). A unique index cannot be `NOT VALID`. It is built over the committed
+//! rows in step 1, so those rows must also be free of duplicates.
 //!
-//! Step 3 checks all that is new in the definitions, also what another session has added at the same time.
+//! Step 3 checks every new constraint in the definitions, including any that another session added
+//! concurrently.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,30 +47,31 @@ use crate::rows::ResultFormats;
 use crate::temporary::first_row;
 use crate::transaction_block::State;
 
-/// Definitions of tables, by their ids.
+/// Table definitions, keyed by table ID.
 pub(crate) type Definitions = BTreeMap<TableId, TableRef>;
 
-/// What is noted before a statement, for [`Conversation::after_statement`].
+/// State captured before a statement runs, for use by [`Session::after_statement`].
 #[derive(Default)]
 pub(crate) struct Noted {
     before: Option<BeforeChange>,
     adoption: Option<Adoption>,
 }
 
-/// A schema change that the transaction is to adopt.
+/// A schema change that the transaction must adopt after it has executed.
 struct Adoption {
-    /// The definitions that it is expected to give.
+    /// The table definitions that the change is expected to produce.
     expected: Vec<TableRef>,
-    /// The names of the `NOT VALID` constraints of the altered table that it validates.
+    /// The names of the altered table's `NOT VALID` constraints that the statement validates.
     validates: Vec<String>,
 }
 
 impl<E: Engine> Conversation<E> {
-    /// Comes before a statement. One that changes the schema in a block may become another one, which can be adopted and
-    /// rolled back.
+    /// Prepares the transaction for a statement. DDL inside a transaction block may be replaced in
+    /// `prepared` by a form that can be adopted and rolled back.
     ///
     /// # Errors
-    /// `0A000` for a change that the transaction could not adopt; `40001`.
+    /// Fails with SQLSTATE 0A000 if the transaction cannot adopt the change, or 40001 on a
+    /// serialization failure.
     pub(crate) async fn before_statement(
         &mut self,
         prepared: &mut Arc<Prepared>,
@@ -79,7 +84,8 @@ impl<E: Engine> Conversation<E> {
         Ok(Noted { before: self.before_change(prepared).await, adoption })
     }
 
-    /// Completes a statement that has run with this result.
+    /// Finishes a statement that returned `result`: records how to undo its schema change, if any,
+    /// and adopts the new definitions.
     pub(crate) async fn after_statement(
         &mut self,
         prepared: &Prepared,
@@ -96,7 +102,8 @@ impl<E: Engine> Conversation<E> {
         Box::pin(self.end_adoption(prepared, &adoption)).await.map(|()| tag)
     }
 
-    /// The tables that the block has written to and that the new foreign keys of a statement refer to.
+    /// Returns the tables that the transaction has written to and that the statement's new foreign
+    /// keys reference.
     pub(crate) fn written_parents(&self, prepared: &Prepared) -> Vec<TableId> {
         let Some(block) = &self.block else { return Vec::new() };
         let keys = request_of(prepared).map_or(Vec::new(), new_foreign_keys);
@@ -108,7 +115,7 @@ impl<E: Engine> Conversation<E> {
         written.filter(is_parent).map(|table| table.id).collect()
     }
 
-    /// Makes `DROP NOT NULL` drop the `CHECK` as well that stands in for the constraint.
+    /// Extends `DROP NOT NULL` to also drop the temporary `CHECK` that represents the constraint.
     fn drop_not_null_checks(&self, prepared: &mut Arc<Prepared>) {
         let Some((request, table)) = self.alteration_of(prepared) else { return };
         let drops = request.alterations.iter().filter_map(|alteration| {
@@ -124,7 +131,7 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// The request of an `ALTER TABLE`, and its table.
+    /// Returns the request and the target table if the statement is an `ALTER TABLE`.
     fn alteration_of<'p>(
         &self,
         prepared: &'p Prepared,
@@ -133,7 +140,8 @@ impl<E: Engine> Conversation<E> {
         Some((request, self.engine.definition(*prepared.touches.alters.first()?)?))
     }
 
-    /// Prepares the transaction for a change. `None`: the change does not concern it.
+    /// Prepares the transaction to adopt a schema change. Returns `None` if the change needs no
+    /// adoption.
     async fn begin_adoption(
         &mut self,
         prepared: &mut Arc<Prepared>,
@@ -154,7 +162,7 @@ impl<E: Engine> Conversation<E> {
         }
         let (adoptable, adoption) = match planned {
             Ok(planned) => planned,
-            // For the parent of a foreign key it is a change like that of another session.
+            // For a foreign key's referenced table, this is equivalent to DDL from another session.
             Err(_) if !alters_used => return Ok(None),
             Err(error) => return Err(error),
         };
@@ -166,7 +174,8 @@ impl<E: Engine> Conversation<E> {
         Ok(Some(adoption))
     }
 
-    /// The statement in a form that the transaction can adopt.
+    /// Rewrites the statement into a form that the transaction can adopt, and predicts the
+    /// resulting definitions.
     fn plan_adoption(&self, prepared: &Arc<Prepared>) -> SqlResult<(Arc<Prepared>, Adoption)> {
         let (mut adoptable, mut validates) = (prepared.clone(), Vec::new());
         if let Some((request, table)) = self.alteration_of(prepared) {
@@ -183,8 +192,8 @@ impl<E: Engine> Conversation<E> {
         Ok((adoptable, Adoption { expected, validates }))
     }
 
-    /// The definitions that a change would give to its own tables and those that the block has used. `None`: the
-    /// transaction could not adopt them.
+    /// Dry-runs a schema change and returns the resulting definitions of the tables that it alters
+    /// or that the transaction has used. Returns `None` if the transaction could not adopt them.
     pub(crate) fn rehearse(
         &self,
         context: &SessionContext,
@@ -210,22 +219,24 @@ impl<E: Engine> Conversation<E> {
         Ok((keeps_rows && tables.iter().all(keeps_values)).then_some(tables))
     }
 
-    /// Tells the leaders of the transaction that it is about to change its tables.
+    /// Notifies the leaders of the transaction's participants that it is about to change its
+    /// tables.
     pub(crate) async fn expect_change(&mut self) -> SqlResult<()> {
         let Some(transaction) = self.context.transaction.clone() else { return Ok(()) };
         let tables = self.used_definitions();
         let expected = self.engine.expect_change(&transaction, &versions(&tables)).await;
         let Some(block) = &mut self.block else { return Ok(()) };
         match &mut block.checked_against {
-            // The leaders still expect a change that has failed, so their answer now is of no account; the definitions from
-            // before that change count.
+            // The leaders are still expecting an earlier change that failed, so their response is
+            // irrelevant. The definitions from before that change take precedence.
             Some(older) => *older = tables.into_iter().chain(std::mem::take(older)).collect(),
             None => block.checked_against = Some(expected.map(|()| tables)?),
         }
         Ok(())
     }
 
-    /// The tables that the block has used and those that refer to them, as they are defined now.
+    /// Returns the current definitions of the tables that the transaction has used and of the
+    /// tables that reference them.
     fn used_definitions(&self) -> Definitions {
         let used = self.block.iter().flat_map(|block| &block.used);
         let used: Vec<TableRef> = used.filter_map(|id| self.engine.definition(*id)).collect();
@@ -249,11 +260,12 @@ impl<E: Engine> Conversation<E> {
         Ok(())
     }
 
-    /// Adopts the present definitions, and checks the rows against the constraints that are new or that `is_doubted`
-    /// picks by table and name. Gives these constraints.
+    /// Adopts the current table definitions and checks the rows against each constraint that is new
+    /// or that `needs_check` selects by table and name. Returns the checked constraints.
     ///
     /// # Errors
-    /// That of a violation; `40001`.
+    /// Fails with the violated constraint's error, or with SQLSTATE 40001 on a serialization
+    /// failure.
     pub(crate) async fn adopt_and_check(
         &mut self,
         is_doubted: impl Fn(TableId, &str) -> bool,
@@ -275,7 +287,7 @@ impl<E: Engine> Conversation<E> {
         Ok(new)
     }
 
-    /// Lets the transaction go on under the present definitions; gives them.
+    /// Switches the transaction to the current table definitions and returns them.
     async fn adopt(&mut self) -> SqlResult<Definitions> {
         let mut patience = Patience::default();
         loop {
@@ -290,7 +302,8 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// The constraints of a table that the transaction's rows were not checked against.
+    /// Returns the constraints of `table` that the transaction's rows have not been checked
+    /// against.
     async fn new_constraints(
         &self,
         before: &Definitions,
@@ -308,7 +321,7 @@ impl<E: Engine> Conversation<E> {
                 kinds.push(ConstraintKind::ForeignKey { key: key.clone(), parent });
             }
         }
-        // A table that was not among them has none of the transaction's writes.
+        // The transaction has not written to a table that is missing from `before`.
         let old = old.unwrap_or(table);
         if !keeps_values(old, table) {
             return Err(changed_by_other());
@@ -336,10 +349,12 @@ impl<E: Engine> Conversation<E> {
         Ok(kinds.into_iter().map(|kind| Constraint { table: table.clone(), kind }).collect())
     }
 
-    /// Looks for a row that violates a constraint, as a statement of the transaction.
+    /// Searches for a row that violates `constraint` with a query inside the transaction, and fails
+    /// with the violation if there is one.
     async fn check_rows(&mut self, constraint: &Constraint) -> SqlResult<()> {
         let (sql, columns) = constraint.query();
-        // The client's functions must not take the place of ours, but a condition names its types without their schemas.
+        // `pg_catalog` comes first so that user functions cannot shadow built-ins. The other
+        // schemas are needed because a CHECK condition refers to types by unqualified names.
         let first = ["pg_catalog".to_owned(), constraint.table.schema.clone()];
         let search_path =
             first.into_iter().chain(self.context.search_path.iter().cloned()).collect();
@@ -367,7 +382,9 @@ impl<E: Engine> Conversation<E> {
         Err(constraint.violation(&columns, values))
     }
 
-    /// The error of a unique index that the committed rows violate: the transaction may have removed the duplicates.
+    /// Returns the error to report when committed rows violate a new unique index. It is a unique
+    /// violation if the transaction also sees duplicates, and SQLSTATE 0A000 if the transaction has
+    /// removed them.
     async fn explain_duplicates(&mut self, prepared: &Prepared, adoption: &Adoption) -> SqlError {
         let checked = async {
             let now = self.adopt().await?;
@@ -376,7 +393,7 @@ impl<E: Engine> Conversation<E> {
                 for index in table.indexes.iter().filter(|index| index.unique) {
                     let mut columns = index.columns.iter().map(|key| usize::from(key.column));
                     let is_new = known.indexes.iter().all(|old| old.id != index.id);
-                    // A new column is NULL.
+                    // A newly added column is NULL, so an index on it has no duplicates.
                     if is_new && columns.all(|at| at < known.columns.len()) {
                         let kind = ConstraintKind::Unique(index.clone());
                         self.check_rows(&Constraint { table: known.clone(), kind }).await?;
@@ -389,17 +406,19 @@ impl<E: Engine> Conversation<E> {
     }
 }
 
-/// A `NOT VALID` constraint that the rows satisfy once the transaction has committed.
+/// A `NOT VALID` constraint that all rows will satisfy once the transaction has committed.
 #[derive(Debug)]
 pub(crate) struct Unvalidated {
     pub table: TableId,
     id: ConstraintId,
-    /// It has another id if it was dropped and brought back.
+    /// The constraint's name, used as a fallback because its ID changes if it is dropped and
+    /// restored.
     name: String,
 }
 
 impl Unvalidated {
-    /// What validates it in the table as that is defined now; nothing if it is gone.
+    /// Returns the alterations that validate the constraint in the current definition of `table`,
+    /// or none if the constraint no longer exists.
     pub fn validation(&self, table: &TableDef) -> Vec<TableAlteration> {
         let checks = table.constraints.checks.iter().map(|check| (check.id, &check.name));
         let keys = table.constraints.foreign_keys.iter().map(|key| (key.id, &key.name));
@@ -419,14 +438,15 @@ impl Unvalidated {
     }
 }
 
-/// The same change, but the committed rows are not checked against its constraints. Those that it would validate are added
-/// to `validates`. `None`: the client itself asks for `NOT VALID`.
+/// Rewrites `request` so that committed rows are not checked against its constraints. The names of
+/// existing constraints that it would validate are appended to `validates`. Returns `None` if the
+/// client itself specified `NOT VALID`.
 fn without_validation(
     request: &AlterTableRequest,
     table: &TableDef,
     validates: &mut Vec<String>,
 ) -> Option<AlterTableRequest> {
-    // Columns keep their positions during a statement, and new ones follow them.
+    // Columns keep their positions during a statement, and new columns are appended.
     let mut columns = table.columns.clone();
     let mut alterations = Vec::new();
     let mut not_null = Vec::new();
@@ -506,13 +526,15 @@ fn is_not_valid(table: &TableDef, name: &str) -> bool {
         || table.constraints.foreign_keys.iter().any(|key| key.name == name && !key.is_validated)
 }
 
-/// The name of the `CHECK` that stands in for `NOT NULL` of a column.
+/// Returns the name of the temporary `CHECK` that represents `NOT NULL` for `column`, if there is
+/// one.
 fn not_null_check_of(table: &TableDef, column: ColumnIndex) -> Option<String> {
     let mut names = table.constraints.checks.iter().map(|check| &check.name);
     names.find(|name| not_null_column(table, name) == Some(column)).cloned()
 }
 
-/// Whether rows that were written under `before` need no value computed, nor checked against a domain.
+/// Returns whether rows written under the definition `before` are valid under `now` without
+/// computing values or checking domains.
 fn keeps_values(before: &TableDef, now: &TableDef) -> bool {
     now.columns.iter().enumerate().all(|(at, column)| match before.columns.get(at) {
         Some(old) => column.domain.is_none() || column.domain == old.domain,
@@ -525,19 +547,20 @@ fn versions(tables: &Definitions) -> Vec<(TableId, CatalogVersion)> {
     stored.map(|table| (table.id, table.version)).collect()
 }
 
-/// The change is made: its statement must not be planned and run again.
+/// Converts a "table changed" error into a serialization failure. The schema change has already
+/// been applied, so its statement must not be replanned and run again.
 pub(crate) fn not_to_be_repeated(error: SqlError) -> SqlError {
     if error.is_table_changed() { changed_by_other() } else { error }
 }
 
-/// `40001`.
+/// Returns the serialization failure (SQLSTATE 40001) for a concurrent schema change.
 fn changed_by_other() -> SqlError {
     let message = "could not serialize access due to a concurrent schema change";
     SqlError::new(SqlState::SerializationFailure, message)
         .with_hint("The transaction might succeed if retried.")
 }
 
-/// Why a transaction cannot adopt a change.
+/// The reason that a transaction cannot adopt a schema change.
 #[derive(Clone, Copy)]
 pub(crate) enum Refusal {
     Rewrites,
@@ -546,7 +569,7 @@ pub(crate) enum Refusal {
     Duplicates,
 }
 
-/// `0A000`.
+/// Returns the error (SQLSTATE 0A000) for a schema change that the transaction cannot adopt.
 pub(crate) fn refusal(prepared: &Prepared, why: Refusal) -> SqlError {
     const ELSEWHERE: &str = "Run it before the transaction writes, or in a transaction of its own.";
     let (detail, hint) = match why {

@@ -1,18 +1,24 @@
-//! What `ROLLBACK` undoes of changes of the schema.
+//! The undo log that lets `ROLLBACK` revert schema changes.
 //!
-//! They take effect at once, for everybody. So a block keeps what it has done and how to take that back, and if it does not
-//! commit, that is done before the client is told that it is over, the last step first:
+//! Schema changes take effect immediately for all sessions. A transaction block therefore logs each
+//! change with a compensating action. If the block does not commit, the actions run in reverse
+//! order before the client is told that the block has ended:
 //!
 //! ```text
 //!   BEGIN   CREATE TABLE t   SAVEPOINT a   ALTER TABLE u ADD c   ROLLBACK TO a   ROLLBACK
-//!           made: t          a: 1          altered: u            drops c         drops t
+//!           created: t       a: 1          altered: u            drops c         drops t
 //! ```
 //!
-//! A relation, a type or a column that a block drops is set aside until the block ends.
+//! A relation, type or column that a block drops is only hidden (pending drop) until the block
+//! ends.
 //!
-//! The transaction [adopts](super::adoption) what `ROLLBACK TO` does to the tables that it has used: a new table or column is
-//! only set aside then, and a step back that would rewrite their rows waits until the block ends. What an instance leaves
-//! that ends in between stays, and so does what cannot be taken back ([`reversal`]), of which the client is warned.
+//! When `ROLLBACK TO` reverts a change to a table that the transaction has used, the transaction
+//! adopts the reverted definition (see `own_ddl`). In that case a new table or column is only
+//! hidden, and an undo step that would rewrite the table's rows is deferred until the block ends.
+//!
+//! The undo log is not durable, so the changes remain if the instance stops in the middle of a
+//! block. Changes that cannot be undone (see `undo_table`) also remain, and the client is warned
+//! about them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,40 +40,40 @@ use crate::message_loop::Conversation;
 use crate::planning::Patience;
 use crate::temporary::drop_schema;
 
-/// Something that a block has done for everybody to see.
+/// An entry in a block's undo log: a change that is already visible to other sessions, or a cleanup
+/// action for the end of the block.
 #[derive(Debug)]
 pub(crate) enum Step {
+    /// An object that the block created, and that a rollback drops.
     Made(Made),
-    /// Columns to bring back, and then statements that alter the table back. The columns are noted before the statement
-    /// runs: it may be interrupted, and the change go on.
-    Altered {
-        table: TableId,
-        columns: Vec<ColumnAside>,
-        back: Vec<String>,
-    },
-    /// Relations and types that are in this schema until the block ends, as they were before. Noted before the statement runs: it may be
-    /// interrupted, and the change go on.
+    /// An altered table. A rollback restores the hidden `columns` and then runs `undo_sql`. The
+    /// columns are logged before the statement runs, because the change may proceed even if the
+    /// statement is interrupted.
+    Altered { table: TableId, columns: Vec<ColumnAside>, back: Vec<String> },
+    /// Dropped relations and types, which are hidden in `schema` until the block ends. `tables`
+    /// holds their earlier definitions. This is logged before the statement runs, because the
+    /// change may proceed even if the statement is interrupted.
     SetAside {
         schema: String,
         tables: Vec<TableRef>,
-        /// The oid of each, and the schema it comes from.
+        /// The OID and original schema of each type.
         types: Vec<(TableId, String)>,
     },
-    /// A change of the object with this oid.
+    /// A change to the object with this OID, and the request that reverts it.
     Changed(u32, Box<Inverse>),
-    /// A schema that is to go with all that is in it.
+    /// A schema of pending drops, to be dropped with all its contents.
     Ended(String),
-    /// Columns that are to go.
+    /// Hidden columns to be dropped permanently.
     ColumnsEnded(TableId, Vec<ColumnAside>),
-    /// A query that sets a sequence back.
+    /// A restarted sequence, with the query that restores its value.
     Restarted(String),
-    /// A constraint that is to be validated if the block commits.
+    /// A constraint to validate if the block commits.
     Checked(Unvalidated),
-    /// A constraint to validate now that the block has committed.
+    /// A constraint to validate now, because the block has committed.
     Satisfied(Unvalidated),
 }
 
-/// A column that is set aside.
+/// A dropped column that is kept under a hidden name until the block ends.
 #[derive(Debug)]
 pub(crate) struct ColumnAside {
     column: String,
@@ -75,7 +81,7 @@ pub(crate) struct ColumnAside {
 }
 
 impl Step {
-    /// Whether it is about one of these tables.
+    /// Returns whether undoing this step affects a table for which `matches` returns true.
     pub fn concerns(&self, is_one: impl Fn(TableId) -> bool) -> bool {
         match self {
             Step::Made(Made { kind: Kind::Relation, oid }) => is_one(TableId(*oid)),
@@ -91,7 +97,7 @@ impl Step {
         }
     }
 
-    /// What remains to be done when the block has committed.
+    /// Returns the cleanup step to run after the block has committed, if any.
     pub fn committed(self) -> Option<Step> {
         match self {
             Step::SetAside { schema, .. } => Some(Step::Ended(schema)),
@@ -110,7 +116,7 @@ impl Step {
     }
 }
 
-/// Something that a block has made: the catalog that has it, and its oid there.
+/// An object that a block created, identified by its kind and OID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Made {
     kind: Kind,
@@ -125,35 +131,35 @@ pub(crate) enum Kind {
     Schema,
 }
 
-/// What is to be known of the tables that a statement is about to change, to take that back.
+/// The information captured before a DDL statement that is needed to undo it.
 #[derive(Debug)]
 pub(crate) enum BeforeChange {
     Alter {
         table: TableRef,
-        /// Whether the block's last step is the one with the columns that are set aside.
+        /// Whether the last entry of the undo log holds this statement's hidden columns.
         hides_columns: bool,
         back: Vec<String>,
         drops_new_parts: bool,
     },
-    /// Objects are to be set aside in this schema.
+    /// The dropped objects will be hidden in this schema.
     Drop {
         schema: String,
     },
-    /// `OR REPLACE` has nothing to replace.
+    /// A `CREATE OR REPLACE` that creates a new object.
     New(Kind, ObjectName),
     Inverse(Box<Inverse>),
-    /// The change cannot be taken back after all.
+    /// The change turned out to be irreversible.
     Lasting,
 }
 
-/// What a statement makes that a `DROP` undoes.
+/// Returns the kind and name of the object that a statement creates, if a `DROP` can undo it.
 pub(crate) fn made_by(prepared: &Prepared) -> Option<(Kind, ObjectName)> {
     let Plan::Ddl(change, _) = &prepared.plan else { return None };
     let named = |schema: &String, name: &String| {
         Some(ObjectName { schema: schema.clone(), name: name.clone() })
     };
     let (kind, name) = match change.request.as_ref()? {
-        // Of temporary tables the session takes care anyway.
+        // Temporary tables are already dropped on rollback by `TempTables`.
         DdlRequest::CreateTable(_) if change.temporary.is_some() => return None,
         DdlRequest::CreateTable(table) | DdlRequest::CreateMaterializedView { table, .. } => {
             (Kind::Relation, named(&table.schema, &table.name))
@@ -178,7 +184,8 @@ pub(crate) fn made_by(prepared: &Prepared) -> Option<(Kind, ObjectName)> {
 }
 
 impl<E: Engine> Conversation<E> {
-    /// What takes a statement back that alters a table. `None`: nothing can.
+    /// Returns the table that a statement alters and the steps that undo the change, or `None` if
+    /// it cannot be undone.
     fn reversal_of(&self, prepared: &Prepared) -> Option<(TableRef, Vec<Reversal>)> {
         let Plan::Ddl(change, _) = &prepared.plan else { return None };
         let (first, others) = prepared.touches.alters.split_first()?;
@@ -191,7 +198,8 @@ impl<E: Engine> Conversation<E> {
         Some((table, steps))
     }
 
-    /// Whether a `ROLLBACK` undoes a statement. Where that depends on what the statement finds, it tells by itself.
+    /// Returns whether `ROLLBACK` can undo the statement. If that depends on the catalog state,
+    /// this returns `true`, and the statement warns later if necessary.
     pub(crate) fn can_undo(&self, prepared: &Prepared) -> bool {
         made_by(prepared).is_some()
             || dropped_objects(prepared).is_some()
@@ -199,8 +207,8 @@ impl<E: Engine> Conversation<E> {
             || self.reversal_of(prepared).is_some()
     }
 
-    /// Comes before a statement: what is to be known to take it back, if it changes tables as part of a block. The statement
-    /// may become another one, which can be taken back.
+    /// Captures the information needed to undo a DDL statement in a transaction block. May replace
+    /// `prepared` with a reversible form. Returns `None` if there is nothing to capture.
     pub(crate) async fn before_change(
         &mut self,
         prepared: &mut Arc<Prepared>,
@@ -221,14 +229,14 @@ impl<E: Engine> Conversation<E> {
         for step in steps {
             match step {
                 Reversal::Statement(statement) => back.push(statement),
-                // Where there is nothing of the name, the change will fail, or do nothing.
+                // If no object has this name, the change will fail or do nothing.
                 Reversal::Asked(query) => {
                     back.extend(self.ask_apart(&query).await.ok().flatten());
                 }
                 Reversal::DropNewParts => drops_new_parts = true,
             }
         }
-        // Two columns may share an index.
+        // Remove duplicate statements, because two dropped columns may share an index.
         let back =
             back.iter().enumerate().filter(|(at, statement)| !back[..*at].contains(statement));
         let back = back.map(|(_, statement)| statement.clone()).collect();
@@ -240,7 +248,7 @@ impl<E: Engine> Conversation<E> {
         Some(BeforeChange::Alter { table, hides_columns, back, drops_new_parts })
     }
 
-    /// Makes a `DROP` set its objects aside in a schema.
+    /// Rewrites a `DROP` to hide its objects in `schema`, and logs the undo step.
     async fn before_drop(
         &mut self,
         prepared: &mut Arc<Prepared>,
@@ -262,7 +270,8 @@ impl<E: Engine> Conversation<E> {
         Some(BeforeChange::Drop { schema })
     }
 
-    /// A statement has changed the schema.
+    /// Adds the undo step for a successful DDL statement to the block's log, or warns that it is
+    /// irreversible.
     pub(crate) async fn note_change(&mut self, prepared: &Prepared, before: Option<BeforeChange>) {
         let hides_columns = matches!(before, Some(BeforeChange::Alter { hides_columns: true, .. }));
         if self.block.is_none() || self.client.has_skipped && !hides_columns {
@@ -314,7 +323,8 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// The sequences of a table give their first values again, and go on where they were if the block does not commit.
+    /// Restarts the sequences that `table` owns, and logs steps that restore their values if the
+    /// block does not commit.
     pub(crate) async fn restart_sequences(&mut self, table: &ObjectName) -> SqlResult<()> {
         let (schema, name) = (quote_literal(&table.schema), quote_literal(&table.name));
         for at in 0.. {
@@ -346,12 +356,12 @@ impl<E: Engine> Conversation<E> {
     }
 
     async fn made(&self, kind: Kind, name: &ObjectName) -> Option<Step> {
-        // Somebody else may have dropped it in the meantime.
+        // Another session may have dropped the object in the meantime.
         let oid = self.oid_of(kind, name).await.ok().flatten()?;
         Some(Step::Made(Made { kind, oid }))
     }
 
-    /// The oid of the object that has a name now.
+    /// Returns the OID of the object that currently has this name, if any.
     pub(crate) async fn oid_of(&self, kind: Kind, name: &ObjectName) -> SqlResult<Option<u32>> {
         let (schema, name) = (quote_literal(&name.schema), quote_literal(&name.name));
         let found = match kind {
@@ -365,7 +375,7 @@ impl<E: Engine> Conversation<E> {
                  JOIN pg_catalog.pg_namespace n ON n.oid = t.typnamespace \
                  WHERE n.nspname = {schema} AND t.typname = {name}"
             ),
-            // Of those that share a name, the newest.
+            // Among overloads, choose the newest.
             Kind::Function => format!(
                 "SELECT max(p.oid::bigint) FROM pg_catalog.pg_proc p \
                  JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace \
@@ -378,12 +388,13 @@ impl<E: Engine> Conversation<E> {
         Ok(self.ask_apart(&found).await?.and_then(|oid| oid.parse().ok()))
     }
 
-    /// Takes back what blocks have done that did not commit.
+    /// Runs all pending undo and cleanup steps, newest first. A failed undo is reported to the
+    /// client as a warning.
     pub(crate) async fn undo_changes(&mut self) {
         while let Some(step) = self.undone.pop() {
             match step {
                 Step::Made(made) => {
-                    // It may be gone already, and with it whatever was in it.
+                    // The object and its contents may already have been dropped.
                     if let Ok(Some(what)) = self.ask_apart(&named(made)).await {
                         let _ = self.run_apart(&format!("DROP {what} CASCADE")).await;
                     }
@@ -395,7 +406,7 @@ impl<E: Engine> Conversation<E> {
                     };
                     let done =
                         self.alter_apart(table, columns.into_iter().map(action).collect()).await;
-                    // A statement that failed has set nothing aside.
+                    // If the statement failed, it did not hide any columns.
                     if !done.as_ref().is_err_and(|error| error.state == SqlState::UndefinedColumn) {
                         self.warn_of_remains(done);
                     }
@@ -442,17 +453,18 @@ impl<E: Engine> Conversation<E> {
         let Some(table) = self.engine.definition(constraint.table) else { return };
         if let Err(error) = self.alter_apart(table.id, constraint.validation(&table)).await {
             let message = format!(
-                "a new constraint of \"{}\" stays NOT VALID: {}",
+                "a new constraint on \"{}\" remains NOT VALID: {}",
                 table.name, error.message
             );
             self.client.notice(&Notice::warning(SqlError::new(SqlState::Warning, message)));
         }
     }
 
-    /// Takes back the steps behind a savepoint, in a transaction that goes on.
+    /// Undoes the steps logged after a savepoint, while the transaction continues.
     ///
     /// # Errors
-    /// The transaction cannot go on; all steps are taken back when the block ends.
+    /// After an error, the transaction cannot continue, and all remaining steps are undone when the
+    /// block ends.
     pub(crate) async fn undo_behind_savepoint(&mut self, mut behind: Vec<Step>) -> SqlResult<()> {
         let Some(block) = &self.block else { return Ok(()) };
         if behind.is_empty() && block.checked_against.is_none() {
@@ -472,7 +484,8 @@ impl<E: Engine> Conversation<E> {
         {
             expected = self.expect_change().await;
         }
-        // The tables with a step that has to wait: those before it have to as well.
+        // The tables that have a deferred step. Earlier steps on these tables must be deferred as
+        // well.
         let mut waiting = if expected.is_ok() { BTreeSet::new() } else { used.clone() };
         let mut left = Vec::new();
         while let Some(step) = behind.pop() {
@@ -494,7 +507,8 @@ impl<E: Engine> Conversation<E> {
         }
         match expected {
             Ok(()) => {
-                // A unique index that is still there may have counted on writes that are gone now.
+                // Recheck the remaining unique indexes, because they may have relied on writes that
+                // were rolled back.
                 let engine = self.engine.clone();
                 let is_doubted = |table: TableId, name: &str| {
                     let table = engine.definition(table).filter(|_| waiting.contains(&table));
@@ -502,20 +516,22 @@ impl<E: Engine> Conversation<E> {
                 };
                 self.adopt_and_check(is_doubted).await.map(drop)
             }
-            // It has adopted none of these steps, or has no rows that could be wrong.
+            // Either the transaction adopted none of these changes, or it has no writes that could
+            // be invalid.
             Err(error) if error.state == SqlState::FeatureNotSupported || !has_written => Ok(()),
             Err(error) => Err(not_to_be_repeated(error)),
         }
     }
 
-    /// Takes a step back; nothing is left of it.
+    /// Undoes a step immediately. Always returns `None`, because nothing is deferred.
     async fn undo_now(&mut self, step: Step) -> Option<Step> {
         self.undone.push(step);
         self.undo_changes().await;
         None
     }
 
-    /// Takes a step back as far as the rows of the used tables stay as they are; gives what is left of it.
+    /// Undoes as much of a step as possible without rewriting the rows of tables that the
+    /// transaction has used. Returns the remainder, if any.
     async fn undo_keeping_rows(&mut self, step: Step) -> Option<Step> {
         match step {
             Step::Made(made) => {
@@ -537,8 +553,8 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Runs a statement about a table if the transaction can adopt it; what it drops is set aside until the block ends.
-    /// Whether it has run.
+    /// Runs an undo statement for `table` if the transaction can adopt the result, and returns
+    /// whether it succeeded. Objects that it drops are hidden until the block ends.
     async fn run_keeping_rows(&mut self, table: TableId, sql: &str) -> bool {
         let Some(block) = &self.block else { return false };
         let number = block.transaction().id().number;
@@ -560,18 +576,20 @@ impl<E: Engine> Conversation<E> {
         self.run_prepared_apart(&context, &prepared).await.is_ok()
     }
 
-    /// Runs a statement that alters this table back, unless another one has its name by now.
+    /// Runs an undo statement for `table`. Fails if the name in the statement now refers to a
+    /// different table.
     async fn alter_back(&self, table: TableId, sql: &str) -> SqlResult<()> {
         let context = self.context_apart();
         let prepared = self.engine.prepare(&context, sql, &[])?;
         if prepared.touches.alters.first() != Some(&table) {
-            let message = "another table has the name of the one that was altered";
+            let message = "the altered table's name now refers to a different table";
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
         }
         self.run_prepared_apart(&context, &prepared).await.map(drop)
     }
 
-    /// Alters a table by the name that it has now, if it is still there.
+    /// Alters a table under its current name, outside the client's transaction. Does nothing if the
+    /// table no longer exists.
     async fn alter_apart(
         &self,
         table: TableId,
@@ -591,16 +609,19 @@ impl<E: Engine> Conversation<E> {
         .await
     }
 
-    /// Takes a change of an object back, unless that is gone or another one has its name by now.
+    /// Applies the inverse of a change to an object. Fails if the object was dropped or its name
+    /// now refers to a different object.
     async fn change_back(&self, oid: u32, inverse: Inverse) -> SqlResult<()> {
         if self.oid_of(inverse.kind, &inverse.name).await? != Some(oid) {
-            let message = format!("\"{}\" is no longer what was changed", inverse.name.name);
+            let message =
+                format!("\"{}\" no longer refers to the altered object", inverse.name.name);
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
         }
         self.change_apart(inverse.request).await
     }
 
-    /// Looks at the foreign keys of a table that was brought back: the rows that they refer to may be gone.
+    /// Revalidates the foreign keys of a restored table, because referenced rows may have been
+    /// deleted while it was hidden.
     async fn check_foreign_keys(&mut self, then: &TableDef) {
         let Some(now) = self.engine.definition(then.id) else { return };
         for key in then.constraints.foreign_keys.iter().filter(|key| key.is_validated) {
@@ -613,7 +634,7 @@ impl<E: Engine> Conversation<E> {
                     self.alter_back(then.id, &sql).await
                 }
                 None => {
-                    let message = format!("what foreign key {name} refers to has changed");
+                    let message = format!("the key referenced by foreign key {name} has changed");
                     Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message))
                 }
             };
@@ -621,14 +642,15 @@ impl<E: Engine> Conversation<E> {
         }
     }
 
-    /// Something could not be taken back.
+    /// Warns the client if an undo step failed, which leaves the change in place.
     fn warn_of_remains(&mut self, done: SqlResult<()>) {
         let Err(error) = done else { return };
-        let message = format!("a change of the rolled back transaction stays: {}", error.message);
+        let message =
+            format!("could not undo a change of the aborted transaction: {}", error.message);
         self.client.notice(&Notice::warning(SqlError::new(SqlState::Warning, message)));
     }
 
-    /// Has the schema changed as the system, beside the client's transaction.
+    /// Executes a DDL request as the superuser, outside the client's transaction.
     async fn change_apart(&self, request: DdlRequest) -> SqlResult<()> {
         let context = self.context_apart();
         let any = self.engine.prepare(&context, "DROP SCHEMA IF EXISTS pg_dropped_", &[])?;
@@ -636,19 +658,19 @@ impl<E: Engine> Conversation<E> {
     }
 }
 
-/// `01000`.
+/// Returns the warning (SQLSTATE 01000) that undoing a schema change is deferred until the
+/// transaction ends.
 fn undone_later() -> SqlError {
-    let message = "a schema change behind the savepoint stays until the transaction ends";
+    let message = "a schema change after the savepoint remains until the transaction ends";
     SqlError::new(SqlState::Warning, message)
         .with_detail("It cannot be undone while the transaction uses the rows of its table.")
 }
 
-/// `0A000`: the rows would be checked against a definition that is about to be rolled back.
+/// Returns the error (SQLSTATE 0A000) for a write to a table with a deferred undo step. The rows
+/// would be checked against a definition that is about to be rolled back.
 pub(crate) fn written_before_undo() -> SqlError {
-    SqlError::unsupported(
-        "a write to a table whose change is rolled back only with the end of the transaction",
-    )
-    .with_hint("End the transaction first.")
+    SqlError::unsupported("a write to a table with a deferred schema rollback")
+        .with_hint("End the transaction first.")
 }
 
 pub(crate) fn request_of(prepared: &Prepared) -> Option<&DdlRequest> {
@@ -656,13 +678,14 @@ pub(crate) fn request_of(prepared: &Prepared) -> Option<&DdlRequest> {
     change.request.as_ref()
 }
 
-/// The relations or types that a statement drops.
+/// Returns the statement's drop request, unless it drops indexes or schemas.
 fn dropped_objects(prepared: &Prepared) -> Option<&DropRequest> {
     let DdlRequest::Drop(drop) = request_of(prepared)? else { return None };
     (!matches!(drop.kind, ObjectKind::Index | ObjectKind::Schema)).then_some(drop)
 }
 
-/// Makes an `ALTER TABLE` set the columns aside that it drops, under names with this prefix.
+/// Rewrites an `ALTER TABLE` to hide its dropped columns under names that start with `prefix`, and
+/// returns those columns.
 fn set_columns_aside(prepared: &mut Arc<Prepared>, prefix: &str) -> Vec<ColumnAside> {
     let Some(DdlRequest::AlterTable(request)) = request_of(prepared) else { return Vec::new() };
     let (mut request, mut columns) = (request.clone(), Vec::new());
@@ -678,7 +701,8 @@ fn set_columns_aside(prepared: &mut Arc<Prepared>, prefix: &str) -> Vec<ColumnAs
     columns
 }
 
-/// The same statement, but what it drops is set aside under this name.
+/// Returns a copy of the statement that hides dropped objects under the given name instead of
+/// dropping them.
 pub(crate) fn setting_aside(prepared: &Arc<Prepared>, aside: &str) -> Arc<Prepared> {
     if let Some(drop) = dropped_objects(prepared).cloned() {
         return Arc::new(asking_for(prepared, DdlRequest::SetAside { drop, schema: aside.into() }));
@@ -688,7 +712,7 @@ pub(crate) fn setting_aside(prepared: &Arc<Prepared>, aside: &str) -> Arc<Prepar
     prepared
 }
 
-/// The same statement, but it asks for another change.
+/// Returns a copy of the statement with its DDL request replaced by `request`.
 pub(crate) fn asking_for(prepared: &Prepared, request: DdlRequest) -> Prepared {
     let mut prepared = prepared.clone();
     if let Plan::Ddl(change, _) = &mut prepared.plan {
@@ -697,7 +721,8 @@ pub(crate) fn asking_for(prepared: &Prepared, request: DdlRequest) -> Prepared {
     prepared
 }
 
-/// Statements that drop the constraints and indexes that a table has got.
+/// Returns the statements that drop the constraints and indexes added between two definitions of a
+/// table.
 fn drops_of_new_parts(then: &TableDef, now: &TableDef) -> Vec<String> {
     let name = qualified(&now.schema, &now.name);
     let known = constraints_of(then);
@@ -717,7 +742,8 @@ fn drops_of_new_parts(then: &TableDef, now: &TableDef) -> Vec<String> {
     constraints.chain(indexes).collect()
 }
 
-/// The oids and names of a table's constraints but for its primary key, foreign keys first.
+/// Returns the OIDs and names of a table's constraints other than its primary key, foreign keys
+/// first.
 fn constraints_of(table: &TableDef) -> Vec<(u32, &str)> {
     let keys = table.constraints.foreign_keys.iter().map(|key| (key.id.0, &*key.name));
     let checks = table.constraints.checks.iter().map(|check| (check.id.0, &*check.name));
@@ -725,7 +751,8 @@ fn constraints_of(table: &TableDef) -> Vec<(u32, &str)> {
     keys.chain(checks).chain(unique.map(|index| (index.id.0, &*index.name))).collect()
 }
 
-/// Statements that drop the primary key that a table has got, and the `NOT NULL` that came with it.
+/// Returns the statements that drop a primary key added between two definitions of a table, and the
+/// `NOT NULL` constraints that it implied.
 fn drop_of_new_key(then: &TableDef, now: &TableDef) -> Vec<String> {
     let is_same = then.has_primary_key() && then.primary_key_name == now.primary_key_name;
     if is_same || !now.has_primary_key() {
@@ -742,7 +769,7 @@ fn drop_of_new_key(then: &TableDef, now: &TableDef) -> Vec<String> {
     [drop].into_iter().chain(nullable).collect()
 }
 
-/// The query for what a `DROP` calls an object, by its present name.
+/// Returns a query for the object's kind and current name, in the form that follows `DROP`.
 fn named(Made { kind, oid }: Made) -> String {
     match kind {
         Kind::Relation => format!(

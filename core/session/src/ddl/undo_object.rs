@@ -1,5 +1,5 @@
-//! The requests that undo DDL on objects other than tables: renamed types and schemas, enum labels, comments and replaced
-//! view queries.
+//! Inverse requests that undo DDL on objects other than tables: renames of types, schemas and enum
+//! labels, comments, and replaced view queries.
 
 use basalt_base::{SqlResult, TableId};
 use basalt_catalog::ddl::{
@@ -13,16 +13,16 @@ use super::undo_log::{BeforeChange, Kind};
 use crate::engine::Engine;
 use crate::message_loop::Conversation;
 
-/// The request that takes a change back.
+/// A DDL request that undoes a schema change.
 #[derive(Debug)]
 pub(crate) struct Inverse {
     pub kind: Kind,
-    /// The name of the object after the change, by which the request finds it.
+    /// The object's name after the change, which the request uses to find it.
     pub name: ObjectName,
     pub request: DdlRequest,
 }
 
-/// Whether a change is one of those that this module looks at.
+/// Returns whether `request` is a kind of DDL that this module may be able to undo.
 pub(crate) fn may_have_inverse(request: &DdlRequest) -> bool {
     match request {
         DdlRequest::CreateView(view) => view.or_replace,
@@ -33,7 +33,8 @@ pub(crate) fn may_have_inverse(request: &DdlRequest) -> bool {
 }
 
 impl<E: Engine> Conversation<E> {
-    /// What takes back a change that is about to be made; `None` where nothing does.
+    /// Captures how to undo `request`, which is about to be executed. Returns `None` if it cannot
+    /// be undone.
     pub(crate) async fn inverse_of(&self, request: &DdlRequest) -> SqlResult<Option<BeforeChange>> {
         Ok(match request {
             DdlRequest::CreateView(new) => {
@@ -78,7 +79,7 @@ impl<E: Engine> Conversation<E> {
     }
 }
 
-/// The relation that a comment is on, or on a column of.
+/// Returns the relation that a relation or column comment belongs to, or `None` for other comments.
 fn commented_relation(on: &Commented) -> Option<&ObjectName> {
     match on {
         Commented::Object { kind: ObjectKind::Schema | ObjectKind::Type, .. } => None,
@@ -87,14 +88,15 @@ fn commented_relation(on: &Commented) -> Option<&ObjectName> {
     }
 }
 
-/// The request that gives a view its old query; `None` where the new one has more columns, which cannot go.
+/// Returns the request that restores a view's old query. Returns `None` if the new query adds
+/// columns, because view columns cannot be dropped.
 fn replacement(old: &TableRef, new: &CreateViewRequest) -> Option<DdlRequest> {
     let columns: Vec<_> = old.columns.iter().filter(|column| !column.hidden).cloned().collect();
     let view = old.view().filter(|_| columns.len() == new.columns.len())?.clone();
     Some(DdlRequest::CreateView(CreateViewRequest { columns, view, ..new.clone() }))
 }
 
-/// The same renaming the other way round.
+/// Returns the inverse of a rename or `SET SCHEMA`, or `None` for other requests.
 fn of_renaming(request: &DdlRequest) -> Option<Inverse> {
     match request {
         DdlRequest::AlterType { name: old, alteration } => {

@@ -1,13 +1,13 @@
-//! How a change of the schema is taken back: by another one.
+//! Compensating statements that undo DDL on tables and indexes.
 //!
-//! | change | taken back by |
+//! | change | undone by |
 //! |---|---|
-//! | `RENAME`, `SET SCHEMA`, `SET NOT NULL`, `SET DEFAULT`, … | the same the other way round |
+//! | `RENAME`, `SET SCHEMA`, `SET NOT NULL`, `SET DEFAULT`, … | the inverse alteration |
 //! | `ADD COLUMN`, `ADD CONSTRAINT`, `CREATE INDEX` | a `DROP` |
-//! | `DROP CONSTRAINT`, `DROP INDEX` | the definition that the catalog had |
-//! | `ALTER COLUMN … TYPE`, where no value is lost | the old type |
-//! | `DROP COLUMN` | the column, which was only set aside, then its default, constraints and indexes |
-//! | whatever is not here | nothing |
+//! | `DROP CONSTRAINT`, `DROP INDEX` | recreating it from its old catalog definition |
+//! | lossless `ALTER COLUMN … TYPE` | converting back to the old type |
+//! | `DROP COLUMN` | restoring the hidden column, then its default, constraints and indexes |
+//! | anything else | cannot be undone |
 
 use basalt_catalog::ddl::{
     AlterTableRequest, ConstraintRequest, DdlRequest, DropRequest, NewType, ObjectName,
@@ -19,17 +19,18 @@ use basalt_types::schema::{ColumnDef, TableDef};
 use basalt_types::typmod::format_type;
 use basalt_types::{SqlType, quote_identifier, quote_literal};
 
-/// One step of taking a change back.
+/// One step in undoing a schema change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reversal {
+    /// An SQL statement to execute.
     Statement(String),
-    /// A query for the statement, to be asked before the change.
+    /// A query that returns the statement to execute. It must be run before the change is made.
     Asked(String),
-    /// Drop the constraints and indexes that the table did not have.
+    /// Drops the constraints and indexes that the table did not have before the change.
     DropNewParts,
 }
 
-/// The steps that take a change back, in order. `None`: nothing can.
+/// Returns the steps that undo `request`, in execution order, or `None` if it cannot be undone.
 pub(crate) fn of(request: &DdlRequest, table: Option<&TableDef>) -> Option<Vec<Reversal>> {
     match request {
         DdlRequest::AlterTable(request) => {
@@ -82,7 +83,7 @@ fn of_alteration(
             vec![alter(format!("DROP COLUMN {} CASCADE", quote_identifier(&added.column.name)))]
         }
         TableAlteration::SetDefault { column, .. } => {
-            // One that this statement adds goes anyway.
+            // A column added by the same statement needs no step, because it is dropped anyway.
             known(column).map_or(Vec::new(), |column| vec![alter(default_of(column))])
         }
         TableAlteration::SetNotNull { column } => {
@@ -101,7 +102,8 @@ fn of_alteration(
                 return None;
             }
             let (name, ty) = (quote_identifier(&old.name), format_type(old.ty, old.typmod));
-            // An explicit cast would cut longer texts that were committed meanwhile; an assignment refuses them.
+            // An explicit cast would truncate longer strings committed in the meantime, whereas an
+            // assignment cast rejects them.
             let has_length = matches!(old.ty, SqlType::Varchar | SqlType::Bpchar);
             let using = if has_length { String::new() } else { format!(" USING {name}::{ty}") };
             vec![alter(format!("ALTER {name} TYPE {ty}{using}")), alter(default_of(old))]
@@ -142,7 +144,8 @@ fn of_alteration(
         }
         TableAlteration::ValidateConstraint(_) => Vec::new(),
         TableAlteration::SetPopulated(_) => {
-            // Only its change of the catalog is run: the rows come back with the transaction.
+            // Only the catalog change of this statement is run, because the transaction's rollback
+            // restores the rows.
             let data = if table.is_populated() { "DATA" } else { "NO DATA" };
             let back = format!("REFRESH MATERIALIZED VIEW {} WITH {data}", qualified(schema, name));
             vec![Reversal::Statement(back)]
@@ -151,13 +154,14 @@ fn of_alteration(
     })
 }
 
-/// Whether a constraint is a primary key or unique, so that foreign keys may go with it.
+/// Returns whether `constraint` is a primary key or unique constraint, which foreign keys may
+/// depend on.
 fn is_key(table: &TableDef, constraint: &str) -> bool {
     table.primary_key_name == constraint
         || table.indexes.iter().any(|index| index.name == constraint)
 }
 
-/// Makes an index again as it is now.
+/// Returns the step that recreates an index with its current definition.
 fn index_of(schema: &str, name: &str) -> Reversal {
     Reversal::Asked(format!(
         "SELECT indexdef FROM pg_catalog.pg_indexes WHERE schemaname = {} AND indexname = {}",
@@ -166,7 +170,7 @@ fn index_of(schema: &str, name: &str) -> Reversal {
     ))
 }
 
-/// Adds a constraint again as it is now.
+/// Returns the step that recreates a constraint with its current definition.
 fn constraint_of(table: &TableDef, constraint: &str) -> Reversal {
     Reversal::Asked(format!(
         "SELECT 'ALTER TABLE ' || {} || ' ADD CONSTRAINT ' || quote_ident(conname) || ' ' \
@@ -186,7 +190,7 @@ fn default_of(column: &ColumnDef) -> String {
     }
 }
 
-/// Whether the values of a column can be converted back from its new type.
+/// Returns whether a column's values can be converted back from the new type without loss.
 fn converts_back(table: &TableDef, old: &ColumnDef, new: &NewType) -> bool {
     if old.domain.is_some() || old.identity.is_some() {
         return false;
@@ -198,14 +202,14 @@ fn converts_back(table: &TableDef, old: &ColumnDef, new: &NewType) -> bool {
     let is_itself = table.columns.get(index).is_some_and(|column| column.name == old.name);
     let is_whole = |ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
     let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar);
-    // What does not fit is refused, not cut.
+    // In these conversions, a value that does not fit raises an error instead of being truncated.
     is_itself
         && (is_whole(old.ty) && (is_whole(new.ty) || new.ty == SqlType::Numeric && new.typmod < 0)
             || is_text(new.ty) && new.typmod < 0
             || old.ty == SqlType::Date && new.ty == SqlType::Timestamp)
 }
 
-/// A name with its schema, as SQL writes it.
+/// Returns a quoted, schema-qualified name.
 pub(crate) fn qualified(schema: &str, name: &str) -> String {
     format!("{}.{}", quote_identifier(schema), quote_identifier(name))
 }

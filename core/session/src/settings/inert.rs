@@ -1,8 +1,9 @@
-//! The settings of PostgreSQL 15 that nothing here reads: they are shown, and taken where PostgreSQL takes them.
+//! The PostgreSQL 15 settings that have no effect in Basalt. They can be shown, and can be set
+//! wherever PostgreSQL allows it.
 
 use super::table::{Kind, Setting, Unit};
 
-const DESCRIPTION: &str = "Not used; kept for clients that ask.";
+const DESCRIPTION: &str = "Has no effect; provided for compatibility.";
 
 const fn row(name: &'static str, default: &'static str, kind: Kind) -> Setting {
     Setting { name, default, kind, reported: false, description: DESCRIPTION }
@@ -12,11 +13,11 @@ const fn int(unit: Unit) -> Kind {
     Kind::Int { min: -1, max: i32::MAX as i64, unit }
 }
 
-/// Set in the server's files only.
+/// A setting that PostgreSQL accepts only in its configuration files.
 const FILES: Kind = Kind::Locked("cannot be changed now");
 const RESTART: Kind = Kind::Locked("cannot be changed without restarting the server");
 const START: Kind = Kind::Locked("cannot be set after connection start");
-/// Another value would have an effect that there is none of.
+/// A setting that accepts only `off`, because Basalt does not implement the behavior of `on`.
 const ONLY_OFF: Kind = Kind::Only { accepted: &["off", "false", "0", "no"], canonical: "off" };
 
 #[rustfmt::skip]
@@ -212,7 +213,8 @@ pub static OTHERS: &[Setting] = &[
     row("remove_temp_files_after_crash", "", FILES),
     row("restart_after_crash", "on", FILES),
     row("restore_command", "", FILES),
-    // It keeps functions of others out that views may call: there are none.
+    // This restricts views and foreign tables that could call untrusted code, which Basalt does not
+    // have.
     row("restrict_nonsystem_relation_kind", "", Kind::Text),
     row("segment_size", "1GB", Kind::Fixed),
     row("session_preload_libraries", "", Kind::Text),

@@ -1,19 +1,21 @@
-//! One row a setting that clients touch, sorted by name; [`super::others`] has the rest of PostgreSQL's.
+//! The definitions of the settings that clients commonly use, sorted by name. The remaining
+//! PostgreSQL settings are in `inert`.
 
 use std::sync::LazyLock;
 
 use super::inert::OTHERS;
 
-/// Which values a setting takes.
+/// The type of a setting, which determines the values that it accepts.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {
-    /// Cannot be set.
+    /// A read-only setting.
     Fixed,
-    /// Cannot be set by a session, for this reason.
+    /// A setting that a session cannot change. Holds the end of the error message, which gives the
+    /// reason.
     Locked(&'static str),
     Text,
     Bool,
-    /// A whole number, in the smallest unit.
+    /// An integer, stored in the base unit.
     Int {
         min: i64,
         max: i64,
@@ -21,18 +23,19 @@ pub enum Kind {
     },
     Float,
     Enum(&'static [&'static str]),
-    /// One value, in several spellings; others exist in PostgreSQL and are not supported here.
+    /// A single supported value with several spellings. PostgreSQL's other values are rejected as
+    /// unsupported.
     Only {
         accepted: &'static [&'static str],
         canonical: &'static str,
     },
-    /// An encoding of text.
+    /// The name of a character set encoding.
     Encoding,
-    /// A name, an offset or a rule of a time zone.
+    /// A time zone, given as a name, an offset or a POSIX rule.
     Zone,
-    /// How dates are written and in which order their numbers are read.
+    /// A date output format and the field order for date input.
     DateStyle,
-    /// Names separated by commas.
+    /// A comma-separated list of identifiers.
     List,
 }
 
@@ -44,7 +47,7 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// Units with their size in the smallest one, smallest first.
+    /// Returns the accepted unit suffixes with their size in the base unit, smallest first.
     pub fn scales(self) -> &'static [(&'static str, i64)] {
         match self {
             Unit::None => &[],
@@ -56,19 +59,19 @@ impl Unit {
     }
 }
 
-/// A setting.
+/// The definition of a built-in setting.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Setting {
-    /// As `SHOW` and `ParameterStatus` spell it.
+    /// The canonical name, as used in `SHOW` and `ParameterStatus`.
     pub name: &'static str,
     pub default: &'static str,
     pub kind: Kind,
-    /// Sent to the client at login and at every change.
+    /// Whether the value is sent in a `ParameterStatus` message at login and after every change.
     pub reported: bool,
     pub description: &'static str,
 }
 
-/// The version drivers see: they read the leading number, people the rest.
+/// The reported server version. Drivers parse the leading number, and the rest is informational.
 pub const SERVER_VERSION: &str = concat!("15.0 (Basalt ", env!("CARGO_PKG_VERSION"), ")");
 
 const fn row(
@@ -93,7 +96,7 @@ const fn int(min: i64, max: i64) -> Kind {
     Kind::Int { min, max, unit: Unit::None }
 }
 
-/// A duration, 0 for none.
+/// A duration in milliseconds, where 0 disables the timeout.
 const MILLISECONDS: Kind = Kind::Int { min: 0, max: i32::MAX as i64, unit: Unit::Milliseconds };
 const KILOBYTES: Kind = Kind::Int { min: 64, max: i32::MAX as i64, unit: Unit::Kilobytes };
 const ISOLATION: Kind =
@@ -101,12 +104,12 @@ const ISOLATION: Kind =
 const LEVELS: Kind = Kind::Enum(&[
     "debug5", "debug4", "debug3", "debug2", "debug1", "log", "notice", "warning", "error",
 ]);
-/// The position of a setting this crate itself reads.
+/// Returns the index in [`SETTINGS`] of the setting with this exact name. Panics if there is none.
 pub fn position(name: &str) -> usize {
-    SETTINGS.iter().position(|s| s.name == name).expect("a name of the table")
+    SETTINGS.iter().position(|s| s.name == name).expect("the setting is in the table")
 }
 
-/// Every setting, by name.
+/// All built-in settings, sorted by name.
 pub static SETTINGS: LazyLock<Vec<Setting>> = LazyLock::new(|| {
     let mut all = [USED, OTHERS].concat();
     all.sort_by_key(|setting| setting.name.to_lowercase());
@@ -128,17 +131,17 @@ static USED: &[Setting] = &[
         "Whether \\' is allowed in string literals.",
     ),
     row("block_size", "8192", Kind::Fixed, "Size of a disk block."),
-    row("bytea_output", "hex", Kind::Enum(&["escape", "hex"]), "Text form of bytea."),
-    row(
-        "check_function_bodies",
-        "on",
-        Kind::Bool,
-        "Checks bodies of functions when they are made.",
-    ),
+    row("bytea_output", "hex", Kind::Enum(&["escape", "hex"]), "Output format for bytea."),
+    row("check_function_bodies", "on", Kind::Bool, "Checks function bodies at creation."),
     reported("client_encoding", "UTF8", Kind::Encoding, "Encoding of the client."),
-    row("client_min_messages", "notice", LEVELS, "Least severity of messages sent to the client."),
-    reported("DateStyle", "ISO, MDY", Kind::DateStyle, "Text form of dates."),
-    row("deadlock_timeout", "1000", MILLISECONDS, "Not used: a deadlock is noticed at once."),
+    row("client_min_messages", "notice", LEVELS, "Lowest severity of messages sent to the client."),
+    reported("DateStyle", "ISO, MDY", Kind::DateStyle, "Display format for dates."),
+    row(
+        "deadlock_timeout",
+        "1000",
+        MILLISECONDS,
+        "Not used: deadlocks are detected without delay.",
+    ),
     row("default_table_access_method", "heap", Kind::Text, "Not used: tables name their engine."),
     row("default_tablespace", "", Kind::Text, "Not used: there are no tablespaces."),
     row(
@@ -152,13 +155,13 @@ static USED: &[Setting] = &[
         "default_transaction_isolation",
         "serializable",
         ISOLATION,
-        "Isolation asked for; every level gets strict serializability.",
+        "Default isolation level; every level is strictly serializable.",
     ),
     reported(
         "default_transaction_read_only",
         "off",
         Kind::Bool,
-        "Whether statements must not write.",
+        "Whether new transactions are read-only.",
     ),
     row("effective_cache_size", "524288", KILOBYTES, "Not used: rows are in memory."),
     row("enable_bitmapscan", "on", Kind::Bool, "Not used by the planner."),
@@ -176,7 +179,7 @@ static USED: &[Setting] = &[
         "extra_float_digits",
         "1",
         int(-15, 3),
-        "Digits of floats beyond those they always hold; from 1 on the shortest exact form.",
+        "Extra digits shown for floats; 1 or more selects the shortest exact form.",
     ),
     row(
         "force_parallel_mode",
@@ -193,29 +196,24 @@ static USED: &[Setting] = &[
         "Ends sessions idle in a transaction.",
     ),
     row("idle_session_timeout", "0", MILLISECONDS, "Ends sessions idle outside of a transaction."),
-    reported("in_hot_standby", "off", Kind::Fixed, "Whether the server only reads."),
+    reported("in_hot_standby", "off", Kind::Fixed, "Whether the server is a read-only standby."),
     reported("integer_datetimes", "on", Kind::Fixed, "Times are integers."),
     reported(
         "IntervalStyle",
         "postgres",
         Kind::Enum(&["postgres", "postgres_verbose", "sql_standard", "iso_8601"]),
-        "Text form of intervals.",
+        "Display format for intervals.",
     ),
     reported("is_superuser", "off", Kind::Fixed, "Whether the user is the superuser."),
     row("jit", "off", Kind::Bool, "Not used: nothing is compiled."),
     row("join_collapse_limit", "8", int(1, i32::MAX as i64), "Not used by the planner."),
-    row("lc_collate", "C", Kind::Fixed, "Order of text: by bytes."),
-    row("lc_ctype", "C", Kind::Fixed, "Classes of characters."),
+    row("lc_collate", "C", Kind::Fixed, "Collation order: by byte value."),
+    row("lc_ctype", "C", Kind::Fixed, "Locale for character classification."),
     row("lc_messages", "C", Kind::Text, "Language of messages: English."),
-    row("lc_monetary", "C", Kind::Text, "Form of amounts of money."),
-    row("lc_numeric", "C", Kind::Text, "Form of numbers."),
-    row("lc_time", "C", Kind::Text, "Form of dates."),
-    row(
-        "lock_timeout",
-        "0",
-        MILLISECONDS,
-        "Longest wait for a row that another transaction has changed.",
-    ),
+    row("lc_monetary", "C", Kind::Text, "Locale for monetary amounts."),
+    row("lc_numeric", "C", Kind::Text, "Locale for numbers."),
+    row("lc_time", "C", Kind::Text, "Locale for dates and times."),
+    row("lock_timeout", "0", MILLISECONDS, "Maximum time to wait for a lock."),
     row("log_duration", "off", Kind::Bool, "Not used: see the server's log settings."),
     row(
         "log_min_duration_statement",
@@ -235,9 +233,9 @@ static USED: &[Setting] = &[
         KILOBYTES,
         "Not used: no statement needs maintenance memory.",
     ),
-    row("max_connections", "10000", Kind::Fixed, "Most connections of an instance."),
-    row("max_identifier_length", "63", Kind::Fixed, "Longest name in bytes."),
-    row("max_index_keys", "32", Kind::Fixed, "Most columns of an index."),
+    row("max_connections", "10000", Kind::Fixed, "Maximum number of connections per instance."),
+    row("max_identifier_length", "63", Kind::Fixed, "Maximum identifier length in bytes."),
+    row("max_index_keys", "32", Kind::Fixed, "Maximum number of columns in an index."),
     row("max_parallel_workers_per_gather", "0", int(0, 1024), "Not used by the planner."),
     row(
         "password_encryption",
@@ -253,7 +251,7 @@ static USED: &[Setting] = &[
     ),
     row("quote_all_identifiers", "off", Kind::Bool, "Not used when definitions are printed."),
     row("random_page_cost", "4", Kind::Float, "Not used by the planner."),
-    row("role", "none", Kind::Text, "The role in force."),
+    row("role", "none", Kind::Text, "The current role."),
     row("row_security", "on", Kind::Bool, "Row security; there are no policies."),
     row(
         "search_path",
@@ -263,14 +261,9 @@ static USED: &[Setting] = &[
     ),
     row("seq_page_cost", "1", Kind::Float, "Not used by the planner."),
     reported("server_encoding", "UTF8", Kind::Fixed, "Encoding of the database."),
-    reported(
-        "server_version",
-        SERVER_VERSION,
-        Kind::Fixed,
-        "Version of PostgreSQL that is followed.",
-    ),
-    row("server_version_num", "150000", Kind::Fixed, "The same as a number."),
-    reported("session_authorization", "", Kind::Fixed, "The user who logged in."),
+    reported("server_version", SERVER_VERSION, Kind::Fixed, "Compatible PostgreSQL version."),
+    row("server_version_num", "150000", Kind::Fixed, "Server version as an integer."),
+    reported("session_authorization", "", Kind::Fixed, "The session user name."),
     row(
         "session_replication_role",
         "origin",
@@ -283,13 +276,13 @@ static USED: &[Setting] = &[
         Kind::Only { accepted: &["on", "true", "t", "1", "yes", "y"], canonical: "on" },
         "Backslashes in plain strings are ordinary.",
     ),
-    row("statement_timeout", "0", MILLISECONDS, "Longest time a statement may take."),
+    row("statement_timeout", "0", MILLISECONDS, "Maximum duration of a statement."),
     row("synchronize_seqscans", "on", Kind::Bool, "Not used by scans."),
     row(
         "synchronous_commit",
         "on",
         Kind::Enum(&["on", "off", "local", "remote_write", "remote_apply"]),
-        "Asked-for durability; every commit is on disk on a majority.",
+        "Requested durability; every commit is durable on a quorum.",
     ),
     row(
         "tcp_keepalives_count",
@@ -309,7 +302,12 @@ static USED: &[Setting] = &[
         int(0, i32::MAX as i64),
         "Not used: see the server's settings.",
     ),
-    row("temp_buffers", "8192", KILOBYTES, "Not used: temporary tables are kept as others are."),
+    row(
+        "temp_buffers",
+        "8192",
+        KILOBYTES,
+        "Not used: temporary tables are stored like other tables.",
+    ),
     reported("TimeZone", "UTC", Kind::Zone, "Time zone of timestamps with time zone."),
     row("transaction_deferrable", "off", Kind::Bool, "Not used: reads never wait."),
     row(
@@ -318,14 +316,19 @@ static USED: &[Setting] = &[
         ISOLATION,
         "Isolation of the current transaction.",
     ),
-    row("transaction_read_only", "off", Kind::Bool, "Whether the current transaction only reads."),
+    row(
+        "transaction_read_only",
+        "off",
+        Kind::Bool,
+        "Whether the current transaction is read-only.",
+    ),
     row(
         "transform_null_equals",
         "off",
         Kind::Only { accepted: &["off", "false", "0", "no"], canonical: "off" },
         "x = NULL is never true.",
     ),
-    row("wal_level", "replica", Kind::Fixed, "Kept for clients that ask."),
+    row("wal_level", "replica", Kind::Fixed, "Provided for compatibility."),
     row("work_mem", "4096", KILOBYTES, "Not used: statements are bounded by the server's memory."),
     row("xmloption", "content", Kind::Enum(&["content", "document"]), "Not used: there is no xml."),
 ];

@@ -1,4 +1,4 @@
-//! Checking, converting and printing values of settings.
+//! Validation, canonicalization and display of setting values.
 
 use std::borrow::Cow;
 
@@ -10,8 +10,9 @@ use basalt_types::{TextStyle, datetime};
 
 use super::table::{Kind, Setting, Unit};
 
-/// The value to store: canonical, numbers in the unit of the table. Lists come one value an element. `current` is
-/// the value in force, of which a new one may change a part.
+/// Validates `values` for `setting` and returns the canonical value to store, with numbers in the
+/// base unit. For a list setting, each value is one element. `current` is the value in effect,
+/// which a new value may change only in part.
 pub fn check(setting: &Setting, values: &[String], current: &str) -> SqlResult<String> {
     setting.check_changeable()?;
     let text = values.join(", ");
@@ -46,7 +47,8 @@ pub fn check(setting: &Setting, values: &[String], current: &str) -> SqlResult<S
     }
 }
 
-/// The name of a zone as the tz database spells it; of an offset in hours, or an interval, that of a rule.
+/// Returns the canonical name of a time zone: its tz database name, or a POSIX rule for an offset
+/// in hours or an interval.
 fn time_zone(setting: &Setting, text: &str) -> SqlResult<String> {
     let fixed = |seconds: f64| TimeZone::fixed(seconds as i32);
     let start = text.get(..8).unwrap_or_default();
@@ -77,7 +79,8 @@ const DATE_STYLES: [(&str, DateStyle); 4] = [
 const DATE_ORDERS: [(&str, DateOrder); 3] =
     [("MDY", DateOrder::Mdy), ("DMY", DateOrder::Dmy), ("YMD", DateOrder::Ymd)];
 
-/// A style, an order or both; what is not given stays as it is in `current`.
+/// Parses a `DateStyle` value with a format, a field order or both. An omitted part is taken from
+/// `current`.
 fn date_style(setting: &Setting, text: &str, current: &str) -> SqlResult<String> {
     let (mut style, mut order) = (None, None);
     let refused = |detail: String| Err(invalid(setting, text).with_detail(detail));
@@ -101,12 +104,12 @@ fn date_style(setting: &Setting, text: &str, current: &str) -> SqlResult<String>
         }
     }
     let (old_style, old_order) = current.split_once(", ").unwrap_or(("ISO", "MDY"));
-    // Germans write the day first.
+    // As in PostgreSQL, the German format implies DMY order by default.
     let usual = if style == Some("German") { "DMY" } else { old_order };
     Ok(format!("{}, {}", style.unwrap_or(old_style), order.unwrap_or(usual)))
 }
 
-/// The style that the settings' canonical values make.
+/// Builds the text format settings, using `value` to look up each setting's canonical value.
 pub fn text_style<'v>(value: impl Fn(&str) -> Cow<'v, str>) -> TextStyle {
     let dates = value("DateStyle");
     let (style, order) = dates.split_once(", ").unwrap_or_default();
@@ -132,9 +135,10 @@ fn chosen<T: Copy + Default>(choices: &[(&str, T)], name: &str) -> T {
     choices.iter().find(|(known, _)| *known == name).map_or_else(T::default, |(_, value)| *value)
 }
 
-/// The canonical name of an encoding.
+/// Returns the canonical name of a client encoding.
 fn encoding(setting: &Setting, text: &str) -> SqlResult<String> {
-    /// PostgreSQL's that there is no conversion for, in letters and digits.
+    /// The PostgreSQL encodings that Basalt cannot convert, reduced to lowercase letters and
+    /// digits.
     const LACKING: [&str; 8] = [
         "euccn",
         "eucjis2004",
@@ -155,7 +159,8 @@ fn encoding(setting: &Setting, text: &str) -> SqlResult<String> {
     Err(invalid(setting, text.trim()))
 }
 
-/// The value as `SHOW` prints it: numbers in the largest unit that divides them.
+/// Formats a value as `SHOW` prints it, with integers in the largest unit that divides them
+/// exactly.
 pub fn shown<'a>(setting: &Setting, raw: Cow<'a, str>) -> Cow<'a, str> {
     let Kind::Int { unit, .. } = setting.kind else { return raw };
     let Some(number) = raw.parse::<i64>().ok().filter(|n| *n > 0) else { return raw };
@@ -166,7 +171,8 @@ pub fn shown<'a>(setting: &Setting, raw: Cow<'a, str>) -> Cow<'a, str> {
     }
 }
 
-/// The elements of a list: separated by commas; in lower case, or quoted and as they are.
+/// Splits a comma-separated list of identifiers. Unquoted elements are folded to lowercase, and
+/// quoted ones are kept as written.
 pub fn split_list(text: &str) -> Vec<String> {
     let mut elements = Vec::new();
     let mut element = String::new();
@@ -210,7 +216,8 @@ fn invalid(setting: &Setting, text: &str) -> SqlError {
     SqlError::new(SqlState::InvalidParameterValue, message)
 }
 
-/// PostgreSQL takes every unambiguous beginning of true, false, yes, no, on, off.
+/// Parses a Boolean. As in PostgreSQL, any unambiguous prefix of true, false, yes, no, on or off is
+/// accepted.
 fn boolean(setting: &Setting, text: &str) -> SqlResult<String> {
     let text = text.trim().to_ascii_lowercase();
     let begins = |word: &str, least: usize| text.len() >= least && word.starts_with(&text);

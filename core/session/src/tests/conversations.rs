@@ -1,4 +1,4 @@
-//! Scripts and properties.
+//! Scripted and property-based tests of whole sessions.
 
 use basalt_pgwire::client::{self, BindRequest, Client, ClientEvent, Login};
 use basalt_pgwire::transcript::transcript;
@@ -16,7 +16,7 @@ fn conversations_go_as_written() {
     check("conversations.txt", SCRIPT, usize::MAX);
 }
 
-/// The replies do not depend on how TCP cuts the requests.
+/// Replies do not depend on how TCP segments the requests.
 #[test]
 fn conversations_do_not_depend_on_cutting() {
     for chunk in [1, 2, 7, 30] {
@@ -24,7 +24,8 @@ fn conversations_do_not_depend_on_cutting() {
     }
 }
 
-/// Logs in as `user` with `password` and gives the client and what the server said last.
+/// Logs in as `user` with `password`, and returns the test world, the client and the login's
+/// result.
 fn log_in(user: &str, password: &str) -> (World, Client, ClientEvent) {
     let mut world = World::new(ConnKind::Postgres, SessionLimits::default());
     let login = Login { user, database: "x", password: Some(password), nonce: "abc" };
@@ -33,7 +34,7 @@ fn log_in(user: &str, password: &str) -> (World, Client, ClientEvent) {
     client.startup(&mut out);
     loop {
         let replies = world.exchange(&out.split());
-        client.receive(replies.into(), &mut out).expect("a sound server");
+        client.receive(replies.into(), &mut out).expect("valid server output");
         if let Some(event) = client.event() {
             return (world, client, event);
         }
@@ -84,7 +85,7 @@ fn a_cancel_request_on_another_connection_reaches_the_statement() {
     assert!(other.drain().close);
 }
 
-/// A reader that does not read stops the session, not the server.
+/// A client that does not read applies backpressure to its own session, not to the server.
 #[test]
 fn a_full_output_stops_reading() {
     let limits = SessionLimits { output_bytes: 2000, input_bytes: 1000, ..Default::default() };
@@ -128,11 +129,11 @@ fn word_that_bytes_left_wakes_a_session_only_where_it_waits_for_room() {
         world.handle.flushed(left);
         world.executor.has_ready()
     };
-    assert!(!answers_leave(1), "it waits for the next question");
-    assert!(answers_leave(400), "it has more to tell");
+    assert!(!answers_leave(1), "the session waits for the next query");
+    assert!(answers_leave(400), "the session has more output");
 }
 
-/// Lets a session have one turn; how many statements it told the end of, and what else it said.
+/// Runs one turn and returns the number of completed inserts and the transcript of the replies.
 fn one_turn(world: &mut World) -> (usize, String) {
     world.turn();
     let flush = world.handle.drain();
@@ -142,8 +143,8 @@ fn one_turn(world: &mut World) -> (usize, String) {
     (done, replies)
 }
 
-/// The statements of a long text run over many turns; what is done is told meanwhile, and a cancel
-/// request undoes it.
+/// A query string with many statements runs over many turns, with results sent along the way. A
+/// cancel request rolls all of it back.
 #[test]
 fn a_query_of_many_statements_takes_many_turns() {
     let mut world = World::new(ConnKind::Admin, SessionLimits::default());
@@ -155,13 +156,13 @@ fn a_query_of_many_statements_takes_many_turns() {
     world.executor.run_until_stalled();
     let (mut done, mut turns) = (0, 0);
     while done < 2_000 {
-        assert!(world.sessions.turns().are_wanted(), "it waits for nothing but the next turn");
+        assert!(world.sessions.turns().are_wanted(), "the session only waits for the next turn");
         let (more, _) = one_turn(&mut world);
         assert!(more <= 300, "{more} statements in one turn");
         done += more;
         turns += 1;
     }
-    // All of it is read first.
+    // The whole string is parsed before the first statement runs.
     assert!(turns > 5_000 / 256 + 2_000 / 300, "{turns}");
     world.handle.cancel();
     let (more, said) = one_turn(&mut world);
@@ -174,7 +175,7 @@ fn a_query_of_many_statements_takes_many_turns() {
     assert!(counted.contains("DataRow 0\n"), "they are one transaction: {counted}");
 }
 
-/// So do the messages of a long pipeline, and a client that leaves ends them.
+/// A long pipeline also runs over many turns, and stops when the client disconnects.
 #[test]
 fn a_long_pipeline_takes_many_turns() {
     let mut world = World::new(ConnKind::Admin, SessionLimits::default());
@@ -198,7 +199,8 @@ fn a_long_pipeline_takes_many_turns() {
     assert!(world.handle.is_finished());
 }
 
-/// A table may have more rows than a result: it is copied in pages, and none is missing or comes twice.
+/// A table that exceeds the result size limit is copied in pages, with no row missing or
+/// duplicated.
 #[test]
 fn a_table_of_any_size_is_copied() {
     let limits = SessionLimits { result_bytes: 4_000, ..Default::default() };
@@ -234,15 +236,15 @@ fn names_are_bounded() {
     let replies = transcript(&world.exchange(&out));
     let expected = "ParseComplete\nParseComplete\n\
         ErrorResponse ERROR 53400 a session may have at most 2 prepared statements \
-        | H: Close those that are not needed any more.\nReadyForQuery I\nBindComplete\n\
+        | H: Close the ones that are no longer needed.\nReadyForQuery I\nBindComplete\n\
         ErrorResponse ERROR 53400 a session may have at most 1 portals \
-        | H: Close those that are not needed any more.\nReadyForQuery I\n";
+        | H: Close the ones that are no longer needed.\nReadyForQuery I\n";
     assert_eq!(replies, expected);
 }
 
 proptest! {
-    /// After a login any bytes give replies or the end, never a panic; and the same bytes give the
-    /// same replies however they are cut.
+    /// After login, arbitrary bytes produce replies or end the connection, but never panic. The
+    /// replies do not depend on how the input is chunked.
     #[test]
     fn garbage_is_answered_alike_however_cut(
         messages in prop::collection::vec(

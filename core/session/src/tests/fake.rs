@@ -1,4 +1,5 @@
-//! A database in memory with real plans: tables `kv (k int8 primary key, v text)` and `slow`.
+//! An in-memory [`Engine`] that uses the real planner and executor, with the tables
+//! `kv (k int8 primary key, v text)` and `slow`.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -30,11 +31,11 @@ use crate::{
 pub struct Fake {
     spawner: Spawner,
     db: RefCell<TestDb>,
-    /// The rows when the transaction began.
+    /// A copy of the database from the start of the transaction, for rollback.
     before: RefCell<Option<TestDb>>,
-    /// Where set, writes wait for this gate.
+    /// The commit barrier that holds the replies to writes, if set.
     pub gate: RefCell<Option<Gate>>,
-    /// Statements that read the table `slow` wait here.
+    /// The blocked statements that read the table `slow`.
     pub waiting: RefCell<Vec<Resolver<()>>>,
     timers: RefCell<Vec<(Mono, Resolver<()>)>>,
     now: Cell<Mono>,
@@ -58,7 +59,7 @@ impl Fake {
         })
     }
 
-    /// Lets time pass and timers fire.
+    /// Advances the clock by `nanos` nanoseconds and fires the timers that are due.
     pub fn advance(&self, nanos: u64) {
         self.now.set(Mono(self.now.get().0 + nanos));
         let timers = std::mem::take(&mut *self.timers.borrow_mut());
@@ -177,7 +178,7 @@ impl Engine for Fake {
         .await;
         match waited {
             Ok(()) => self.run(call, rows),
-            // As of a statement that was sent to another instance.
+            // Simulate a write that was sent to another instance, whose outcome is then unknown.
             Err(_) if !call.prepared.touches.writes.is_empty() => {
                 let unknown = SqlError::new(SqlState::TransactionResolutionUnknown, "unknown");
                 Outcome { result: Err(unknown), gate: None }
@@ -200,10 +201,10 @@ impl Engine for Fake {
     }
 
     async fn commit<'a>(&'a self, _: &'a Transaction, _: &'a Interrupt) -> Outcome {
-        Outcome { result: Err(SqlError::internal("it never has to wait")), gate: None }
+        Outcome { result: Err(SqlError::internal("commits never wait")), gate: None }
     }
 
-    /// All of it: it knows no savepoints.
+    /// Rolls back the whole transaction. Savepoints are not supported.
     fn roll_back(&self, _: &Transaction) {
         if let Some(before) = self.before.borrow_mut().take() {
             *self.db.borrow_mut() = before;

@@ -1,4 +1,4 @@
-//! Whole conversations, byte by byte, against a database in memory.
+//! Protocol-level tests of whole sessions against an in-memory database.
 
 mod conversations;
 mod fake;

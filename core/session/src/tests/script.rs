@@ -1,22 +1,22 @@
-//! Conversations as text.
+//! A script runner for protocol-level session tests.
 //!
-//! A script is `> step` lines, each followed by the replies of the server. Parts of a step are
-//! separated by ` ; ` and their messages are sent together:
+//! A script consists of `> step` lines, each followed by the server's expected replies. The parts
+//! of a step are separated by ` ; `, and their messages are sent together:
 //!
-//! | part | does |
+//! | part | action |
 //! |---|---|
 //! | `connect k=v …` | opens a connection over the admin socket |
-//! | `open` | the same, without showing the replies |
+//! | `open` | connects without showing the replies |
 //! | `Q sql` | Query |
 //! | `P name\|sql\|oids` | Parse |
-//! | `B portal\|statement\|values\|results` | Bind; values separated by commas, `NULL`; results `t` or `b` |
+//! | `B portal\|statement\|values\|results` | Bind, with comma-separated values or `NULL`, and result format `t` or `b` |
 //! | `DS name`, `DP name`, `E portal\|rows`, `CS name`, `CP name` | Describe, Execute, Close |
 //! | `S`, `H`, `X` | Sync, Flush, Terminate |
-//! | `hex 51 00 …` | bytes as they are |
-//! | `hold`, `doubt` | writes wait from now on; their leader is replaced |
-//! | `commit`, `undo`, `lose` | what waits is committed, replaced, or lost |
-//! | `release`, `cancel`, `advance ms` | the slow statement ends; …; time passes |
-//! | `wind-down`, `shutdown` | the server stops once all is answered; now |
+//! | `hex 51 00 …` | sends raw bytes |
+//! | `hold`, `doubt` | holds later writes at a commit barrier; marks the barrier as in doubt |
+//! | `commit`, `undo`, `lose` | resolves the barrier as committed, aborted or unknown |
+//! | `release`, `cancel`, `advance ms` | unblocks the slow statement; cancels it; advances the clock |
+//! | `wind-down`, `shutdown` | shuts down gracefully; shuts down immediately |
 
 use std::rc::Rc;
 
@@ -31,13 +31,13 @@ use bytes::{Bytes, BytesMut};
 use super::fake::Fake;
 use crate::{Gate, Handle, SessionLimits, Sessions};
 
-/// A connection and the database behind it.
+/// A test fixture with one connection and its database.
 pub struct World {
     pub executor: Executor,
     pub sessions: Rc<Sessions>,
     pub engine: Rc<Fake>,
     pub handle: Handle,
-    /// Chunks of what is sent are at most so long.
+    /// The maximum size of the chunks in which input is delivered.
     pub chunk: usize,
     pub closed: bool,
 }
@@ -54,7 +54,7 @@ impl World {
         World { executor, sessions, engine, handle, chunk: usize::MAX, closed: false }
     }
 
-    /// Sends bytes and gives what comes back, without reporting it as flushed.
+    /// Sends `bytes` to the session and returns its replies.
     pub fn exchange(&mut self, bytes: &[u8]) -> Vec<u8> {
         for chunk in bytes.chunks(self.chunk) {
             self.handle.receive(Bytes::copy_from_slice(chunk));
@@ -63,7 +63,7 @@ impl World {
         self.collect()
     }
 
-    /// Gives turns to whoever wants one.
+    /// Runs turns until no session is waiting for one.
     pub fn run(&mut self) {
         self.executor.run_until_stalled();
         while self.sessions.turns().are_wanted() {
@@ -71,13 +71,13 @@ impl World {
         }
     }
 
-    /// Gives one turn.
+    /// Runs one turn.
     pub fn turn(&mut self) {
         self.sessions.turns().begin();
         self.executor.run_until_stalled();
     }
 
-    /// Runs what is ready and takes what may leave.
+    /// Runs all ready work, drains the releasable output and reports it as flushed.
     pub fn collect(&mut self) -> Vec<u8> {
         let mut replies = Vec::new();
         loop {
@@ -104,7 +104,8 @@ impl World {
     }
 }
 
-/// Runs a script in pieces of `chunk` bytes and compares.
+/// Runs a script with its input split into chunks of `chunk` bytes, and panics if the replies
+/// differ from the script.
 pub fn check(name: &str, script: &str, chunk: usize) {
     let mut world = World::new(ConnKind::Admin, SessionLimits::default());
     let mut actual = String::new();
@@ -129,7 +130,7 @@ pub fn check(name: &str, script: &str, chunk: usize) {
     }
     if actual != script {
         let at = actual.lines().zip(script.lines()).position(|(a, b)| a != b);
-        panic!("{name}: differs in line {:?}; now it is\n{actual}", at.map(|k| k + 1));
+        panic!("{name}: differs at line {:?}; actual output:\n{actual}", at.map(|k| k + 1));
     }
 }
 
@@ -165,11 +166,11 @@ fn act(world: &mut World, word: &str, rest: &str) {
         "cancel-wrong" => {
             world.sessions.cancel(&CancelKey { pid: 1, secret: Bytes::from_static(b"nope") });
         }
-        other => panic!("no step {other}"),
+        other => panic!("unknown step {other}"),
     }
 }
 
-/// Appends a message; `false` if the word is none.
+/// Appends the protocol message for a step part. Returns `false` if `word` does not name a message.
 fn message(out: &mut BytesMut, word: &str, rest: &str) -> bool {
     let mut fields = rest.split('|');
     let mut field = || fields.next().unwrap_or("");

@@ -129,7 +129,7 @@ impl Gathered {
         let next = self.next_of(page, found);
         let is_of_one_set = match page.source {
             ScanSource::Bucket(_) => true,
-            ScanSource::Index(_) => page.is_global || basalt_runtime::canary!(IndexOfOneSet),
+            ScanSource::Index(_) => page.is_global || basalt_runtime::canary!(LocalIndexOnly),
             ScanSource::AllBuckets => page.is_global,
         };
         if !is_of_one_set {

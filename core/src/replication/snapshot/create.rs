@@ -49,7 +49,7 @@ async fn write_snapshot(me: &Shared, group: GroupId) -> Result<(), SnapshotDamag
         Err(damage) => Err(damage),
     };
     // Whatever came of it, rows that were kept for this scan alone may go.
-    if basalt_runtime::canary!(KeepHold) {
+    if basalt_runtime::canary!(LeakGcPin) {
         std::mem::forget(scan);
     } else {
         drop(scan);
