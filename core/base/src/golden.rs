@@ -1,29 +1,30 @@
-//! Golden scripts: statements in, what became of them out.
+//! Golden scripts, which pair SQL statements with their expected output.
 //!
-//! A script is `> statement` lines (continued by `. more` lines), each followed by its expected
-//! output up to the next `>` or blank line. Everything else is comment. A mismatch prints the
-//! whole script as it would be now.
+//! A statement is a `> statement` line, optionally continued by `. more` lines. Its expected output
+//! follows, up to the next `>` line or blank line. All other lines are comments. On a mismatch, the
+//! test prints the whole script with the actual output.
 
 use std::fmt::Write as _;
 
-/// Runs `run` on each statement of a script and compares. `name` is the file's, `script` its text.
+/// Calls `run` on each statement of `script` and panics if the output differs. `name` is the file
+/// name for the failure message.
 pub fn check(name: &str, script: &str, run: impl FnMut(&str) -> String) {
     compare(name, script, run, |_, expected, got| expected == got);
 }
 
-/// As [`check`], where rows have no order unless the statement has an ORDER BY.
+/// Like [`check`], but ignores row order unless the statement has an ORDER BY.
 pub fn check_rows(name: &str, script: &str, run: impl FnMut(&str) -> String) {
     compare(name, script, run, is_same_result);
 }
 
-/// As [`check_rows`], whatever the plans: these depend on where the rows lie.
+/// Like [`check_rows`], but also ignores EXPLAIN output, which depends on data placement.
 pub fn check_results(name: &str, script: &str, run: impl FnMut(&str) -> String) {
     compare(name, script, run, |statement, expected, got| {
         statement.starts_with("explain ") || is_same_result(statement, expected, got)
     });
 }
 
-/// Whether two answers to a statement are the same but for the order of rows, unless it asks for one.
+/// Returns whether two outputs are equal, ignoring row order unless the statement has an ORDER BY.
 fn is_same_result(statement: &str, expected: &str, got: &str) -> bool {
     let sorted = |text: &str| {
         let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
@@ -43,11 +44,11 @@ fn compare(
     let mut actual = String::new();
     let mut lines = script.lines().peekable();
     while let Some(line) = lines.next() {
-        writeln!(actual, "{line}").expect("strings take any text");
+        writeln!(actual, "{line}").expect("writing to a String cannot fail");
         let Some(first) = line.strip_prefix("> ") else { continue };
         let mut statement = first.to_owned();
         while let Some(more) = lines.peek().and_then(|next| next.strip_prefix(". ")) {
-            writeln!(actual, ". {more}").expect("strings take any text");
+            writeln!(actual, ". {more}").expect("writing to a String cannot fail");
             statement.push('\n');
             statement.push_str(more);
             lines.next();
@@ -61,7 +62,7 @@ fn compare(
         let output = output.trim_end();
         let shown = if is_same(&statement, &expected, output) { &expected } else { output };
         if !shown.is_empty() {
-            writeln!(actual, "{shown}").expect("strings take any text");
+            writeln!(actual, "{shown}").expect("writing to a String cannot fail");
         }
     }
     if actual == script {

@@ -1,4 +1,4 @@
-//! LATERAL: a right side that is run anew for each left row.
+//! Dependent (LATERAL) joins, which re-execute the right side for each left row.
 
 use std::task::{Poll, ready};
 
@@ -11,30 +11,31 @@ use basalt_types::{Datum, KeyOrder};
 use super::ExecContext;
 use super::operator::{BATCH_ROWS, HeldError, Opened, Operator, Row, open};
 
-/// Joins each left row with the rows that the right side has for it.
+/// The operator for a dependent join. It runs the right side once per left row, with that row's
+/// values as parameters.
 pub struct Applying<'p> {
     plan: &'p DependentJoin,
     left: Opened<'p>,
-    /// Left rows that are still to be joined.
+    /// The left rows of the current batch that have not been joined yet.
     rest: std::vec::IntoIter<Row>,
     current: Option<Current<'p>>,
-    /// Joined rows not yet given.
+    /// The joined rows that have not been returned yet.
     ready: Vec<Row>,
     failed: HeldError,
 }
 
-/// The left row under way.
+/// The left row being joined, with its execution of the right side.
 struct Current<'p> {
     row: Row,
-    /// Parameters with its values.
+    /// The statement parameters, with the correlated ones set from `row`.
     params: Vec<Datum>,
     right: Opened<'p>,
     found: bool,
-    /// Bytes of memory that the right side keeps.
+    /// The bytes reserved by this execution of the right side.
     kept: usize,
 }
 
-/// The leading sort columns that come from the left side of a join.
+/// Returns the longest prefix of the sort columns that comes from the left side of a join.
 pub fn leading_left_columns(
     columns: &[(usize, KeyOrder)],
     left_width: usize,
@@ -43,7 +44,7 @@ pub fn leading_left_columns(
     &columns[..end.unwrap_or(columns.len())]
 }
 
-/// The parameters with the values that a row gives to some of them.
+/// Returns the statement parameters with the correlated `arguments` evaluated over the outer `row`.
 pub fn with_arguments(
     arguments: &[MarkArgument],
     row: &Row,
@@ -52,7 +53,7 @@ pub fn with_arguments(
     let mut params = context.eval.params.to_vec();
     for argument in arguments {
         let Expr::Param { index, .. } = argument.param else {
-            return Err(SqlError::internal("an argument that is no parameter"));
+            return Err(SqlError::internal("correlated argument is not a parameter"));
         };
         params[index] = argument.value.eval(row, &context.eval)?;
     }
@@ -66,7 +67,7 @@ impl<'p> Applying<'p> {
         Applying { plan, left, rest, current: None, ready, failed }
     }
 
-    /// Begins with the next left row; false when there is none.
+    /// Starts the right side for the next left row. Returns false if the left side is exhausted.
     fn begin(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<bool>> {
         if self.rest.len() == 0 {
             match ready!(self.left.next(context))? {
@@ -85,7 +86,7 @@ impl<'p> Applying<'p> {
         Poll::Ready(Ok(true))
     }
 
-    /// Joins until a batch is ready, or there is no left row any more.
+    /// Joins rows until an output batch is ready or the left side is exhausted.
     fn join(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         while self.ready.len() < BATCH_ROWS {
             // A LIMIT above may have enough: return these rows before fetching more left ones.

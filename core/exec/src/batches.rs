@@ -1,4 +1,4 @@
-//! Parts of a plan that give their rows as columns: scans of tables, and hash joins of such parts.
+//! Vectorized execution of plan subtrees: table scans, and hash joins of such subtrees.
 
 use std::task::{Poll, ready};
 
@@ -14,32 +14,33 @@ use super::operator::Row;
 use super::scan::TableScanning;
 use crate::vectorized::Batch;
 
-/// What a part gives next.
+/// The result of one step of a vectorized input.
 pub enum Found<T> {
-    /// What was made of a batch.
+    /// The value that the caller's closure computed from a whole batch.
     Batch(T),
-    /// Rows of a batch of which nothing could be made as a whole; maybe none.
+    /// Plain rows, possibly none, from a batch that could not be processed in vectorized form.
     Rows(Vec<Row>),
 }
 
-/// A running part of a plan.
+/// An executing plan subtree that produces column batches.
 pub struct BatchInput<'p> {
     source: Source<'p>,
-    /// Of the columns it gives.
+    /// The types of the output columns.
     types: Vec<SqlType>,
-    /// The parts of the plan that it carries out and whose rows it gives.
+    /// The plan nodes whose output this is, for `EXPLAIN ANALYZE` row counts.
     plans: Vec<&'p Physical>,
     has_begun: bool,
 }
 
 enum Source<'p> {
     Table(Box<TableScanning<'p>>),
-    /// With the columns of its rows that it gives.
+    /// A hash join, and the positions of the joined row's columns to output.
     Join(Box<ColumnJoining<'p>>, Vec<ColumnIndex>),
 }
 
 impl<'p> BatchInput<'p> {
-    /// `None` for a part that gives rows one by one.
+    /// Opens a plan subtree for vectorized execution. Returns `None` if it only supports
+    /// row-at-a-time execution.
     pub fn open(plan: &'p Physical) -> Option<BatchInput<'p>> {
         let (source, types) = match plan {
             Physical::Scan(scan) => {
@@ -71,13 +72,14 @@ impl<'p> BatchInput<'p> {
         Some(BatchInput { source, types, plans: vec![plan], has_begun: false })
     }
 
-    /// Types of the columns.
+    /// Returns the types of the output columns.
     pub fn types(&self) -> &[SqlType] {
         &self.types
     }
 
-    /// The next rows, as `make` has them; `None` at the end. Where `make` fails, the rows come one by one, so that
-    /// whoever fails for a row does so in its turn.
+    /// Reads the next batch and returns the result of `consume` on it, or `None` at the end. If
+    /// `consume` fails, the batch is returned as plain rows instead, so that the error is raised
+    /// only when execution reaches the offending row.
     pub fn next_with<T>(
         &mut self,
         context: &ExecContext<'_>,

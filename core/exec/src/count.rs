@@ -1,4 +1,4 @@
-//! `count(*)` of a table's rows that need not be looked at: their number is all that is asked for.
+//! A fast path for an unfiltered `count(*)`, which counts rows without decoding them.
 
 use std::task::{Poll, ready};
 
@@ -12,19 +12,20 @@ use super::aggregate::Aggregation;
 use super::operator::{Operator, Row};
 use super::scan::TableScanning;
 
-/// Counts the rows of a table, or of a range of it.
+/// The operator that counts the rows of a table or key range.
 pub struct RowCounting<'p> {
     plan: &'p HashAggregate,
     scan: TableScanning<'p>,
     count: usize,
     has_begun: bool,
     is_done: bool,
-    /// Where each row is locked, each is looked at.
+    /// The general aggregation, used when the reader locks rows and each row must be visited.
     one_by_one: Option<Aggregation<'p>>,
 }
 
 impl<'p> RowCounting<'p> {
-    /// `None` if more is asked for than how many rows there are.
+    /// Returns the operator, or `None` unless the plan computes only `count(*)` over an unfiltered
+    /// scan.
     pub fn new(plan: &'p HashAggregate) -> Option<RowCounting<'p>> {
         let counts_rows = |call: &AggregateCall| {
             call.aggregate.only_counts()
@@ -49,7 +50,7 @@ impl<'p> RowCounting<'p> {
         }
     }
 
-    /// What the aggregates make of the count.
+    /// Returns the output row: the count, or its partial state, for each aggregate call.
     fn result(&self) -> SqlResult<Row> {
         let mut row = Vec::with_capacity(self.plan.calls.len());
         for call in &self.plan.calls {

@@ -1,11 +1,12 @@
-//! DISTINCT, of more rows than there is memory for: the first row with each key.
+//! Duplicate elimination that can spill to disk. It keeps the first row for each key.
 //!
-//! A row goes on as soon as it is known to be the first, and its key is kept. When memory gets short no more keys are kept.
-//! Rows with another key are sorted by it then, which brings the first one of each, and these are sorted back:
+//! While memory lasts, a row with a new key is emitted immediately and its key is added to an
+//! in-memory set. Under memory pressure the set stops growing. Rows with other keys are then sorted
+//! by key to find the first of each, and the survivors are sorted back into input order:
 //!
 //! ```text
-//!   row with a key that is kept ─► dropped
-//!   row with another key ────────► by key ─► first of each ─► in the order in which they came
+//!   key is in the set ─► dropped
+//!   any other key ─────► sort by key ─► first of each key ─► sort by input position
 //! ```
 
 use std::collections::BTreeSet;
@@ -18,19 +19,20 @@ use super::ExecContext;
 use super::operator::Row;
 use crate::external_sort::{Keyed, Sorted, Sorter};
 
-/// See the module.
+/// A filter that passes the first row for each key, in input order, and spills under memory
+/// pressure.
 #[derive(Default)]
 pub struct Firsts {
     keys: BTreeSet<Vec<u8>>,
-    /// Of the keys, as counted.
+    /// The bytes reserved for `keys`.
     bytes: usize,
-    /// Rows with keys that are not kept; `None` while there is room.
+    /// The spilled rows, whose keys are not in `keys`. `None` until memory runs short.
     rest: Option<Box<Rest>>,
     disk_bytes: u64,
 }
 
 enum Rest {
-    /// With how many there were.
+    /// Rows are being added to the sort. The integer is the number of rows added so far.
     Taking(Sorter, i64),
     Telling {
         by_key: Sorted,
@@ -40,11 +42,13 @@ enum Rest {
     Giving(InOrder),
 }
 
-/// In the place of a row's number: a row with this key has gone on before.
+/// The sequence number that marks a key whose row has already been emitted. It sorts before all
+/// real rows.
 const GONE: Datum = Datum::Int8(0);
 
 impl Firsts {
-    /// Whether a row goes on now, as the first with its key. `row` gives one that may be the first and has to wait.
+    /// Returns whether the caller should emit the row with this key now. While spilling, a row that
+    /// may be the first is obtained from `row` and returned later by [`Self::poll_spilled`].
     pub fn take(
         &mut self,
         key: Vec<u8>,
@@ -64,7 +68,7 @@ impl Firsts {
         Ok(true)
     }
 
-    /// Notes the key of a row that has gone on before.
+    /// Records the key of a row that has already been emitted, so that its duplicates are dropped.
     pub fn add_gone(&mut self, key: Vec<u8>, context: &ExecContext<'_>) -> SqlResult<()> {
         match self.rest.as_deref_mut() {
             Some(Rest::Taking(sorter, _)) => {
@@ -81,17 +85,18 @@ impl Firsts {
         Ok(())
     }
 
-    /// The keys of the rows that have gone on. None may wait.
+    /// Returns the keys of the emitted rows. Panics if spilling has started.
     pub fn into_keys(self) -> impl Iterator<Item = Vec<u8>> {
-        assert!(self.rest.is_none(), "rows that wait would be lost");
+        assert!(self.rest.is_none(), "spilled rows would be lost");
         self.keys.into_iter()
     }
 
-    /// Ready when more rows may be taken. To be called between two batches.
+    /// Starts or continues spilling under memory pressure. Must be called between batches, and is
+    /// ready when more rows can be added.
     pub fn poll_room(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         match self.rest.as_deref_mut() {
             None if context.memory.is_short(self.bytes) => {
-                basalt_runtime::sometimes!("exec: rows are told apart on the disk");
+                basalt_runtime::sometimes!("exec: distinct spills to disk");
                 let sorter = Sorter::by_keys([SqlType::Bytea, SqlType::Int8]);
                 self.rest = Some(Box::new(Rest::Taking(sorter, 0)));
                 Poll::Ready(Ok(()))
@@ -101,7 +106,8 @@ impl Firsts {
         }
     }
 
-    /// The first rows that have waited, once no more come; none behind the last.
+    /// Returns the next batch of deduplicated spilled rows, or an empty batch at the end. Must be
+    /// called after the last input row.
     pub fn poll_rest(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
         loop {
             let next = match self.rest.as_deref_mut() {
@@ -141,7 +147,7 @@ impl Firsts {
     }
 }
 
-/// Rows on their way back into the order of their numbers.
+/// An external sort that restores rows to input order by their sequence numbers.
 pub struct InOrder {
     sorter: Sorter,
     sorted: Option<Sorted>,
@@ -154,7 +160,8 @@ impl Default for InOrder {
 }
 
 impl InOrder {
-    /// As [`Sorter::poll_take`]; the key of a row is its number.
+    /// Adds the rows from `from` that `pick` accepts. `pick` must return each row's sequence number
+    /// as its key.
     pub fn poll_take(
         &mut self,
         from: &mut Sorted,
@@ -164,7 +171,8 @@ impl InOrder {
         self.sorter.poll_take(from, context, pick)
     }
 
-    /// The next rows, once all are there; none behind the last.
+    /// Returns the next batch in input order, or an empty batch at the end. All rows must have been
+    /// added.
     pub fn poll_batch(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
         let rows = match &mut self.sorted {
             Some(rows) => rows,

@@ -1,4 +1,4 @@
-//! INSERT, UPDATE, DELETE and MERGE.
+//! Execution of INSERT, UPDATE, DELETE and MERGE.
 
 use std::task::{Poll, ready};
 
@@ -13,21 +13,23 @@ use super::sink::RowSink;
 use super::{CommandTag, ExecContext, next_batch};
 use crate::write_set::{Changes, Conflict, Place};
 
-/// A change of rows under way: nothing is changed before its end.
+/// An executing INSERT, UPDATE, DELETE or MERGE. It buffers its changes in a write set and does not
+/// modify storage.
 pub struct Change<'p> {
     kind: Kind<'p>,
     source: Opened<'p>,
-    /// Rows of the source that are still to be looked at.
+    /// The source rows of the current batch that have not been processed yet.
     rest: std::vec::IntoIter<Row>,
     changes: Changes<'p>,
-    /// Rows changed so far.
+    /// The number of rows affected so far.
     count: u64,
 }
 
 enum Kind<'p> {
     Insert(&'p Insert),
-    /// The renewals before `put_back` are put back, and those before `sent` are sent. There are none where no key
-    /// changes.
+    /// An UPDATE. If it can change a unique key, `updates` holds the removed rows, of which the
+    /// first `reinserted` have been written back and the first `sent` have produced their RETURNING
+    /// rows. Otherwise `updates` is empty.
     Update {
         plan: &'p Update,
         keeps_keys: bool,
@@ -40,15 +42,16 @@ enum Kind<'p> {
 }
 
 impl Change<'_> {
-    /// As [`Changes::free`].
+    /// Frees up to `count` buffered rows. Returns false once none are left.
     pub fn free(&mut self, count: usize) -> bool {
         self.changes.free(count)
     }
 }
 
 impl<'p> Change<'p> {
-    /// What an INSERT, UPDATE or DELETE does; `None` for another plan. `earlier` are the changes of the statement's
-    /// parts before it: it goes on from those to its table.
+    /// Starts a DML plan, or returns `None` for any other plan. `earlier` holds the write sets of
+    /// the statement's completed data-modifying CTEs or main query. The one for the same table, if
+    /// any, is taken over and extended.
     pub fn new(plan: &'p Plan, earlier: &mut Vec<Changes<'p>>) -> Option<Change<'p>> {
         let (kind, source, changes) = match plan {
             Plan::Insert(plan) => {
@@ -83,7 +86,8 @@ impl<'p> Change<'p> {
         self.changes
     }
 
-    /// Goes on until all its rows are changed, or until the slice is spent.
+    /// Runs until all rows are changed and returns the command tag, or `Pending` if the slice runs
+    /// out first. RETURNING rows go to `sink`.
     pub fn advance(
         &mut self,
         context: &ExecContext<'_>,
@@ -103,7 +107,7 @@ impl<'p> Change<'p> {
         }))
     }
 
-    /// Does to each row of the source what is done row by row.
+    /// Consumes the source and applies the per-row part of the statement.
     fn take_rows(
         &mut self,
         context: &ExecContext<'_>,
@@ -140,7 +144,8 @@ impl<'p> Change<'p> {
     }
 }
 
-/// Whether a row was inserted, or the one in its way changed.
+/// Inserts a row and emits its RETURNING row. Returns whether a row was inserted, or updated by ON
+/// CONFLICT.
 fn insert_row(
     plan: &Insert,
     row: Row,
@@ -153,8 +158,8 @@ fn insert_row(
     Ok(true)
 }
 
-/// Inserts a row, or does what the statement says about the one in its way. The row as it is now,
-/// `None` if nothing was done.
+/// Inserts a row, or applies the ON CONFLICT action. Returns the resulting row, or `None` if
+/// nothing was written.
 fn put_new(
     plan: &Insert,
     mut row: Row,
@@ -185,7 +190,8 @@ fn put_new(
     }
 }
 
-/// What is in the way of a new row: first what the statement says something about.
+/// Returns the row that conflicts with a new row. The ON CONFLICT arbiter is checked before the
+/// other unique keys.
 fn conflict(
     plan: &Insert,
     place: &Place,
@@ -242,7 +248,7 @@ fn update_conflicting(
     Ok(Some(new))
 }
 
-/// The first `width` values of a row with the assignments made.
+/// Returns the first `width` columns of `row` with the SET assignments applied.
 fn assigned(
     row: &Row,
     width: usize,
@@ -256,17 +262,18 @@ fn assigned(
     Ok(new)
 }
 
-/// A row taken out by an UPDATE, to be put back changed.
+/// A row that an UPDATE has removed and will reinsert with new values.
 struct Renewal {
     old_place: Place,
     place: Place,
     old: Row,
     new: Row,
-    /// What RETURNING looks at, where there is one.
+    /// The input row for RETURNING, or an empty row if there is no such clause.
     returned: Row,
 }
 
-/// Whether an UPDATE assigns to no column of a unique key: then each row stays where it is, and conflicts with none.
+/// Returns whether an UPDATE cannot change any primary or unique key column, so that rows neither
+/// move nor conflict.
 fn keeps_keys(plan: &Update) -> bool {
     let table = &plan.table;
     let unique = table.indexes.iter().filter(|index| index.unique);
@@ -278,7 +285,8 @@ fn keeps_keys(plan: &Update) -> bool {
     !table.primary_key.iter().any(|key| is_assigned(*key)) && !keys.any(is_assigned)
 }
 
-/// Changes a row of an UPDATE that keeps all keys; whether it was not changed before.
+/// Updates a row in place, for an UPDATE that preserves all keys. Returns false if the statement
+/// has already changed the row.
 fn renew(
     plan: &Update,
     row: Row,
@@ -298,7 +306,8 @@ fn renew(
     Ok(true)
 }
 
-/// Whether a row was taken out to be changed: one that FROM matched several times is updated once.
+/// Removes a row and queues its new version for reinsertion. Returns false if the statement has
+/// already changed the row, so that a row that FROM matches several times is updated once.
 fn take_out(
     plan: &Update,
     row: Row,
@@ -340,7 +349,8 @@ fn put_all_back(
     Poll::Ready(Ok(()))
 }
 
-/// Gives the rows of RETURNING, once all are put back.
+/// Emits the RETURNING rows after all updated rows have been reinserted. `done` counts the rows
+/// emitted so far.
 fn send_all(
     plan: &Update,
     renewals: &[Renewal],
@@ -363,7 +373,8 @@ fn send_all(
     Poll::Ready(Ok(()))
 }
 
-/// The source row with the table's columns renewed, where RETURNING needs it.
+/// Returns the source row with the table's columns replaced by `new`, or an empty row if RETURNING
+/// does not need it.
 fn renewed(needed: bool, row: &Row, new: &Row) -> Row {
     if !needed {
         return Row::new();
@@ -392,7 +403,8 @@ fn put_back(
     changes.put(place.clone(), new, context)
 }
 
-/// Whether the row was there to be deleted.
+/// Deletes a row and emits its RETURNING row. Returns false if the statement has already changed
+/// the row.
 fn delete_row(
     plan: &Delete,
     row: Row,

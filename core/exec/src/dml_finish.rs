@@ -1,4 +1,5 @@
-//! The end of a statement that changes rows: its foreign keys are judged, and its changes become writes.
+//! The final phase of a data-modifying statement: enforces foreign keys and converts the write sets
+//! to row writes.
 
 use std::sync::Arc;
 use std::task::{Poll, ready};
@@ -11,18 +12,18 @@ use super::{CommandTag, ExecContext, ExecOutcome};
 use crate::foreign_key::{Enforcement, Judged, Orphan};
 use crate::write_set::Changes;
 
-/// What is left to do once all rows are changed.
+/// The state of a statement's final phase, which starts after all rows have been changed.
 pub struct Ending<'p> {
-    /// `None` where no foreign key is concerned, or once all hold.
+    /// The foreign key checks in progress. `None` if there are none or all have passed.
     enforcement: Option<Enforcement<'p>>,
     orphans: Vec<Orphan>,
-    /// What no foreign key has to do with.
+    /// The write sets of tables that are not involved in any foreign key.
     changes: Vec<Changes<'p>>,
     writes: Vec<RowWrite>,
 }
 
 impl<'p> Ending<'p> {
-    /// `changes` are those of the whole statement, each table once.
+    /// Starts the final phase. `changes` holds the statement's write sets, one per table.
     pub fn new(
         references: Option<&'p Arc<References>>,
         mut changes: Vec<Changes<'p>>,
@@ -32,7 +33,7 @@ impl<'p> Ending<'p> {
         Ending { enforcement, orphans: Vec::new(), changes, writes: Vec::new() }
     }
 
-    /// As [`Changes::free`].
+    /// Frees up to `count` buffered rows. Returns false once none are left.
     pub fn free(&mut self, count: usize) -> bool {
         let has_writes = !self.writes.is_empty();
         self.writes.truncate(self.writes.len().saturating_sub(count));
@@ -41,12 +42,13 @@ impl<'p> Ending<'p> {
             || self.changes.iter_mut().any(|changes| changes.free(count))
     }
 
-    /// What is left to be judged when the transaction commits.
+    /// Takes the foreign key checks that were deferred until commit.
     pub fn take_orphans(&mut self) -> Vec<Orphan> {
         std::mem::take(&mut self.orphans)
     }
 
-    /// Goes on until the end, or until the slice is spent.
+    /// Runs the final phase and returns the statement's outcome, or `Pending` if the slice runs out
+    /// first.
     pub fn advance(
         &mut self,
         tag: CommandTag,

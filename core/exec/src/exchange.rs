@@ -1,4 +1,5 @@
-//! What other instances work out for a query, and what they have to know for that.
+//! The Gather exchange operator, and the preparation of expressions for evaluation on other
+//! instances.
 
 use std::task::Poll;
 
@@ -12,10 +13,10 @@ use super::ExecContext;
 use super::operator::{Operator, Row};
 use super::reader::GatheredRows;
 
-/// Gives the rows of a part of the query.
+/// The operator that returns the rows of a query fragment executed on all replica sets.
 pub struct Gathering<'p> {
     plan: &'p Gather,
-    /// The part as it travels, once its expressions are closed.
+    /// The serialized fragment with its parameters resolved, or `None` before the first call.
     part: Option<Bytes>,
     rows: Option<GatheredRows>,
 }
@@ -55,7 +56,8 @@ impl Operator for Gathering<'_> {
     }
 }
 
-/// A condition that others can evaluate without parameters and session; `None` where they cannot.
+/// Returns a copy of `filter` that another instance can evaluate without parameters or session
+/// state, or `None` if that is impossible.
 pub fn closed(filter: &Expr, context: &ExecContext<'_>) -> Option<Expr> {
     let mut filter = filter.clone();
     close(&mut filter, context).ok()?;
@@ -64,10 +66,11 @@ pub fn closed(filter: &Expr, context: &ExecContext<'_>) -> Option<Expr> {
     is_closed.then_some(filter)
 }
 
-/// Replaces what depends on parameters, the session or the time, and on no row, by its value.
+/// Replaces row-independent subexpressions that depend on parameters, the session or the time with
+/// their values.
 ///
 /// # Errors
-/// Those of evaluating it.
+/// The first error from evaluating such a subexpression.
 pub(super) fn close(expr: &mut Expr, context: &ExecContext<'_>) -> SqlResult<()> {
     let mut failed = None;
     expr.rewrite(&mut |part| {

@@ -1,22 +1,24 @@
-//! External merge sort.
+//! A stable external merge sort.
 //!
-//! Rows are sorted in runs as they come. When memory gets short, those so far become one run on the disk, and in the end
-//! all runs are merged, as many at a time as there is room to read:
+//! Incoming rows are sorted in small in-memory runs. Under memory pressure, these are merged into
+//! one run on disk. At the end all runs are merged, with a fan-in limited by the memory for read
+//! buffers:
 //!
 //! ```text
-//!   rows ─► 8,192 in order ─┐ memory is short
-//!           8,192 in order ─┴────────────────► run on the disk ─┐
-//!           …                                  run on the disk ─┴─► rows in order
+//!   rows ─► 8,192 sorted ─┐ memory pressure
+//!           8,192 sorted ─┴────────────────► run on disk ─┐
+//!           …                                run on disk ─┴─► sorted rows
 //! ```
-//! Runs are in the order in which their rows came, and equal rows keep theirs. As each run is an open file, as many as can
-//! be merged at once do not wait for the end: the last ones become one of the next level. With four at a time:
+//!
+//! Runs are kept in input order, which makes the sort stable. Each run is an open file, so merging
+//! does not wait for the end: as soon as a level has as many runs as the fan-in, they are merged
+//! into one run of the next level. With a fan-in of four:
 //!
 //! ```text
 //!   level 1 1 1 0 0 0 0 ─► 1 1 1 1 ─► 2          and then 0, 0, …
 //! ```
 //!
-//! Whatever else does not fit in memory is sorted, too: [groups](super::aggregate), [the rows of a
-//! DISTINCT](super::firsts), [both sides of a join](super::join).
+//! Hash aggregation, DISTINCT, set operations and hash joins also use this sorter to spill.
 
 use std::cmp::Ordering;
 use std::rc::Rc;
@@ -32,14 +34,14 @@ use super::memory::{Memory, row_bytes};
 use super::operator::{BATCH_BYTES, BATCH_ROWS, Row};
 use crate::spill_file::RowFile;
 
-/// The values that a row is sorted by, and the row.
+/// A row's sort key values, and the row.
 pub type Keyed = (Row, Row);
 
-/// Rows are sorted in runs of so many as they come, and the runs merged as they are asked for: no
-/// single step is long.
+/// The number of rows per in-memory run. Runs are sorted as they fill and merged lazily, so that no
+/// single step takes long.
 const RUN_ROWS: usize = 8 * BATCH_ROWS;
 
-/// The order of sort keys' values.
+/// A comparator for sort key values, with a type and direction per key.
 #[derive(Clone, Default)]
 pub struct Order {
     columns: Vec<(SqlType, KeyOrder)>,
@@ -50,14 +52,14 @@ impl Order {
         Order { columns: keys.iter().map(|key| (key.expr.ty(), key.order())).collect() }
     }
 
-    /// And then by values of these types, ascending.
+    /// Appends ascending keys of the given types.
     #[must_use]
     pub fn then(mut self, types: impl Iterator<Item = SqlType>) -> Order {
         self.columns.extend(types.map(|ty| (ty, KeyOrder::ASCENDING)));
         self
     }
 
-    /// The order by values of these types, ascending.
+    /// Creates a comparator for ascending keys of the given types.
     pub fn of<const N: usize>(types: [SqlType; N]) -> Order {
         Order::default().then(types.into_iter())
     }
@@ -71,10 +73,10 @@ impl Order {
     }
 }
 
-/// What rows are sorted by.
+/// The sort order, and the mapping of sort keys to row columns.
 pub struct SortedBy {
     order: Order,
-    /// For each key the column that it is; `None` for a value that the row does not have.
+    /// For each key, the row column that holds it, or `None` for a computed key.
     columns: Vec<Option<usize>>,
 }
 
@@ -83,24 +85,25 @@ impl SortedBy {
         SortedBy { order, columns }
     }
 
-    /// Bytes of a row with its keys. What a key that is a column points to is counted with the row.
+    /// Returns the size in bytes of a row and its keys. The heap data of a key that is a column is
+    /// counted only once, with the row.
     fn bytes(&self, (keys, row): &Keyed) -> usize {
         let beyond = self.computed(keys).map(|key| key.memory_bytes() - size_of::<Datum>());
         row_bytes(row) + size_of_val(keys.as_slice()) + beyond.sum::<usize>()
     }
 
-    /// The values of a row and those of its keys that it does not have: what is written to the disk.
+    /// Appends a row, followed by its computed keys, to a run on disk.
     fn add_to(&self, run: &mut RowFile, (keys, row): &Keyed) {
         run.add(row.iter().chain(self.computed(keys)));
     }
 
-    /// The keys that are no columns of the row.
+    /// Returns the keys that are not columns of the row.
     fn computed<'k>(&'k self, keys: &'k [Datum]) -> impl Iterator<Item = &'k Datum> + Clone {
         let keys = keys.iter().zip(&self.columns).filter(|(_, column)| column.is_none());
         keys.map(|(key, _)| key)
     }
 
-    /// The row again.
+    /// Reconstructs the keys and row from the values that [`SortSpec::write_row`] wrote.
     fn keyed(&self, mut values: Row) -> Keyed {
         let others = self.columns.iter().filter(|column| column.is_none()).count();
         let mut others = values.split_off(values.len().saturating_sub(others)).into_iter();
@@ -113,17 +116,17 @@ impl SortedBy {
     }
 }
 
-/// Takes rows in any order.
+/// The input phase of an external sort. It accepts rows in any order.
 pub struct Sorter {
     by: Rc<SortedBy>,
-    /// Rows that are enough; `None` for all.
+    /// The number of rows needed by a top-N sort, or `None` for a full sort.
     wanted: Option<usize>,
-    /// In order, each of [`RUN_ROWS`].
+    /// The sorted in-memory runs, each of [`RUN_ROWS`] rows.
     sorted: Vec<Vec<Keyed>>,
     rows: Vec<Keyed>,
-    /// Of all these rows, as counted.
+    /// The bytes reserved for the rows in memory.
     bytes: usize,
-    /// On the disk. None has a higher level than the one before it.
+    /// The runs on disk, in input order. Their levels never increase.
     runs: Vec<Run>,
     writing: Option<Box<Writing>>,
     disk_bytes: u64,
@@ -131,11 +134,11 @@ pub struct Sorter {
 
 struct Run {
     rows: RowFile,
-    /// How often its rows were merged.
+    /// The number of merge passes that produced the run.
     level: u32,
 }
 
-/// A run on its way to the disk.
+/// A run that is being written to disk, and the source of its rows.
 struct Writing {
     from: Source,
     to: Run,
@@ -155,25 +158,26 @@ impl Sorter {
         }
     }
 
-    /// Sorts by keys that are no columns, of these types, ascending.
+    /// Creates a sorter for ascending computed keys of the given types.
     pub fn by_keys<const N: usize>(types: [SqlType; N]) -> Sorter {
         Sorter::new(SortedBy::new(Order::of(types), vec![None; N]), None)
     }
 
-    /// Bytes that were written to the disk, not counting what was merged there.
+    /// Returns the bytes written for the initial runs, excluding merge passes.
     pub fn disk_bytes(&self) -> u64 {
         self.disk_bytes
     }
 
-    /// Takes a row. Some rows later, [`Sorter::poll_room`] has to be called.
+    /// Adds a row. The caller must call [`Sorter::poll_ready`] regularly, such as once per batch.
     ///
     /// # Errors
-    /// 53200 where nothing can be written to the disk.
+    /// 53200 if the memory limit is exceeded and spilling is disabled.
     pub fn add(&mut self, keys: Row, row: Row, memory: &Memory) -> SqlResult<()> {
         let keyed = (keys, row);
         let bytes = self.by.bytes(&keyed);
         if let Err(error) = memory.overcommit(|| memory.take(bytes)) {
-            // Where little would go, each row to come would sort them all.
+            // Truncate only if that frees enough rows. Otherwise every new row would trigger a
+            // sort.
             self.cut(self.worth_cutting_to().ok_or(error)?, memory);
             memory.take(bytes)?;
         }
@@ -192,7 +196,8 @@ impl Sorter {
         Ok(())
     }
 
-    /// Writes the rows to the disk if memory is short; ready when more may be taken.
+    /// Spills a run under memory pressure and merges full levels. Ready when more rows can be
+    /// added.
     pub fn poll_room(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         if self.writing.is_none() && context.memory.is_short(self.bytes) {
             match self.worth_cutting_to() {
@@ -213,7 +218,8 @@ impl Sorter {
         }
     }
 
-    /// The keys of the last one of so many first rows; `None` if there are fewer in memory.
+    /// Discards all but the first `count` rows in sort order and returns the keys of the last one.
+    /// Returns `None` if fewer rows are in memory.
     pub fn last_of(&mut self, count: usize, memory: &Memory) -> Option<&[Datum]> {
         if self.rows.len() < count {
             return None;
@@ -226,7 +232,8 @@ impl Sorter {
         self.rows.len()
     }
 
-    /// All rows in order, or as many as are wanted, once no more come. None are left here.
+    /// Finishes the input and returns the rows in sorted order, up to any top-N limit. Leaves the
+    /// sorter empty.
     pub fn poll_end(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Sorted>> {
         let is_on_disk = self.writing.is_some() || !self.runs.is_empty();
         let source = match context.memory.spill() {
@@ -245,7 +252,8 @@ impl Sorter {
         }))
     }
 
-    /// Takes rows that come in another order, as far as `pick` wants them and with the keys that it gives them.
+    /// Adds the rows from another sort. `pick` returns each row with its new keys, or `None` to
+    /// drop it.
     pub fn poll_take(
         &mut self,
         from: &mut Sorted,
@@ -272,7 +280,7 @@ impl Sorter {
         }
     }
 
-    /// Puts all rows on the disk, in no more runs than can be read at the same time.
+    /// Spills the remaining rows and merges runs until at most `fan_in` are left.
     fn poll_few_runs(&mut self, at_once: usize, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         loop {
             ready!(self.poll_write(context))?;
@@ -287,9 +295,9 @@ impl Sorter {
         }
     }
 
-    /// Begins to make one run of the last ones.
+    /// Starts merging the last `count` runs into one.
     fn begin_merge(&mut self, count: usize, memory: &Memory) -> SqlResult<()> {
-        basalt_runtime::sometimes!("exec: runs are merged to the disk");
+        basalt_runtime::sometimes!("exec: sort merges runs on disk");
         let some = self.runs.split_off(self.runs.len() - count);
         let level = some.first().map_or(0, |run| run.level) + 1;
         let from = Source::Disk(Merging::new(some, self.by.clone()));
@@ -298,15 +306,15 @@ impl Sorter {
         Ok(())
     }
 
-    /// Begins to write the rows in memory.
+    /// Starts writing the in-memory rows as a new run.
     fn begin_run(&mut self, memory: &Memory) -> SqlResult<()> {
-        basalt_runtime::sometimes!("exec: rows are written to the disk");
+        basalt_runtime::sometimes!("exec: sort spills a run");
         let to = Run { rows: new_file(memory)?, level: 0 };
         self.writing = Some(Box::new(Writing { from: self.take_rows(), to }));
         Ok(())
     }
 
-    /// Goes on with the run that is being written.
+    /// Continues writing the current run, if any. Ready when it is complete.
     fn poll_write(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         let Some(writing) = &mut self.writing else { return Poll::Ready(Ok(())) };
         let Writing { from, to } = &mut **writing;
@@ -328,12 +336,12 @@ impl Sorter {
         Poll::Ready(Ok(()))
     }
 
-    /// The wanted rows, if enough others go when only these stay.
+    /// Returns the top-N limit if truncating to it would discard enough rows to be worth a sort.
     fn worth_cutting_to(&self) -> Option<usize> {
         self.wanted.filter(|wanted| self.rows.len() > wanted + wanted / 8)
     }
 
-    /// Drops the rows behind the first `wanted` and gives back what they took.
+    /// Sorts the rows, discards all but the first `limit`, and releases their memory.
     fn cut(&mut self, wanted: usize, memory: &Memory) {
         self.sort();
         let dropped = self.rows.split_off(wanted.min(self.rows.len()));
@@ -346,7 +354,7 @@ impl Sorter {
         self.rows.sort_by(|a, b| self.by.order.compare(&a.0, &b.0));
     }
 
-    /// The rows in memory, in order; none are left here.
+    /// Removes the in-memory rows and returns them as a sorted stream.
     fn take_rows(&mut self) -> Source {
         self.sort();
         let (mut sorted, rows) = (std::mem::take(&mut self.sorted), std::mem::take(&mut self.rows));
@@ -358,7 +366,7 @@ impl Sorter {
         let numbered =
             |(number, run): (usize, Vec<Keyed>)| run.into_iter().map(move |keyed| (keyed, number));
         let runs = sorted.into_iter().enumerate().map(numbered);
-        // Of equal rows those of the earlier run come first.
+        // Break ties in favor of the earlier run, to keep the sort stable.
         let merged = runs
             .kmerge_by(move |a, b| by.order.compare(&a.0.0, &b.0.0).then(a.1.cmp(&b.1)).is_lt());
         Source::Memory(Box::new(merged.map(|(keyed, _)| keyed)))
@@ -366,11 +374,13 @@ impl Sorter {
 }
 
 fn new_file(memory: &Memory) -> SqlResult<RowFile> {
-    let spill = memory.spill().ok_or_else(|| SqlError::internal("a run without a disk"))?;
+    let spill = memory
+        .spill()
+        .ok_or_else(|| SqlError::internal("cannot spill a sort run without temporary files"))?;
     Ok(RowFile::new(spill))
 }
 
-/// Where rows come from in order.
+/// A stream of sorted rows, from memory or from disk.
 enum Source {
     Memory(Box<dyn Iterator<Item = Keyed>>),
     Disk(Merging),
@@ -385,14 +395,14 @@ impl Source {
     }
 }
 
-/// Runs on the disk, of whose next rows the first is taken again and again.
+/// A k-way merge of runs on disk.
 struct Merging {
     by: Rc<SortedBy>,
-    /// Those that have ended are closed.
+    /// The runs. An exhausted run is closed and set to `None`.
     runs: Vec<Option<RowFile>>,
-    /// The next row of each run and its number; the first row last.
+    /// The next row of each run, with the run's index, in descending order.
     heads: Vec<(Keyed, usize)>,
-    /// Runs whose next row has to be read.
+    /// The indexes of the runs whose next row must be read into `heads`.
     unread: Vec<usize>,
 }
 
@@ -429,24 +439,24 @@ impl Merging {
     }
 }
 
-/// Gives rows in order.
+/// The output phase of an external sort. It returns rows in order.
 pub struct Sorted {
     source: Source,
     by: Rc<SortedBy>,
-    /// Rows that are still wanted.
+    /// The number of rows that the top-N limit still allows.
     left: usize,
-    /// Of the rows in memory, as counted.
+    /// The bytes reserved for the rows that are still in memory.
     bytes: usize,
     disk_bytes: u64,
 }
 
 impl Sorted {
-    /// As [`Sorter::disk_bytes`].
+    /// Returns the bytes written for the initial runs, excluding merge passes.
     pub fn disk_bytes(&self) -> u64 {
         self.disk_bytes
     }
 
-    /// The next row; `None` behind the last.
+    /// Returns the next row with its keys, or `None` at the end.
     pub fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Keyed>>> {
         let next = match self.left {
             0 => None,
@@ -463,13 +473,14 @@ impl Sorted {
         Poll::Ready(Ok(next))
     }
 
-    /// The next rows, without their keys; none behind the last.
+    /// Returns the next batch of rows without their keys, or an empty batch at the end.
     pub fn poll_batch(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while batch.len() < BATCH_ROWS && bytes < BATCH_BYTES {
             match self.poll_next(context) {
                 Poll::Ready(Ok(Some((_, row)))) => {
-                    // In memory they are already.
+                    // Rows of an in-memory sort need no byte limit, because they are already
+                    // allocated.
                     bytes += if self.bytes == 0 { row_bytes(&row) } else { 0 };
                     batch.push(row);
                 }

@@ -1,16 +1,17 @@
-//! Foreign keys, once a statement has changed all its rows.
+//! Foreign key enforcement, which runs after a statement has changed all its rows.
 //!
-//! Every changed row is looked at from both ends of the keys it is in:
+//! Each changed row is checked on both sides of the foreign keys in which it takes part:
 //!
 //! ```text
-//!   as a child    it has a new key           is there a parent? else 23503
-//!   as a parent   its key is gone            find the children: they go along, are set, or are in the way
+//!   as a child    its referencing key is new    the parent must exist, or else 23503
+//!   as a parent   its referenced key is gone    find the children and cascade, set or reject
 //! ```
 //!
-//! Children that change are looked at in turn, until nothing changes any more. `NO ACTION` is judged at the very end: a
-//! row in the way may be gone by then, or have found another parent with the same key.
+//! Children changed by a referential action are checked in the same way, until nothing more
+//! changes. `NO ACTION` is checked last, because by then the child may have been deleted or another
+//! parent may have taken over the key.
 //!
-//! Children are looked for once for all keys that are gone, unless an index finds them by their key.
+//! The child table is scanned once for all removed keys, unless an index can look up each key.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,25 +29,29 @@ use super::operator::{Opened, Row, open};
 use super::{CommandTag, ExecContext, ExecOutcome, violation};
 use crate::write_set::{Changes, Place};
 
-/// When the foreign keys are judged that a statement concerns.
+/// The `SET CONSTRAINTS` state, which determines when each foreign key is checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Judged {
     pub all: When,
-    /// Those that `SET CONSTRAINTS` has named since it said something of all, the latest last.
+    /// The modes of the constraints named since the last `SET CONSTRAINTS ALL`, most recent last.
     pub named: Vec<(ConstraintName, When)>,
 }
 
+/// The time at which a foreign key is checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum When {
-    /// With the statement: it is a transaction of its own, or `SET CONSTRAINTS … IMMEDIATE` says so.
+    /// Check at the end of the statement, because it runs in autocommit mode or after
+    /// `SET CONSTRAINTS … IMMEDIATE`.
     #[default]
     AtOnce,
+    /// Follow the constraint's `INITIALLY` clause.
     AsDeclared,
-    /// `SET CONSTRAINTS … DEFERRED`.
+    /// Check deferrable constraints at commit, after `SET CONSTRAINTS … DEFERRED`.
     AtCommit,
 }
 
-/// A foreign key as `SET CONSTRAINTS` names it: all of the name, in a schema or in any.
+/// A constraint name in `SET CONSTRAINTS`. It matches all constraints with that name in `schema`,
+/// or in any schema for `None`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConstraintName {
     pub schema: Option<String>,
@@ -54,19 +59,19 @@ pub struct ConstraintName {
 }
 
 impl ConstraintName {
-    /// Whether a constraint of `table` is one of this name.
+    /// Returns whether this matches the constraint `name` of `table`.
     pub fn is_of(&self, table: &TableDef, name: &str) -> bool {
         self.name == name && self.schema.as_ref().is_none_or(|schema| *schema == table.schema)
     }
 }
 
 impl Judged {
-    /// All alike.
+    /// Creates a state with the same mode for all constraints.
     pub fn all(all: When) -> Judged {
         Judged { all, named: Vec::new() }
     }
 
-    /// As `SET CONSTRAINTS` changes it; no names stand for `ALL`.
+    /// Applies `SET CONSTRAINTS`. An empty `names` means `ALL`.
     #[must_use]
     pub fn set(self, names: Vec<ConstraintName>, when: When) -> Judged {
         if names.is_empty() {
@@ -84,25 +89,27 @@ impl Judged {
     }
 }
 
-/// A row of a deferred foreign key that has no parent. It needs one, or has to be gone, when its transaction commits.
+/// A child row that violates a deferred foreign key. By commit, it must have a parent or be
+/// deleted.
 #[derive(Clone, Debug)]
 pub struct Orphan {
     references: Arc<References>,
     key: usize,
     place: Place,
-    /// Its parent went; else it came without one.
+    /// Whether the parent was removed, as opposed to the child being written without one. This
+    /// selects the error message.
     lost_parent: bool,
 }
 
 impl Orphan {
-    /// `23503` if the row is there as it was, and still has no parent.
+    /// Fails with 23503 if the child row still exists and has no parent.
     pub fn check(&self, context: &ExecContext<'_>) -> SqlResult<()> {
         let now = Judged::all(When::AtOnce);
         let mut now = Enforcement::new(&self.references, &mut Vec::new(), now);
         now.check_child(self.key, &self.place, self.lost_parent, context)
     }
 
-    /// Whether it is of one of these foreign keys.
+    /// Returns whether any of `names` matches this check's foreign key.
     pub fn is_among(&self, names: &[ConstraintName]) -> bool {
         let key = &self.references.keys[self.key];
         let table = &self.references.tables[key.child].table;
@@ -110,27 +117,29 @@ impl Orphan {
     }
 }
 
-/// The foreign keys of one statement under way.
+/// The resumable state of foreign key enforcement for one statement.
 pub struct Enforcement<'p> {
     plan: &'p Arc<References>,
     judged: Judged,
     orphans: Vec<Orphan>,
-    /// What changes in each table of the plan.
+    /// The write set of each table in the plan, by position.
     changes: Vec<Changes<'p>>,
-    /// The tables that the statement itself changes, and the last change to the last of them that was looked at.
+    /// The tables that the statement changed directly and that remain to be checked. `after` is the
+    /// last location checked in the last of them.
     own: Vec<usize>,
     after: Option<Place>,
-    /// Changed along with them, and still to be looked at.
+    /// The (table, location) pairs changed by referential actions and not yet checked.
     open: VecDeque<(usize, Place)>,
     keys: Vec<KeyState>,
     search: Option<Search<'p>>,
-    /// Children that must have a parent in the end: the key, and where they are.
+    /// The (foreign key, location) pairs of children that must have a parent at the end of the
+    /// statement.
     in_the_way: VecDeque<(usize, Place)>,
     writes: Vec<RowWrite>,
 }
 
 impl Enforcement<'_> {
-    /// As [`Changes::free`].
+    /// Frees up to `count` buffered rows. Returns false once none are left.
     pub fn free(&mut self, count: usize) -> bool {
         let has_writes = !self.writes.is_empty();
         self.writes.truncate(self.writes.len().saturating_sub(count));
@@ -138,34 +147,35 @@ impl Enforcement<'_> {
     }
 }
 
-/// What is known of a foreign key.
+/// The enforcement state of one foreign key.
 #[derive(Default)]
 struct KeyState {
-    /// Values that a parent had and has no more.
+    /// The removed parent keys whose children have not been searched for yet.
     gone: BTreeMap<Vec<u8>, Gone>,
-    /// All of them so far.
+    /// All removed parent keys so far, so that each is handled once.
     handled: BTreeSet<Vec<u8>>,
-    /// Changed children, by the values they refer to.
+    /// The children that the statement has written, indexed by the key that they reference.
     held: BTreeMap<Vec<u8>, Vec<Place>>,
 }
 
 struct Gone {
     values: Vec<Datum>,
-    /// What the parent has instead; `None`: it was deleted.
+    /// The parent's new key values, or `None` if it was deleted.
     now: Option<Vec<Datum>>,
 }
 
-/// Looks for stored children of keys that are gone.
+/// A search of the snapshot for the children of removed parent keys.
 struct Search<'p> {
     key: usize,
     gone: BTreeMap<Vec<u8>, Gone>,
-    /// Those still to be looked for, where each is looked for by itself.
+    /// The keys still to look up, if the children are found by key rather than by one scan.
     left: VecDeque<Vec<u8>>,
     operator: Option<Opened<'p>>,
 }
 
 impl<'p> Enforcement<'p> {
-    /// Takes the changes to the tables of its keys out of `all` that the statement has changed.
+    /// Starts enforcement. Takes ownership of the write sets in `all` whose tables appear in
+    /// `plan`.
     pub fn new(
         plan: &'p Arc<References>,
         all: &mut Vec<Changes<'p>>,
@@ -197,7 +207,8 @@ impl<'p> Enforcement<'p> {
         }
     }
 
-    /// Goes on until every key holds, or until the slice is spent. `23503` if one does not.
+    /// Applies referential actions and checks all foreign keys. Returns `Pending` if the slice runs
+    /// out first, and fails with 23503 on a violation.
     pub fn advance(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         loop {
             if context.slice.is_spent() {
@@ -214,17 +225,19 @@ impl<'p> Enforcement<'p> {
             } else {
                 return Poll::Ready(Ok(()));
             }
-            // Counted behind the step: a search needs a row's worth of the slice to get anywhere.
+            // Charge the slice after the step, because a search cannot progress with an exhausted
+            // slice.
             context.slice.look_at(1);
         }
     }
 
-    /// What is left to be judged when the transaction commits.
+    /// Takes the checks that were deferred until commit.
     pub fn take_orphans(&mut self) -> Vec<Orphan> {
         std::mem::take(&mut self.orphans)
     }
 
-    /// A foreign key does not hold: `error`, unless it is judged later, or again with rows that are not here yet.
+    /// Handles a violation of foreign key `at`. Returns `error`, unless the check is deferred until
+    /// commit or the statement will be restarted with missing remote rows.
     fn refuse(
         &mut self,
         at: usize,
@@ -250,7 +263,8 @@ impl<'p> Enforcement<'p> {
         Ok(())
     }
 
-    /// The outcome of the statement, with the writes to all tables.
+    /// Returns the statement's outcome with the writes to all involved tables, or `Pending` if the
+    /// slice runs out first.
     pub fn finish(&mut self, tag: CommandTag, context: &ExecContext<'_>) -> Poll<ExecOutcome> {
         while let Some(changes) = self.changes.last_mut() {
             let outcome = ready!(changes.finish(tag, context.slice));
@@ -294,7 +308,8 @@ impl<'p> Enforcement<'p> {
         self.look_at_parent(table, &stored, successor.as_ref())
     }
 
-    /// A row that is there now, and was `before`.
+    /// Checks that a written row has a parent for each foreign key whose value is new. `before` is
+    /// the row's previous version.
     fn look_at_child(
         &mut self,
         table: usize,
@@ -311,7 +326,7 @@ impl<'p> Enforcement<'p> {
                 context.memory.take_key(&bytes)?;
                 self.keys[at].held.entry(bytes).or_default().push(place.clone());
             }
-            // Where it was before, it may have waited for a parent.
+            // A row that moved may have a deferred check under its old location, so check it again.
             let may_wait = key.deferral != Deferral::NotDeferrable
                 && self.changes[table].origin_of(place).is_some();
             let is_new =
@@ -324,7 +339,8 @@ impl<'p> Enforcement<'p> {
         Ok(())
     }
 
-    /// A row that was there, and what became of it.
+    /// Records the referenced keys that a parent `row` has lost. `now` is its new version, or
+    /// `None` if it was deleted.
     fn look_at_parent(&mut self, table: usize, row: &Row, now: Option<&Row>) -> SqlResult<()> {
         for (at, key) in self.plan.keys.iter().enumerate().filter(|(_, key)| key.parent == table) {
             let values = values_of(row, &key.referenced);
@@ -341,7 +357,7 @@ impl<'p> Enforcement<'p> {
         Ok(())
     }
 
-    /// Whether a child with these values may be there.
+    /// Returns whether a child with these key values satisfies the foreign key.
     fn has_parent(
         &self,
         key: &Reference,
@@ -357,7 +373,8 @@ impl<'p> Enforcement<'p> {
         violation::no_parent(child, parent, &key.name, &key.columns, row)
     }
 
-    /// Handles the changed children of the keys that are gone, and begins to look for the stored ones.
+    /// Applies the referential action to children in the write set whose parent key was removed,
+    /// then starts searching the snapshot for other children.
     fn begin_search(&mut self, at: usize, context: &ExecContext<'_>) -> SqlResult<()> {
         let key = &self.plan.keys[at];
         let gone = std::mem::take(&mut self.keys[at].gone);
@@ -377,7 +394,7 @@ impl<'p> Enforcement<'p> {
         Ok(())
     }
 
-    /// Whether a child refers to the values with these bytes.
+    /// Returns whether the child `row` references the key whose encoding is `bytes`.
     fn refers(&self, key: &Reference, row: &Row, bytes: &[u8]) -> SqlResult<bool> {
         let values = values_of(row, &key.columns);
         let own = bytes_of(&self.changes[key.child], &key.columns, &values)?;
@@ -398,7 +415,7 @@ impl<'p> Enforcement<'p> {
         let params =
             wanted.map_or(Ok(Vec::new()), |gone| fitted(&gone.values, &key.columns, child));
         let found = match params {
-            // No value of the column's type is equal.
+            // The key is out of range for the child's column type, so no child matches.
             Err(()) => None,
             Ok(params) => {
                 let eval = EvalContext { params: &params, ..context.eval };
@@ -422,7 +439,7 @@ impl<'p> Enforcement<'p> {
             let values = values_of(&row, &key.columns);
             let bytes = bytes_of(&self.changes[key.child], &key.columns, &values)?;
             let gone = bytes.and_then(|bytes| search.gone.get(&bytes));
-            // Changed children were handled before.
+            // Children in the write set were handled when the search started.
             if let Some(gone) = gone.filter(|_| !self.changes[key.child].has(&place)) {
                 self.act(search.key, place, row, gone, context)?;
             }
@@ -431,7 +448,8 @@ impl<'p> Enforcement<'p> {
         Ok(Poll::Ready(()))
     }
 
-    /// Does to a child what its key says, now that its parent is gone or has another key.
+    /// Applies the ON DELETE or ON UPDATE action of foreign key `at` to a child whose parent key
+    /// was removed.
     fn act(
         &mut self,
         at: usize,
@@ -471,7 +489,8 @@ impl<'p> Enforcement<'p> {
                     new[usize::from(*column)] = value.eval(&row, &context.eval)?;
                 }
                 if values_of(&new, &key.columns) == values_of(&row, &key.columns) {
-                    // The default is the very key that is gone.
+                    // SET DEFAULT assigned the removed key again, so a parent must exist in the
+                    // end.
                     self.in_the_way.push_back((at, place));
                     return Ok(());
                 }
@@ -486,7 +505,7 @@ impl<'p> Enforcement<'p> {
         Ok(())
     }
 
-    /// `23503` if a child is still there and has no parent.
+    /// Reports a violation if the child at `location` still exists and has no parent.
     fn check_child(
         &mut self,
         at: usize,
@@ -513,8 +532,9 @@ impl<'p> Enforcement<'p> {
     }
 }
 
-/// Whether a child with these values may be there: `parent` has a row with them in the columns of its key `target`, or
-/// there is a NULL among them.
+/// Returns whether a child with these key values satisfies a foreign key: either `parent` has a row
+/// with the values in the referenced `columns`, or a value is NULL. With `match_full`, NULLs are
+/// accepted only if all values are NULL.
 pub fn has_parent(
     parent: &Changes<'_>,
     (columns, arbiter): (&[ColumnIndex], Arbiter),
@@ -542,7 +562,8 @@ fn values_of(row: &Row, columns: &[ColumnIndex]) -> Vec<Datum> {
     columns.iter().map(|column| row[usize::from(*column)].clone()).collect()
 }
 
-/// Bytes that are the same for equal values of both ends of a key; `None` if one is NULL.
+/// Encodes key values so that equal parent and child keys have equal bytes. Returns `None` if any
+/// value is NULL.
 fn bytes_of(
     changes: &Changes<'_>,
     columns: &[ColumnIndex],
@@ -557,7 +578,8 @@ fn bytes_of(
     Ok(Some(bytes))
 }
 
-/// The values as ones of a child's columns, or `Err` if it cannot have them.
+/// Coerces parent key values to the types of the child's columns. Returns `Err` if no child can
+/// hold them.
 fn fitted(values: &[Datum], columns: &[ColumnIndex], child: &TableDef) -> Result<Vec<Datum>, ()> {
     let fitted = values.iter().zip(columns).map(|(value, column)| {
         match fit(value.clone(), child.columns[usize::from(*column)].ty) {

@@ -1,48 +1,50 @@
-//! Keys and their numbers: what a hash join finds its rows by.
+//! Hash tables that assign dense ids to keys, for hash joins and aggregation.
 //!
-//! Linear hashing (Litwin, 1980): with each new key one more slot is split in two, so the table never grows in one long
-//! turn. The hash is the same in each process, and nothing depends on the order of the slots.
+//! They use linear hashing (Litwin, 1980): each new key splits one slot, so the table never stalls
+//! the event loop with a full rehash. The hash function is the same in every process, and no result
+//! depends on slot order.
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Ends the chain of a slot.
+/// The end of a slot's chain.
 const NONE: u32 = u32::MAX;
 
-/// Gives the keys it is told the numbers 0, 1, 2, …
+/// A hash table that assigns the ids 0, 1, 2, … to byte-string keys in insertion order.
 #[derive(Default)]
 pub struct KeyTable {
-    /// The keys, one behind the other.
+    /// The concatenated keys.
     bytes: Vec<u8>,
-    /// With where each key ends; it begins where the one before ends.
+    /// The entries, each with the end offset of its key in `bytes`. A key starts where the previous
+    /// one ends.
     entries: Entries<usize>,
 }
 
-/// As [`KeyTable`], for keys of 64 bits.
+/// Like [`KeyTable`], for 64-bit keys.
 #[derive(Default)]
 pub struct CodeTable {
-    /// No two codes have the same hash.
+    /// The entries store no key, because the hash function is injective.
     entries: Entries<()>,
 }
 
-/// What the tables are made of.
+/// The chained linear hash table underlying [`KeyTable`] and [`CodeTable`].
 struct Entries<T> {
     all: Vec<Entry<T>>,
-    /// The first entry of each slot. There is a slot for each entry.
+    /// The first entry of each slot's chain. There are as many slots as entries.
     slots: Vec<u32>,
 }
 
 struct Entry<T> {
     hash: u64,
     key: T,
-    /// The next entry of the slot.
+    /// The next entry in the same slot.
     next: u32,
 }
 
-/// Keys to be found together; an empty one never is.
+/// A batch of keys to look up together. An empty key stands for NULL and matches no join key.
 #[derive(Default)]
 pub struct Keys {
     bytes: Vec<u8>,
-    /// Where each ends.
+    /// The end offset of each key in `bytes`.
     ends: Vec<usize>,
 }
 
@@ -64,12 +66,12 @@ impl Keys {
 }
 
 impl KeyTable {
-    /// The number of a key.
+    /// Returns the id of a key, or `None` if it is absent.
     pub fn find(&self, key: &[u8]) -> Option<usize> {
         self.find_hashed(key, xxh3_64(key))
     }
 
-    /// The number of a key, which is the next free one if it is new.
+    /// Returns the id of a key, assigning the next id if the key is new.
     pub fn insert(&mut self, key: &[u8]) -> usize {
         let hash = xxh3_64(key);
         if let Some(known) = self.find_hashed(key, hash) {
@@ -79,8 +81,8 @@ impl KeyTable {
         self.entries.add(hash, self.bytes.len())
     }
 
-    /// The numbers of many keys. In a large table each step of a search waits for memory: here each is taken for all
-    /// keys before the next one, so that they wait together.
+    /// Returns the id of each key, or `None` for an absent one. Each step of the lookup is done for
+    /// all keys before the next step, so that the cache misses in a large table overlap.
     pub fn find_all(&self, keys: &Keys) -> impl Iterator<Item = Option<usize>> {
         let entries = &self.entries;
         let hashes: Vec<u64> = keys.iter().map(xxh3_64).collect();
@@ -97,7 +99,7 @@ impl KeyTable {
         })
     }
 
-    /// Bytes that it takes.
+    /// Returns the approximate size of the table in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.bytes.len() + self.entries.memory_bytes()
     }
@@ -113,15 +115,15 @@ impl KeyTable {
 }
 
 impl CodeTable {
-    /// Bytes that it takes.
+    /// Returns the approximate size of the table in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.entries.memory_bytes()
     }
 
-    /// The number of a code, which is the next free one if it is new.
+    /// Returns the id of a code, assigning the next id if the code is new.
     #[inline]
     pub fn insert(&mut self, code: u64) -> usize {
-        // Both steps can be undone, so that other codes have other hashes.
+        // Both steps are invertible, so distinct codes have distinct hashes.
         let hash = code.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let hash = hash ^ hash >> 32;
         self.entries.find(hash, |_| true).unwrap_or_else(|| self.entries.add(hash, ()))
@@ -139,7 +141,7 @@ impl<T> Entries<T> {
         self.all.len() * (size_of::<Entry<T>>() + size_of::<u32>())
     }
 
-    /// The first entry of the slot of a hash.
+    /// Returns the first entry in the slot for `hash`.
     #[inline]
     fn first(&self, hash: u64) -> u32 {
         self.slots.get(self.slot(hash)).copied().unwrap_or(NONE)
@@ -158,7 +160,7 @@ impl<T> Entries<T> {
         None
     }
 
-    /// Adds an entry; gives its number.
+    /// Adds an entry and returns its id.
     fn add(&mut self, hash: u64, key: T) -> usize {
         let number = self.all.len();
         self.all.push(Entry { hash, key, next: NONE });
@@ -167,7 +169,8 @@ impl<T> Entries<T> {
         number
     }
 
-    /// Slots are addressed by as many bits as their number needs; those whose address is not there yet, by one less.
+    /// Returns the slot for `hash`. It uses enough low bits to address all slots, or one bit fewer
+    /// if that slot has not been split off yet.
     #[inline]
     fn slot(&self, hash: u64) -> usize {
         let size = self.slots.len().next_power_of_two();
@@ -175,7 +178,7 @@ impl<T> Entries<T> {
         if slot < self.slots.len() { slot } else { slot & (size / 2).saturating_sub(1) }
     }
 
-    /// Adds a slot, and spreads the entries of the one that had its hashes.
+    /// Adds a slot and redistributes the entries of the slot that it splits.
     fn split_slot(&mut self) {
         let new = self.slots.len();
         self.slots.push(NONE);
@@ -191,7 +194,7 @@ impl<T> Entries<T> {
         }
     }
 
-    /// Puts an entry first in its slot.
+    /// Prepends an entry to the chain of its slot.
     fn link(&mut self, number: u32) {
         let slot = self.slot(self.all[number as usize].hash);
         self.all[number as usize].next = std::mem::replace(&mut self.slots[slot], number);

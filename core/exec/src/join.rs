@@ -1,4 +1,7 @@
-//! Joins, row by row. Many hash joins go by [columns] instead; those that do not fit in memory are [sorted].
+//! Row-at-a-time hash joins and nested loop joins.
+//!
+//! The right input is the build side and the left input is the probe side. Submodules provide a
+//! vectorized hash join, and a sort-merge fallback for a build side that does not fit in memory.
 
 mod build_side;
 pub mod columns;
@@ -22,7 +25,7 @@ use crate::hash_table::{KeyTable, Keys};
 use matcher::{Matcher, join_key};
 use sort_merge::SortedJoining;
 
-/// The left rows of a join, one by one.
+/// The probe (left) input of a join, consumed one row at a time.
 struct Left<'p> {
     operator: Opened<'p>,
     waiting: VecDeque<Row>,
@@ -33,7 +36,7 @@ impl<'p> Left<'p> {
         Left { operator: open(plan), waiting: VecDeque::new() }
     }
 
-    /// Sees to it that a left row is under way; `false` when there is none left.
+    /// Ensures that `matcher` has a current left row. Returns false if the left input is exhausted.
     fn feed(
         &mut self,
         matcher: &mut Matcher<'_>,
@@ -51,14 +54,16 @@ impl<'p> Left<'p> {
         Poll::Ready(Ok(true))
     }
 
-    /// As [`Operator::push_top_n`], of the joined rows.
+    /// Forwards [`Operator::push_top_n`] for the leading sort columns that come from the left
+    /// input.
     fn push_top_n(
         &mut self,
         matcher: &Matcher<'_>,
         columns: &[(usize, KeyOrder)],
         wanted: usize,
     ) -> usize {
-        // Right rows without a partner come last, whatever is in them.
+        // A full join emits unmatched right rows last, so skipping left rows would change its
+        // result.
         let columns = if matcher.kind == JoinKind::Full { &[] } else { columns };
         self.operator.push_top_n(leading_left_columns(columns, matcher.left_width), wanted)
     }
@@ -74,35 +79,35 @@ impl<'p> Left<'p> {
     }
 }
 
-/// A join by equal keys.
+/// The row-at-a-time hash join operator, for joins with equality keys.
 pub struct HashJoining<'p> {
     plan: &'p HashJoin,
     left: Left<'p>,
-    /// `None` once its rows are in the table.
+    /// The build input, or `None` once it has been consumed.
     right: Option<Input<'p>>,
     table: KeyTable,
-    /// The right rows of each key in the table.
+    /// The build rows for each key id in `table`.
     rows: Vec<Rows>,
-    /// The number of the key of the left row under way, worked out once: that may take long, or give another one each
-    /// time.
+    /// The key id of the current left row, or `None` if it has no match. The key is evaluated only
+    /// once, because it may be expensive or volatile.
     found: Option<usize>,
-    /// The same for the left rows that come next.
+    /// The key ids looked up in advance for the following left rows.
     found_next: VecDeque<Option<usize>>,
-    /// Room for keys.
+    /// A scratch buffer for encoding keys.
     key: Vec<u8>,
     keys: Keys,
     matcher: Matcher<'p>,
-    /// Of the right rows and their table, as counted.
+    /// The bytes reserved for the build rows and the hash table.
     bytes: usize,
-    /// Where there is no room for them.
+    /// The sort-merge fallback, once the build side has exceeded the memory budget.
     sorted: Option<Box<SortedJoining<'p>>>,
-    /// Rows on their way there.
+    /// The build rows that still have to be moved into the sort-merge fallback.
     moving: VecDeque<Row>,
-    /// The left side has no more rows; noted only where it is sorted.
+    /// Whether the left input is exhausted. Only tracked for the sort-merge fallback.
     left_is_over: bool,
 }
 
-/// The places of right rows with the same key.
+/// The indexes of the build rows that share a key.
 enum Rows {
     One(usize),
     Several(Vec<usize>),
@@ -185,7 +190,7 @@ impl<'p> HashJoining<'p> {
         Poll::Ready(Ok(()))
     }
 
-    /// The next rows where both sides are sorted.
+    /// Feeds the remaining left rows to the sort-merge fallback and returns its next batch.
     fn next_sorted(
         sorted: &mut SortedJoining<'_>,
         left: &mut Left<'_>,
@@ -204,7 +209,8 @@ impl<'p> HashJoining<'p> {
 }
 
 impl HashJoining<'_> {
-    /// Looks for the key of the left row under way, and for those of the rows behind it if they cost nothing.
+    /// Looks up the key of the current left row. If the keys are plain columns, also looks up the
+    /// rest of the left batch, because batched probes are faster.
     fn look_up(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
         let exprs = &self.plan.left_keys;
         let are_columns = exprs.iter().all(|expr| matches!(expr, Expr::Column { .. }));
@@ -220,7 +226,7 @@ impl HashJoining<'_> {
 }
 
 impl HashJoining<'_> {
-    /// Joins until a batch is ready, or there is no left row any more.
+    /// Joins rows until an output batch is ready or the left input is exhausted.
     fn fill(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         while self.matcher.wants_more() {
             if !ready!(self.left.feed(&mut self.matcher, context))? {
@@ -264,10 +270,10 @@ impl Operator for HashJoining<'_> {
     }
 }
 
-/// A join that looks at every pair.
+/// The nested loop join operator. It materializes the right input and tests every pair of rows.
 pub struct LoopJoining<'p> {
     left: Left<'p>,
-    /// `None` once the matcher has its rows.
+    /// The right input, or `None` once it has been materialized in `matcher`.
     right: Option<Input<'p>>,
     matcher: Matcher<'p>,
 }
@@ -291,7 +297,7 @@ impl<'p> LoopJoining<'p> {
 }
 
 impl LoopJoining<'_> {
-    /// Joins until a batch is ready, or there is no left row any more.
+    /// Joins rows until an output batch is ready or the left input is exhausted.
     fn fill(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         while self.matcher.wants_more() {
             if !ready!(self.left.feed(&mut self.matcher, context))? {

@@ -1,4 +1,4 @@
-//! Keys: of rows, of ranges, and of hash tables.
+//! Key encoding for primary keys, index ranges and hash tables.
 
 use basalt_base::limits::KEY_BYTES_MAX;
 use basalt_base::{BucketId, SqlError, SqlResult, SqlState};
@@ -9,22 +9,23 @@ use basalt_types::{Datum, KeyOrder, SqlType};
 
 use crate::reader::KeyRange;
 
-/// First byte of the encoding of every value that is not NULL.
+/// The first byte of the encoding of every non-NULL value.
 const NOT_NULL: u8 = 0x01;
 
-/// A value made a key of another type.
+/// The result of coercing a value to the type of a key column.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Fit {
     Exact(Datum),
-    /// Smaller than every value of the type.
+    /// The value is smaller than every value of the type.
     Below,
-    /// Larger than every value of the type.
+    /// The value is larger than every value of the type.
     Above,
-    /// NULL, which nothing equals.
+    /// The value is NULL, which matches no key.
     Null,
 }
 
-/// The value as one of `ty`: integers of another width are converted, others are what they are.
+/// Coerces a value to key type `ty`. Integers are converted between widths, and other values are
+/// unchanged.
 pub fn fit(value: Datum, ty: SqlType) -> Fit {
     let number = match value {
         Datum::Null => return Fit::Null,
@@ -45,7 +46,7 @@ pub fn fit(value: Datum, ty: SqlType) -> Fit {
     }
 }
 
-/// The primary key of a row.
+/// Encodes the primary key of a row. Fails with 54000 if it is too long.
 pub fn primary_key(table: &TableDef, row: &[Datum]) -> SqlResult<Vec<u8>> {
     let mut key = Vec::with_capacity(16 * table.primary_key.len());
     for column in &table.primary_key {
@@ -56,7 +57,7 @@ pub fn primary_key(table: &TableDef, row: &[Datum]) -> SqlResult<Vec<u8>> {
     Ok(key)
 }
 
-/// 54000 if a key is longer than keys may be.
+/// Fails with 54000 if an encoded key exceeds the maximum length.
 pub fn check_length(key: &[u8]) -> SqlResult<()> {
     if key.len() <= KEY_BYTES_MAX {
         return Ok(());
@@ -66,7 +67,8 @@ pub fn check_length(key: &[u8]) -> SqlResult<()> {
     Err(SqlError::new(SqlState::ProgramLimitExceeded, message))
 }
 
-/// The bucket of a row whose distribution columns `value` gives.
+/// Returns the bucket of a row. `value` supplies its distribution columns, and `count` the tier's
+/// number of buckets.
 pub fn bucket<'v>(
     table: &TableDef,
     count: impl FnOnce() -> u16,
@@ -84,8 +86,8 @@ pub fn bucket<'v>(
     }
 }
 
-/// The part of an index key that its own columns make; `None` when one of them is NULL, so that
-/// the row conflicts with no other.
+/// Encodes the indexed columns of a row, without the primary key suffix. Returns `None` if the row
+/// cannot conflict with another, because a column is NULL or the row is outside a partial index.
 pub fn unique_prefix(
     table: &TableDef,
     index: &IndexDef,
@@ -103,21 +105,21 @@ pub fn unique_prefix(
     Ok(Some(key))
 }
 
-/// The keys whose first columns are `prefix`.
+/// Returns the range of keys whose leading columns encode to `prefix`.
 pub fn prefix_range(prefix: Vec<u8>) -> KeyRange {
     let end = columns_end(prefix.clone());
     KeyRange { start: prefix, end: Some(end) }
 }
 
-/// One end of a range, as values: the bound, and whether it belongs to the range.
+/// The lower or upper bound of a range of values.
 #[derive(Clone, Debug, PartialEq)]
 pub struct End {
     pub value: Datum,
     pub inclusive: bool,
 }
 
-/// The keys that begin with `prefix` and whose next column, of type `ty`, is not NULL and within
-/// the ends. `None` when there is none.
+/// Returns the range of keys that start with `prefix` and whose next column, of type `ty`, is
+/// non-NULL and within the bounds. Returns `None` if the range is empty.
 pub fn bounded_range(
     prefix: &[u8],
     ty: SqlType,
@@ -149,8 +151,8 @@ pub fn bounded_range(
     Ok(range.filter(|range| !range.is_empty()))
 }
 
-/// The end in the column's type; `Some(None)` where it bounds nothing, `None` where nothing is
-/// within. `free` is the outside that bounds nothing.
+/// Coerces a bound to the column type. Returns `Some(None)` if it excludes no value and `None` if
+/// it excludes all. `unbounded` is the out-of-range direction in which it excludes none.
 fn fit_end(end: Option<End>, ty: SqlType, free: Fit) -> Option<Option<End>> {
     let Some(End { value, inclusive }) = end else { return Some(None) };
     match fit(value, ty) {
@@ -160,8 +162,8 @@ fn fit_end(end: Option<End>, ty: SqlType, free: Fit) -> Option<Option<End>> {
     }
 }
 
-/// Appends bytes that are equal for equal values: integers of all widths alike, text types alike.
-/// False, with nothing useful appended, when a value is NULL.
+/// Appends the hash key of a value to `out`. Equal values have equal keys, across integer widths
+/// and across text types. Returns false for NULL, in which case `out` must be discarded.
 pub fn hash_key(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<bool> {
     let widened = match value {
         Datum::Null => return Ok(false),
@@ -178,7 +180,7 @@ pub fn hash_key(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<bool
     Ok(true)
 }
 
-/// Appends bytes that are equal for values that are not distinct: NULL is like NULL.
+/// Appends the grouping key of a value to `out`. Like [`hash_key`], except that NULL equals NULL.
 pub fn group_key(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
     if !hash_key(ty, value, out)? {
         memcomparable::encode(ty, &Datum::Null, KeyOrder::ASCENDING, out)?;
@@ -192,7 +194,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// A range holds exactly the keys of the values within its ends.
+        /// A range contains exactly the keys of the values within its bounds.
         #[test]
         fn ranges_hold_what_is_within(
             value in any::<i8>(), low in prop::option::of((any::<i64>(), any::<bool>())),
@@ -206,7 +208,7 @@ mod tests {
             let key = |value: &Datum| {
                 let mut key = b"p".to_vec();
                 memcomparable::encode(SqlType::Int2, value, order, &mut key).unwrap();
-                // The next column.
+                // Append a trailing key column.
                 key.extend_from_slice(b"\x02rest");
                 key
             };

@@ -1,18 +1,19 @@
-//! From plan to rows and writes.
+//! The query executor, which turns a plan into result rows and row writes.
 //!
-//! An [`Execution`] runs one prepared statement against one [`Reader`] snapshot, in as many
-//! [slices](slice) as it takes. Rows go to a [`RowSink`]; changes are collected and come back as
-//! [`RowWrite`]s, so a statement changes everything or nothing. The same snapshot, parameters and
-//! context give the same rows and writes, however the work is cut.
+//! An [`Execution`] runs one prepared statement against one [`Reader`] snapshot, in as many time
+//! [slices](Slice) as it needs. Result rows go to a [`RowSink`]. Changes are buffered and returned
+//! as [`RowWrite`]s, which makes the statement atomic. The same snapshot, parameters and context
+//! always produce the same rows and writes, regardless of where the slices end.
 //!
 //! ```text
 //!   Physical ──open──► Operator tree ──batches of rows──► RowSink
-//!                          │                          └─► Changes ──► Vec<RowWrite>
+//!                          │                          └─► WriteSet ──► Vec<RowWrite>
 //!                          └── Reader: get, scan
 //! ```
-//! Subqueries and the queries of WITH come before the statement that names their rows; a change of rows in WITH that
-//! nobody names comes behind it, as in PostgreSQL. All of them read the same snapshot. What they change is one set of
-//! changes, whose foreign keys are judged at the end.
+//!
+//! Uncorrelated subqueries and CTEs run before the main statement. As in PostgreSQL, a
+//! data-modifying CTE that is never referenced runs after it. All of them read the same snapshot
+//! and share one write set per table. Foreign keys are checked at the end.
 
 mod aggregate;
 mod apply;
@@ -79,29 +80,31 @@ use operator::{Opened, Row, open};
 use subquery::{Answer, Inquiry};
 use write_set::Changes;
 
-/// What a running statement may look at, and for how long.
+/// The environment of an executing operator: its snapshot, parameters, memory account and time
+/// slice.
 #[derive(Clone, Copy)]
 pub struct ExecContext<'a> {
     pub reader: &'a dyn Reader,
-    /// Parameters: the statement's own, then the values of its subqueries.
+    /// The expression context. Its parameters are the statement's own, followed by the subquery
+    /// results.
     pub eval: EvalContext<'a>,
     pub memory: &'a Memory,
     pub slice: &'a Slice,
-    /// Rows of the queries of WITH that are run once.
+    /// The rows of the materialized CTEs.
     pub shared: &'a SharedRows,
     pub virtuals: &'a VirtualRows,
-    /// For a statement whose plan is to be shown with what it did.
+    /// The row counters for `EXPLAIN ANALYZE`, or `None` for a normal execution.
     pub instrumentation: Option<&'a Instrumentation>,
 }
 
-/// Rows by the parameter that stands for their query.
+/// The rows of materialized CTEs, keyed by the parameter number that identifies each CTE.
 pub type SharedRows = BTreeMap<usize, Rc<Vec<Row>>>;
 
-/// The rows of virtual tables that a statement has read, by the table's id: they are made once, however often it reads them.
+/// A cache of virtual table rows by table id, so that a statement generates each table only once.
 pub type VirtualRows = RefCell<BTreeMap<TableId, Rc<Vec<Row>>>>;
 
 impl ExecContext<'_> {
-    /// All rows of a virtual table.
+    /// Returns all rows of a virtual table, generating them on first use.
     fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Rc<Vec<Row>>> {
         if let Some(known) = self.virtuals.borrow().get(&table.id) {
             return Ok(known.clone());
@@ -112,15 +115,15 @@ impl ExecContext<'_> {
     }
 }
 
-/// What a statement did.
+/// The outcome of a statement: its command tag and the writes to commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExecOutcome {
     pub tag: CommandTag,
-    /// At most one a row, ordered by bucket and key.
+    /// At most one write per row. The writes to each table are ordered by bucket and key.
     pub writes: Vec<RowWrite>,
 }
 
-/// The command tag of a statement that is executed here.
+/// The command tag of a statement that the executor runs, with its row count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandTag {
     Select(u64),
@@ -133,7 +136,7 @@ pub enum CommandTag {
 }
 
 impl CommandTag {
-    /// Tag and count, as one instance tells another.
+    /// Encodes the tag as a code and a row count for messages between instances.
     pub fn to_wire(self) -> (u8, u64) {
         match self {
             CommandTag::Select(count) => (1, count),
@@ -146,7 +149,8 @@ impl CommandTag {
         }
     }
 
-    /// `None` for a tag of a newer version.
+    /// Decodes the result of [`CommandTag::to_wire`]. Returns `None` for an unknown code, such as
+    /// one from a newer version.
     pub fn from_wire(tag: u8, count: u64) -> Option<CommandTag> {
         match tag {
             1 => Some(CommandTag::Select(count)),
@@ -175,16 +179,16 @@ impl fmt::Display for CommandTag {
     }
 }
 
-/// A query or a change of rows under way.
+/// A resumable execution of a query or DML statement.
 pub struct Execution<'p> {
     prepared: &'p Prepared,
-    /// The statement's parameters, then the values of its subqueries, then room for what subqueries
-    /// take from the rows around them.
+    /// The statement's parameters, then the results of its uncorrelated subqueries, then slots for
+    /// correlated parameters.
     params: Vec<Datum>,
     memory: Memory,
-    /// Subqueries that were looked at.
+    /// The index of the next subquery to consider.
     answered: usize,
-    /// Those of them that failed.
+    /// The errors of failed subqueries, which are raised only if the result is used.
     failures: Vec<Failure>,
     inquiry: Option<Asked<'p>>,
     judged: Judged,
@@ -192,29 +196,29 @@ pub struct Execution<'p> {
     virtuals: VirtualRows,
     patterns: Patterns,
     work: Option<Work<'p>>,
-    /// What the statement itself has done, once it has.
+    /// The command tag, once the main statement has finished.
     done: Option<CommandTag>,
-    /// Of all parts that are done; at most one for each table.
+    /// The write sets of the finished DML statements and CTEs, at most one per table.
     changes: Vec<Changes<'p>>,
     ending: Option<Ending<'p>>,
-    /// See [`Prepared::analyzes`].
+    /// The row counters, if the statement is an `EXPLAIN ANALYZE`.
     instrumentation: Option<Instrumentation>,
 }
 
-/// The part of a statement that gives or changes rows.
+/// The executing main statement, as opposed to its subqueries and CTEs.
 enum Work<'p> {
     Query { operator: Opened<'p>, rows: u64 },
     Change(Box<Change<'p>>),
 }
 
-/// A subquery under way.
+/// An executing subquery or CTE.
 enum Asked<'p> {
     Query(Inquiry<'p>),
-    /// With the rows of RETURNING so far.
+    /// A data-modifying CTE, with its RETURNING rows so far.
     Change(Box<Change<'p>>, Vec<Row>),
 }
 
-/// Keeps the rows that a change in WITH returns.
+/// A sink that materializes the RETURNING rows of a data-modifying CTE.
 struct Returned<'a> {
     rows: &'a mut Vec<Row>,
     memory: &'a Memory,
@@ -234,8 +238,8 @@ impl RowSink for Returned<'_> {
 }
 
 impl Execution<'_> {
-    /// Frees up to `count` of the rows that a statement which has ended would have changed; `false` once there are
-    /// none. All at once may take too long.
+    /// Frees up to `count` buffered row changes of a statement that has ended, because dropping
+    /// them all at once could stall the event loop. Returns false once none are left.
     pub fn free(&mut self, count: usize) -> bool {
         if let Some(Work::Change(change)) = &mut self.work
             && change.free(count)
@@ -248,10 +252,10 @@ impl Execution<'_> {
 }
 
 impl<'p> Execution<'p> {
-    /// `params` are the values of the statement's parameters, of the types in [`Prepared::params`].
+    /// Creates an execution. `params` must have the types listed in [`Prepared::params`].
     ///
     /// # Errors
-    /// 08P01 when there are too many or too few of them.
+    /// 08P01 if the number of parameters is wrong.
     pub fn new(
         prepared: &'p Prepared,
         params: &[Datum],
@@ -290,28 +294,28 @@ impl<'p> Execution<'p> {
         })
     }
 
-    /// Says when the foreign keys are judged that it concerns.
+    /// Sets whether foreign keys are checked at the end of the statement or deferred until commit.
     #[must_use]
     pub fn judged(self, judged: Judged) -> Execution<'p> {
         Execution { judged, ..self }
     }
 
-    /// The rows that need a parent when the transaction commits.
+    /// Takes the foreign key checks that were deferred until commit.
     pub fn take_orphans(&mut self) -> Vec<Orphan> {
         self.ending.as_mut().map_or(Vec::new(), Ending::take_orphans)
     }
 
-    /// Whether it has nothing to do until an operation on a temporary file ends, which wakes the task that has called
-    /// [`Execution::advance`] last.
+    /// Returns whether the statement is blocked on temporary file I/O, and clears that flag. The
+    /// completion wakes the task that last called [`Execution::advance`].
     pub fn waits_for_disk(&self) -> bool {
         self.memory.takes_disk_wait()
     }
 
-    /// Goes on until the end, or until the slice is spent: `Pending` then, to be called again with the
-    /// same snapshot. When it fails, rows may already have gone to the sink.
+    /// Runs the statement until it finishes or the slice runs out. After `Pending`, it must be
+    /// called again with the same snapshot. On error, some rows may already have gone to the sink.
     ///
-    /// Whatever `eval` says, the parameters are those of [`Execution::new`], steps count in the slice, and
-    /// failures are those of the subqueries here; so are compiled patterns.
+    /// The parameters, step counter, subquery errors and pattern cache in `eval` are ignored. They
+    /// are replaced by those of this execution and of `slice`.
     pub fn advance(
         &mut self,
         reader: &dyn Reader,
@@ -319,7 +323,7 @@ impl<'p> Execution<'p> {
         slice: &Slice,
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<ExecOutcome>> {
-        // What was waited for last time may be there.
+        // Clear the disk wait flag, because the I/O may have completed since the last call.
         self.memory.takes_disk_wait();
         if self.instrumentation.is_none() {
             return self.advance_plan(reader, eval, slice, sink);
@@ -376,7 +380,7 @@ impl<'p> Execution<'p> {
         ending.advance(tag, &context)
     }
 
-    /// Does what the statement itself does, but for what comes at the [`Ending`].
+    /// Runs the main statement, excluding the final phase that [`DmlFinisher`] performs.
     fn work(
         &mut self,
         reader: &dyn Reader,
@@ -423,7 +427,7 @@ impl<'p> Execution<'p> {
                 plan => match Change::new(plan, changes) {
                     Some(change) => work.insert(Work::Change(Box::new(change))),
                     None => {
-                        let message = "a statement that the session runs came to the executor";
+                        let message = "unexpected utility statement in the executor";
                         return Poll::Ready(Err(SqlError::internal(message)));
                     }
                 },
@@ -442,7 +446,8 @@ impl<'p> Execution<'p> {
         Poll::Ready(Ok(tag))
     }
 
-    /// Runs the subqueries that come before the statement, or those behind it.
+    /// Runs the subqueries that precede the main statement, or those that follow it if `after_main`
+    /// is set.
     fn answer_subqueries(
         &mut self,
         last: bool,
@@ -456,7 +461,8 @@ impl<'p> Execution<'p> {
                 match ready!(self.answer(subquery, reader, eval, slice)) {
                     Ok(Answer::Value(value)) => self.params[param] = value,
                     Ok(Answer::Rows(rows)) => drop(self.shared.insert(param, Rc::new(rows))),
-                    // A change is made whoever looks at its rows.
+                    // Defer the error until the result is used. DML always fails immediately,
+                    // because it runs even if its rows are unused.
                     Err(error) if is_of_values(&error) && is_query(subquery) => {
                         self.failures.push(Failure { param, error });
                     }
@@ -486,7 +492,7 @@ impl<'p> Execution<'p> {
                 (plan, _) => match Change::new(plan, changes) {
                     Some(change) => Asked::Change(Box::new(change), Vec::new()),
                     None => {
-                        let message = "a subquery that is no query";
+                        let message = "subquery plan is neither a query nor DML";
                         return Poll::Ready(Err(SqlError::internal(message)));
                     }
                 },
@@ -516,8 +522,8 @@ fn is_query(subquery: &Subquery) -> bool {
     matches!(subquery.plan, Plan::Query(_))
 }
 
-/// Whether an error says that values do not fit, and so concerns only who needs the outcome: not one
-/// of memory, of the time, of an old plan.
+/// Returns whether an error is in SQLSTATE class 21, 22 or 42, and so matters only if the
+/// subquery's result is used. Errors such as out of memory, a timeout or a stale plan are not.
 fn is_of_values(error: &SqlError) -> bool {
     matches!(&error.state.code()[..2], "21" | "22" | "42")
 }
@@ -537,8 +543,8 @@ fn send_rows(
     Poll::Ready(Ok(()))
 }
 
-/// The next rows for the top of a statement. Rows that an operator kept come without a look at a table:
-/// here they count as well.
+/// Returns the next batch from the root operator and counts it against the slice, because rows that
+/// an operator buffered are returned without any scan work.
 fn next_batch(
     operator: &mut Opened<'_>,
     context: &ExecContext<'_>,
@@ -551,10 +557,10 @@ fn next_batch(
     Poll::Ready(Ok(batch))
 }
 
-/// Runs a statement in one go.
+/// Runs a statement to completion without yielding.
 ///
 /// # Errors
-/// As [`Execution::new`] and [`Execution::advance`].
+/// Any error from [`Execution::new`] or [`Execution::advance`].
 pub fn execute(
     prepared: &Prepared,
     reader: &dyn Reader,
@@ -565,6 +571,6 @@ pub fn execute(
     let mut execution = Execution::new(prepared, eval.params, memory)?;
     match execution.advance(reader, eval, &Slice::endless(), sink) {
         Poll::Ready(result) => result,
-        Poll::Pending => Err(SqlError::internal("an endless slice was spent")),
+        Poll::Pending => Err(SqlError::internal("execution yielded in an unlimited slice")),
     }
 }

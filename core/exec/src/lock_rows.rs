@@ -1,4 +1,5 @@
-//! `FOR UPDATE SKIP LOCKED`: rows are locked as they pass, and left out where another transaction has them.
+//! `FOR UPDATE SKIP LOCKED`: locks each row as it is returned, and skips rows that another
+//! transaction has locked.
 
 use std::task::{Poll, ready};
 
@@ -9,11 +10,12 @@ use basalt_types::Datum;
 use super::operator::{Opened, Operator, Row};
 use super::{ExecContext, key};
 
-/// Locks rows one by one: whoever asks may want no more.
+/// The operator for `SKIP LOCKED`. It returns one row per call, so that a LIMIT above it does not
+/// lock extra rows.
 pub struct RowLocking<'p> {
     input: Opened<'p>,
     tables: &'p [LockedTable],
-    /// Rows of the input that are still to be locked.
+    /// The input rows of the current batch that have not been locked yet.
     rest: std::vec::IntoIter<Row>,
 }
 
@@ -44,14 +46,15 @@ impl Operator for RowLocking<'_> {
     }
 }
 
-/// Locks the rows that a row was made of; false if another transaction has one of them.
+/// Locks the table rows from which `row` was derived. Returns false if another transaction holds a
+/// lock on one of them.
 fn lock(tables: &[LockedTable], row: &Row, context: &ExecContext<'_>) -> SqlResult<bool> {
     for LockedTable { table, key: places } in tables {
         let mut values = vec![Datum::Null; table.columns.len()];
         for (column, place) in table.primary_key.iter().zip(places) {
             values[usize::from(*column)] = row[*place].clone();
         }
-        // An outer join has found no row of it.
+        // A NULL key means that an outer join found no row in this table.
         if table.primary_key.iter().any(|column| values[usize::from(*column)].is_null()) {
             continue;
         }

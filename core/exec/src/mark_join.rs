@@ -1,4 +1,4 @@
-//! What a subquery says about each row: `IN`, and correlated subqueries.
+//! Mark joins, which evaluate an `IN` subquery or a correlated subquery for each row.
 
 use std::collections::BTreeSet;
 use std::task::{Poll, ready};
@@ -16,36 +16,38 @@ use super::key::hash_key;
 use super::operator::{BATCH_BYTES, HeldError, Input, Opened, Operator, Row, open};
 use crate::subquery::Inquiry;
 
-/// Adds a column about each row of its input.
+/// The mark join operator. It appends the subquery's result to each input row as an extra column.
 pub struct Marking<'p> {
     plan: &'p MarkJoin,
     input: Opened<'p>,
-    /// What the subquery says about every row, if it depends on none; once a row has needed it.
+    /// The cached result of an uncorrelated subquery, once a row has needed it.
     known: Option<Answer>,
-    /// Rows of the input that are still without their column.
+    /// The input rows of the current batch that have not been marked yet.
     rest: std::vec::IntoIter<Row>,
-    /// Rows that have it, and the bytes of these columns.
+    /// The marked rows that have not been returned yet. `marked_bytes` is the size of their mark
+    /// values.
     marked: Vec<Row>,
     marked_bytes: usize,
-    /// The subquery under way: about the next row, or about all.
+    /// The subquery execution in progress, if any.
     asking: Option<Asking<'p>>,
     failed: HeldError,
-    /// Whoever asks may want no more than the next row, and a subquery is run for each.
+    /// Whether to return one row per call, so that a LIMIT above does not run a correlated subquery
+    /// for extra rows.
     one_by_one: bool,
 }
 
-/// The outcome of a subquery.
+/// The result of one execution of the subquery.
 enum Answer {
     Value(Datum),
     Set(MatchSet),
 }
 
-/// A subquery under way.
+/// One execution of the subquery.
 struct Asking<'p> {
     subquery: Subquery<'p>,
-    /// Parameters with the values of the outer row; `None` if it depends on no row.
+    /// The parameters with the outer row's values bound, or `None` if the subquery is uncorrelated.
     params: Option<Vec<Datum>>,
-    /// Memory of the statement before.
+    /// The statement's reserved memory in bytes before this execution started.
     used: usize,
 }
 
@@ -80,7 +82,7 @@ impl<'p> Subquery<'p> {
 }
 
 impl<'p> Marking<'p> {
-    /// `is_limited`: not all of its rows may be wanted.
+    /// Creates the operator. `is_limited` means that the consumer may stop before the last row.
     pub fn new(plan: &'p MarkJoin, input: Opened<'p>, is_limited: bool) -> Marking<'p> {
         Marking {
             plan,
@@ -95,7 +97,7 @@ impl<'p> Marking<'p> {
         }
     }
 
-    /// The column of a row, the next one.
+    /// Computes the mark value for the next input row.
     fn value(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Datum>> {
         if !self.is_wanted(context) {
             return Poll::Ready(Ok(Datum::Null));
@@ -114,10 +116,13 @@ impl<'p> Marking<'p> {
     }
 
     fn next_row(&self) -> SqlResult<&Row> {
-        self.rest.as_slice().first().ok_or_else(|| SqlError::internal("a subquery about no row"))
+        self.rest
+            .as_slice()
+            .first()
+            .ok_or_else(|| SqlError::internal("mark join has no current row"))
     }
 
-    /// The subquery's outcome with the columns of the next row as parameters.
+    /// Runs the subquery, binding any correlated parameters from the next input row.
     fn ask(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Answer>> {
         if self.asking.is_none() {
             let arguments = &self.plan.arguments;
@@ -129,7 +134,7 @@ impl<'p> Marking<'p> {
             self.asking = Some(Asking { subquery, params, used });
         }
         let Some(asking) = &mut self.asking else {
-            return Poll::Ready(Err(SqlError::internal("a subquery that was not begun")));
+            return Poll::Ready(Err(SqlError::internal("mark join subquery was not started")));
         };
         let params = asking.params.as_deref().unwrap_or(context.eval.params);
         let eval = EvalContext { params, ..context.eval };
@@ -141,8 +146,9 @@ impl<'p> Marking<'p> {
         Poll::Ready(answer)
     }
 
-    /// Whether the subquery's value is used for the next row, by the plan's guard. Where the guard fails it is not: the
-    /// expression above evaluates the same condition first, and reports the error.
+    /// Returns whether the plan's guard requires the subquery's value for the next row. A guard
+    /// that raises an error counts as false, because the enclosing expression evaluates the same
+    /// condition first and reports the error.
     fn is_wanted(&self, context: &ExecContext<'_>) -> bool {
         let guard = self.plan.guard.as_ref().filter(|_| self.asking.is_none());
         let (Some(guard), Ok(row)) = (guard, self.next_row()) else { return true };
@@ -155,7 +161,7 @@ impl<'p> Marking<'p> {
             (Answer::Set(set), MarkKind::In { keys, .. }) => {
                 set.find(keys, self.next_row()?, context)
             }
-            _ => Err(SqlError::internal("a set without keys")),
+            _ => Err(SqlError::internal("mark join has a match set but no keys")),
         }
     }
 }
@@ -204,16 +210,16 @@ impl Operator for Marking<'_> {
     }
 }
 
-/// The rows that keys are looked for in.
+/// The materialized rows of an `IN` subquery.
 #[derive(Default)]
 struct MatchSet {
     types: Vec<SqlType>,
-    /// Whether equal values have equal bytes.
+    /// Whether equal values have equal hash keys, so that `keys` can be used.
     hashable: bool,
-    /// Bytes of the rows without NULL, if hashable.
+    /// The hash keys of the rows without NULLs, if `hashable`.
     keys: BTreeSet<Vec<u8>>,
     rows: Vec<Row>,
-    /// The rows that hold a NULL.
+    /// The indexes of the rows that contain a NULL.
     with_null: Vec<usize>,
 }
 
@@ -244,8 +250,8 @@ impl MatchSet {
         Ok(())
     }
 
-    /// True if a row equals the keys, NULL if one would were its or the keys' NULLs the right
-    /// values, else false.
+    /// Evaluates `IN` with three-valued logic. Returns true if a row equals the keys, NULL if a row
+    /// could equal them depending on NULLs on either side, and false otherwise.
     fn find(&self, keys: &[Expr], row: &Row, context: &ExecContext<'_>) -> SqlResult<Datum> {
         let (values, key) = keyed(keys, row, context)?;
         let maybe = match key {
@@ -267,14 +273,15 @@ impl MatchSet {
         Ok(if maybe { Datum::Null } else { Datum::Bool(false) })
     }
 
-    /// Whether no column says that the rows differ.
+    /// Returns whether the rows are equal in every column where neither is NULL.
     fn may_equal(&self, a: &Row, b: &Row) -> bool {
         let mut columns = self.types.iter().zip(a.iter().zip(b));
         columns.all(|(ty, (a, b))| a.is_null() || b.is_null() || compare::equal(*ty, a, b))
     }
 }
 
-/// The values of expressions, and their bytes if none is NULL.
+/// Evaluates `exprs` over `row`. Returns the values and their hash key, which is `None` if any
+/// value is NULL.
 fn keyed(
     exprs: &[Expr],
     row: &Row,

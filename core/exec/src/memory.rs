@@ -1,4 +1,4 @@
-//! The bounds on what one statement keeps in memory, and on what all of them do.
+//! Memory accounting for query execution, with a limit per statement and a limit per instance.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -7,29 +7,31 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_storage::{TemporaryFile, TemporarySpace};
 use basalt_types::Datum;
 
-/// Bytes of the vector that holds a row, and of its place in a list or tree.
+/// The estimated overhead in bytes of a buffered row: its `Vec` and its entry in a list or tree.
 const ROW_BYTES: usize = 48;
-/// An operator keeps at least this part of what a statement may before it writes to the disk, whatever others keep.
+/// An operator spills only if it holds more than one part in this many of the spill threshold,
+/// regardless of the memory that other operators hold.
 const SMALLEST_PART: usize = 16;
 
-/// Counts what sorts, groups, joins and changes of one statement keep. What an operator drops
-/// early may be counted until the statement ends.
+/// The memory account of one statement. It tracks the bytes held by sorts, aggregations, joins and
+/// write sets. Memory that an operator frees early may stay reserved until the statement ends.
 #[derive(Debug)]
 pub struct Memory {
     used: Cell<usize>,
     limit: usize,
     pool: Rc<Pool>,
     spill: Option<Spill>,
-    /// More may be counted now than there is.
+    /// Whether reservations may currently exceed the limits.
     overcommits: Cell<bool>,
     waits_for_disk: Cell<bool>,
 }
 
-/// Where operators write what they have no room for.
+/// The temporary file space and threshold for spilling operators.
 #[derive(Debug)]
 pub struct Spill {
     space: TemporarySpace,
-    /// Operators that can do with less memory do so from so many bytes on. Others go on up to the limit.
+    /// The statement memory in bytes above which operators spill. Operators that cannot spill
+    /// continue up to the limit.
     from: usize,
 }
 
@@ -38,24 +40,24 @@ impl Spill {
         self.space.file()
     }
 
-    /// Bytes that are written or read at once.
+    /// Returns the size in bytes of one read or write of a temporary file.
     pub fn block_bytes(&self) -> usize {
         (self.from / 64).clamp(64, 256 << 10)
     }
 
-    /// Files that are read at the same time. Of each a block is used while the next one comes: together that is no more
-    /// than a quarter of `from`.
+    /// Returns the maximum number of files to merge at once. Each file needs two blocks, one in use
+    /// and one being read, and together they should take at most a quarter of the spill threshold.
     pub fn files_at_once(&self) -> usize {
         (self.from / 4 / (2 * self.block_bytes())).clamp(2, 64)
     }
 }
 
-/// Counts what all statements of an instance keep together, of one kind.
+/// A memory budget shared by all statements of an instance, for one kind of use.
 #[derive(Debug)]
 pub struct Pool {
     used: Cell<usize>,
     limit: Cell<usize>,
-    /// What is kept, as an error names it.
+    /// The name of the pool's consumers in error messages.
     what: &'static str,
 }
 
@@ -68,13 +70,13 @@ impl Pool {
         self.used.get()
     }
 
-    /// From now on; what is kept beyond it stays.
+    /// Sets the limit in bytes for future reservations. Existing reservations are unaffected.
     pub fn set_limit(&self, limit: usize) {
         self.limit.set(limit);
     }
 }
 
-/// Bytes that are counted for rows or groups which go on one after the other.
+/// The memory reserved for buffered rows or groups, released gradually as they are emitted.
 #[derive(Debug, Default)]
 pub struct HeldBytes {
     bytes: usize,
@@ -87,7 +89,7 @@ impl HeldBytes {
         self.count += count;
     }
 
-    /// Gives back what so many of them take on average.
+    /// Releases the memory of `count` items, assuming that they are of average size.
     pub fn release(&mut self, count: usize, memory: &Memory) {
         let bytes = if count < self.count { self.bytes / self.count * count } else { self.bytes };
         self.bytes -= bytes;
@@ -96,13 +98,13 @@ impl HeldBytes {
     }
 }
 
-/// Bytes that a kept row is counted with.
+/// Returns the bytes to reserve for a buffered row.
 pub fn row_bytes(row: &[Datum]) -> usize {
     ROW_BYTES + row.iter().map(Datum::memory_bytes).sum::<usize>()
 }
 
 impl Memory {
-    /// The memory of a statement that may keep `limit` bytes, as long as the pool has them.
+    /// Creates an account that can reserve up to `limit` bytes, subject to the pool's limit.
     pub fn new(limit: usize, pool: &Rc<Pool>) -> Memory {
         Memory {
             used: Cell::new(0),
@@ -114,31 +116,33 @@ impl Memory {
         }
     }
 
-    /// From so many bytes on, operators that can write what they keep to temporary files.
+    /// Enables spilling to temporary files in `space` once the statement holds more than
+    /// `threshold` bytes.
     #[must_use]
     pub fn spilling(mut self, space: &TemporarySpace, from: usize) -> Memory {
         self.spill = Some(Spill { space: space.clone(), from });
         self
     }
 
-    /// Where operators write what they have no room for; `None`: they fail.
+    /// Returns the spill configuration, or `None` if operators must fail instead of spilling.
     pub fn spill(&self) -> Option<&Spill> {
         self.spill.as_ref()
     }
 
-    /// Whether an operator that keeps so many bytes is to write them to the disk: there is little left, and they are worth
-    /// it. Never where it cannot.
+    /// Returns whether an operator that holds `held` bytes should spill, because memory is running
+    /// short and its share is large enough to matter. Requires temporary files to be enabled.
     pub fn is_short(&self, kept: usize) -> bool {
         let Some(Spill { from, .. }) = self.spill else { return false };
-        // Other statements need some, too.
+        // Leave a quarter of the pool for other statements.
         let of_all = self.pool.limit.get() / 4 * 3;
         let is_much = self.used.get() > from || self.pool.used.get() > of_all;
         (is_much && kept > from / SMALLEST_PART)
             || (kept > 0 && basalt_runtime::buggify!("exec: memory is short"))
     }
 
-    /// Runs `keep` with the limits lifted, if there are temporary files: the caller has to ask [`Memory::is_short`] soon, and
-    /// to spill then. Without temporary files the limits hold.
+    /// Runs `reserve` with the limits lifted if spilling is enabled. The caller must check
+    /// [`Memory::should_spill`] soon afterward and spill if necessary. Without spilling, the limits
+    /// still apply.
     pub fn overcommit<T>(&self, keep: impl FnOnce() -> T) -> T {
         let before = self.overcommits.replace(self.spill.is_some());
         let kept = keep();
@@ -146,7 +150,7 @@ impl Memory {
         kept
     }
 
-    /// Runs `work`, and adds to `kept` what it has counted, less what it has given back.
+    /// Runs `work` and adjusts `held` by the net number of bytes that it reserved.
     pub fn measured<T>(&self, kept: &mut usize, work: impl FnOnce() -> T) -> T {
         let before = self.used();
         let done = work();
@@ -154,17 +158,18 @@ impl Memory {
         done
     }
 
-    /// Notes that the statement has nothing to do until an operation on a temporary file ends, which wakes its task.
+    /// Records that the statement is blocked on temporary file I/O, whose completion wakes its
+    /// task.
     pub fn wait_for_disk(&self) {
         self.waits_for_disk.set(true);
     }
 
-    /// Whether it was noted since the last call.
+    /// Returns and clears the flag set by [`Memory::wait_for_disk`].
     pub fn takes_disk_wait(&self) -> bool {
         self.waits_for_disk.take()
     }
 
-    /// Counts bytes about to be kept; 53200 when they are too many.
+    /// Reserves `bytes`. Fails with 53200 if that exceeds the statement's or the pool's limit.
     pub fn take(&self, bytes: usize) -> SqlResult<()> {
         let used = self.used.get().saturating_add(bytes);
         let overcommits = self.overcommits.get();
@@ -183,31 +188,32 @@ impl Memory {
         Ok(())
     }
 
-    /// Counts a row about to be kept.
+    /// Reserves memory for a buffered row.
     pub fn take_row(&self, row: &[Datum]) -> SqlResult<()> {
         self.take(row_bytes(row))
     }
 
-    /// Counts an entry of a tree keyed by bytes.
+    /// Reserves memory for a map entry with this key.
     pub fn take_key(&self, key: &[u8]) -> SqlResult<()> {
         self.take(ROW_BYTES + key.len())
     }
 
-    /// Gives back what was counted.
+    /// Releases `bytes`, or all reserved bytes if there are fewer.
     pub fn give(&self, bytes: usize) {
         let given = bytes.min(self.used.get());
         self.used.set(self.used.get() - given);
         self.pool.used.set(self.pool.used.get() - given);
     }
 
-    /// Gives back what is counted beyond so many bytes.
+    /// Releases any reserved memory above `bytes`.
     pub fn keep_at_most(&self, bytes: usize) {
         self.give(self.used().saturating_sub(bytes));
     }
 
-    /// Takes over so many bytes, or all there are, of what another one of the same pool has counted.
+    /// Moves up to `bytes` of reserved memory from `other` to this account. Panics if they use
+    /// different pools.
     pub fn take_over(&self, other: &Memory, bytes: usize) {
-        assert!(Rc::ptr_eq(&self.pool, &other.pool), "bytes of another pool");
+        assert!(Rc::ptr_eq(&self.pool, &other.pool), "cannot transfer memory between pools");
         let bytes = bytes.min(other.used());
         other.used.set(other.used() - bytes);
         self.used.set(self.used() + bytes);

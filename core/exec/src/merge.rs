@@ -1,4 +1,4 @@
-//! What MERGE does about one row of its source.
+//! The per-row logic of MERGE.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::{Merge, MergeAction};
@@ -7,14 +7,15 @@ use super::ExecContext;
 use super::operator::{Row, evaluated};
 use crate::write_set::{Changes, Place};
 
-/// Whether a row was inserted, changed or deleted.
+/// Applies the first matching WHEN clause to a source row. Returns whether a row was inserted,
+/// updated or deleted.
 pub(super) fn merge_row(
     plan: &Merge,
     row: &Row,
     changes: &mut Changes<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<bool> {
-    // No column of a key is NULL in a row that is there.
+    // Primary key columns are never NULL, so a NULL means that no target row matched.
     let is_matched = !row[plan.first + usize::from(plan.table.primary_key[0])].is_null();
     for clause in plan.clauses.iter().filter(|clause| clause.is_matched == is_matched) {
         if let Some(condition) = &clause.condition
@@ -51,7 +52,8 @@ pub(super) fn merge_row(
     Ok(false)
 }
 
-/// The row of the table, and where it is. `21000` if the statement has changed it already.
+/// Returns the location and values of the matched target row. Fails with 21000 if the statement has
+/// already changed it.
 fn matched(
     plan: &Merge,
     row: &Row,

@@ -1,7 +1,8 @@
-//! Operators: each gives batches of rows when asked, and asks its inputs.
+//! The pull-based (Volcano-style) operator interface, and the simple operators.
 //!
-//! Where the slice of the statement is spent an operator answers `Pending` and keeps what it has: asked
-//! again in the next slice, it goes on.
+//! Each operator returns a batch of rows per call and pulls from its inputs. When the statement's
+//! time slice runs out, an operator returns `Pending` and keeps its state, so that the next call
+//! resumes where it stopped.
 
 use std::task::{Poll, ready};
 
@@ -28,42 +29,46 @@ use crate::project_set::Expanding;
 use crate::recursive_cte::Recursing;
 use crate::set_op::{Distinguishing, SetMerging};
 
-/// Most rows of a batch.
+/// The maximum number of rows per batch.
 pub const BATCH_ROWS: usize = 1_024;
 
-/// Bytes of values that a batch is made of before it ends early: one value alone may have 16 MiB.
+/// The size in bytes at which a batch ends early. A single value can be as large as 16 MiB.
 pub const BATCH_BYTES: usize = 4 << 20;
 
-/// The values of a row.
+/// A row of decoded values.
 pub type Row = Vec<Datum>;
 
-/// A part of a running query.
+/// A node of an executing query plan.
 pub trait Operator {
-    /// The next rows, never none and at most [`BATCH_ROWS`]; `None` at the end.
+    /// Returns the next batch of 1 to [`BATCH_ROWS`] rows, `None` at the end, or `Pending` if the
+    /// statement must yield.
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>>;
 
-    /// Announces a top-N above, before the first call of [`Operator::next`]: only the first `wanted` rows in the order of
-    /// `columns` are needed. Returns how many leading columns [`Operator::narrow_range`] can use; 0 if it would do nothing.
+    /// Tells the operator, before the first call of [`Operator::next`], that its consumer needs
+    /// only the first `wanted` rows in the order of `columns`. Returns the number of leading
+    /// columns that [`Operator::narrow_range`] can use, or 0 if narrowing has no effect.
     fn push_top_n(&mut self, _columns: &[(usize, KeyOrder)], _wanted: usize) -> usize {
         0
     }
 
-    /// Lets the operator skip rows that sort after `values` in those leading columns, and rows equal to them if
-    /// `excludes_equal`. It may still return some of them.
+    /// Allows the operator to skip rows that sort after `values` in the columns accepted by
+    /// [`Operator::push_top_n`], and also rows equal to them if `excludes_equal`. It may still
+    /// return such rows.
     fn narrow_range(&mut self, _values: &[Datum], _excludes_equal: bool) {}
 
-    /// Bytes that it has written to temporary files.
+    /// Returns the number of bytes that the operator has written to temporary files.
     fn disk_bytes(&self) -> u64 {
         0
     }
 }
 
-/// The error of a row, held back until the rows before it are taken: LIMIT may want no more than those.
+/// An error that is deferred until the preceding rows have been returned, because a LIMIT may never
+/// ask for the row that failed.
 #[derive(Default)]
 pub struct HeldError(Option<SqlError>);
 
 impl HeldError {
-    /// Fails with the error that was held back.
+    /// Returns the deferred error, if any, and clears it.
     pub fn raise(&mut self) -> SqlResult<()> {
         self.0.take().map_or(Ok(()), Err)
     }
@@ -72,7 +77,7 @@ impl HeldError {
         self.0.is_some()
     }
 
-    /// Holds the error back if there are rows before it, and fails with it at once if not.
+    /// Defers `error` if `rows_before` is nonzero, and returns it immediately otherwise.
     pub fn hold(&mut self, error: SqlError, rows_before: usize) -> SqlResult<()> {
         if rows_before == 0 {
             return Err(error);
@@ -82,7 +87,7 @@ impl HeldError {
     }
 }
 
-/// An operator, and the part of the plan that it carries out.
+/// An operator together with its plan node. It records row counts for `EXPLAIN ANALYZE`.
 pub struct Opened<'p> {
     plan: &'p Physical,
     operator: Box<dyn Operator + 'p>,
@@ -90,17 +95,17 @@ pub struct Opened<'p> {
 }
 
 impl Opened<'_> {
-    /// As [`Operator::push_top_n`].
+    /// Forwards to [`Operator::push_top_n`].
     pub fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
         self.operator.push_top_n(columns, wanted)
     }
 
-    /// As [`Operator::narrow_range`].
+    /// Forwards to [`Operator::narrow_range`].
     pub fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
         self.operator.narrow_range(values, excludes_equal);
     }
 
-    /// As [`Operator::next`].
+    /// Forwards to [`Operator::next`], recording the row count if the statement is instrumented.
     pub fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         let Some(instrumentation) = context.instrumentation else {
             return self.operator.next(context);
@@ -115,13 +120,15 @@ impl Opened<'_> {
     }
 }
 
-/// The operator for a plan.
+/// Builds the operator tree for a plan.
 pub fn open(plan: &Physical) -> Opened<'_> {
     open_for(plan, false)
 }
 
-/// `is_limited`: not all of its rows may be wanted. What can be noticed of computing one is done for those only that are, as
-/// far as that is one of the last steps: `SELECT nextval('s') FROM t LIMIT 1` takes one value.
+/// Builds the operator tree for a plan. `is_limited` means that the consumer may stop early. The
+/// topmost scans, filters, projections and mark joins then evaluate volatile expressions and
+/// correlated subqueries only for requested rows, so that `SELECT nextval('s') FROM t LIMIT 1`
+/// consumes one value.
 fn open_for(plan: &Physical, is_limited: bool) -> Opened<'_> {
     let operator: Box<dyn Operator + '_> = match plan {
         Physical::Scan(scan) => Box::new(TableScanning::new(scan, is_limited)),
@@ -179,10 +186,10 @@ fn open_for(plan: &Physical, is_limited: bool) -> Opened<'_> {
     Opened { plan, operator, has_begun: false }
 }
 
-/// An operator whose rows are all taken, one by one.
+/// An adapter that consumes an operator's output row by row and can yield in the middle of a batch.
 pub struct Input<'p> {
     pub operator: Opened<'p>,
-    /// Rows that are still to be taken.
+    /// The rows of the current batch that have not been consumed yet.
     rest: std::vec::IntoIter<Row>,
 }
 
@@ -191,7 +198,7 @@ impl<'p> Input<'p> {
         Input { operator, rest: Vec::new().into_iter() }
     }
 
-    /// Takes every row, or those that come before the slice is spent.
+    /// Passes every remaining row to `consume`. Returns `Pending` if the slice runs out first.
     pub fn drain(
         &mut self,
         context: &ExecContext<'_>,
@@ -201,7 +208,7 @@ impl<'p> Input<'p> {
         Poll::Ready(Ok(()))
     }
 
-    /// Takes rows of one batch; false when there are no more.
+    /// Passes up to one batch of rows to `consume`. Returns false at the end of the input.
     pub fn take_some(
         &mut self,
         context: &ExecContext<'_>,
@@ -225,8 +232,8 @@ impl<'p> Input<'p> {
     }
 }
 
-/// The values of expressions over a row, in one piece of memory: a `collect` of results does not know how
-/// many come.
+/// Evaluates `exprs` over `row`. The result is allocated once, which collecting an iterator of
+/// `Result`s would not guarantee.
 pub fn evaluated<'e>(
     exprs: impl ExactSizeIterator<Item = &'e Expr>,
     row: &dyn ColumnSource,
@@ -239,7 +246,7 @@ pub fn evaluated<'e>(
     Ok(values)
 }
 
-/// These columns of a stored row, in one piece of memory as well.
+/// Decodes the given columns of a stored row into an exactly sized row.
 pub fn project(row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<Row> {
     let mut values = Vec::with_capacity(columns.len());
     for column in columns {
@@ -248,7 +255,7 @@ pub fn project(row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<Row> {
     Ok(values)
 }
 
-/// Gives the rows of a WITH query that was run once.
+/// The operator that scans the rows of a materialized CTE.
 struct SharedScan {
     param: usize,
     at: usize,
@@ -261,7 +268,7 @@ impl Operator for SharedScan {
             return Poll::Ready(Err(failure.error.clone()));
         }
         let Some(rows) = context.shared.get(&self.param) else {
-            return Poll::Ready(Err(SqlError::internal("a WITH query was not run")));
+            return Poll::Ready(Err(SqlError::internal("WITH query was not materialized")));
         };
         let rest = &rows[self.at..];
         if !rest.is_empty() && context.slice.is_spent() {
@@ -300,7 +307,7 @@ impl Operator for Literals<'_> {
 struct Filtering<'p> {
     input: Opened<'p>,
     condition: &'p Expr,
-    /// Rows of the input that are still to be looked at.
+    /// The input rows of the current batch that have not been tested yet.
     rest: std::vec::IntoIter<Row>,
     failed: HeldError,
     one_by_one: bool,
@@ -350,7 +357,7 @@ impl Operator for Filtering<'_> {
 struct Projecting<'p> {
     input: Opened<'p>,
     exprs: &'p [Expr],
-    /// Rows of the input that are for the next batch.
+    /// The input rows of the current batch that have not been projected yet.
     kept: std::vec::IntoIter<Row>,
     failed: HeldError,
     one_by_one: bool,
@@ -396,8 +403,9 @@ impl Operator for Projecting<'_> {
     }
 }
 
-/// Rows that `next` computes: all of them, or those up to [`BATCH_BYTES`]. Such a batch counts as a full
-/// one, since long values take as long as many rows. It ends where the slice does, too.
+/// Collects a batch from `next` until it is exhausted, the batch reaches [`BATCH_BYTES`], or the
+/// slice's step budget runs out. A batch that reaches the byte limit is charged as a full batch,
+/// because large values cost as much as many rows.
 fn computed(
     context: &ExecContext<'_>,
     failed: &mut HeldError,
@@ -430,7 +438,7 @@ struct Limiting<'p> {
     input: Opened<'p>,
     limit: Option<&'p Expr>,
     offset: Option<&'p Expr>,
-    /// Rows to skip and rows to give, once known.
+    /// The remaining rows to skip and to return, or `None` before OFFSET and LIMIT are evaluated.
     left: Option<(u64, u64)>,
 }
 
@@ -440,13 +448,13 @@ impl<'p> Limiting<'p> {
     }
 }
 
-/// The value of LIMIT; `u64::MAX` for none.
+/// Evaluates a LIMIT expression. Returns `u64::MAX` if it is absent or NULL.
 pub fn limit_value(expr: Option<&Expr>, context: &ExecContext<'_>) -> SqlResult<u64> {
     let negative = || SqlError::new(SqlState::InvalidRowCountInLimit, "LIMIT must not be negative");
     Ok(row_count(expr, context, negative)?.unwrap_or(u64::MAX))
 }
 
-/// The value of OFFSET; 0 for none.
+/// Evaluates an OFFSET expression. Returns 0 if it is absent or NULL.
 pub fn offset_value(expr: Option<&Expr>, context: &ExecContext<'_>) -> SqlResult<u64> {
     let negative =
         || SqlError::new(SqlState::InvalidRowCountInOffset, "OFFSET must not be negative");
@@ -462,7 +470,7 @@ fn row_count(
     match expr.eval(&NoRow, &context.eval)? {
         Datum::Int8(count) => u64::try_from(count).map(Some).map_err(|_| negative()),
         Datum::Null => Ok(None),
-        other => Err(SqlError::internal(format!("a row count of {other:?}"))),
+        other => Err(SqlError::internal(format!("unexpected row count {other:?}"))),
     }
 }
 

@@ -1,7 +1,7 @@
-//! The point path: one row by its primary key, without operators.
+//! The fast path for point queries, which read one row by primary key without an operator tree.
 //!
-//! Per call: encode the key into a reused buffer, hash its first bytes to a bucket, get. The row is
-//! handed out as it is stored.
+//! Each call encodes the key into a reusable buffer, hashes its distribution prefix to a bucket,
+//! and fetches the row. The row is passed to the sink in its stored encoding.
 
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_plan::PointPlan;
@@ -14,21 +14,21 @@ use super::key::{self, Fit, fit};
 use super::reader::Reader;
 use super::sink::RowSink;
 
-/// Room for keys; keep one and use it again.
+/// A buffer for encoded keys. Reuse it across calls to avoid allocation.
 #[derive(Debug, Default)]
 pub struct KeyBuffer {
     bytes: Vec<u8>,
 }
 
 impl KeyBuffer {
-    /// The key that [`locate`] wrote last.
+    /// Returns the key that [`locate`] wrote last.
     pub fn key(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-/// Writes the key of a point plan into the buffer and gives its bucket; `None` when no row can have
-/// the key: it has a NULL, or a number outside its column's type.
+/// Encodes the key of a point plan into `buffer` and returns its bucket. Returns `None` if no row
+/// can match, because a key value is NULL or out of range for its column.
 pub fn locate(
     plan: &PointPlan,
     params: &[Datum],
@@ -54,7 +54,7 @@ pub fn locate(
     Ok(Some(bucket))
 }
 
-/// The row of a point plan as it is stored.
+/// Fetches the encoded row of a point plan, or `None` if there is no such row.
 pub fn execute(
     plan: &PointPlan,
     params: &[Datum],
@@ -68,7 +68,7 @@ pub fn execute(
     }
 }
 
-/// Sends the plan's columns of a stored row; how many rows that were.
+/// Sends the plan's columns of `row` to the sink. Returns the number of rows sent, 0 or 1.
 pub fn send(plan: &PointPlan, row: Option<&[u8]>, sink: &mut dyn RowSink) -> SqlResult<u64> {
     let Some(row) = row else { return Ok(0) };
     sink.stored(RowRef::new(&plan.layout, row)?, &plan.columns)?;
@@ -86,7 +86,7 @@ fn slot_value(slot: &KeySlot, params: &[Datum]) -> SqlResult<Fit> {
     Ok(fit(value.clone(), slot.ty))
 }
 
-/// The bucket where the distribution columns are not the first of the primary key.
+/// Computes the bucket when the distribution columns are not a prefix of the primary key.
 fn scattered_bucket(
     plan: &PointPlan,
     params: &[Datum],
@@ -96,7 +96,7 @@ fn scattered_bucket(
     for slot in &plan.key {
         match slot_value(slot, params)? {
             Fit::Exact(value) => values.push(value),
-            _ => return Err(SqlError::internal("a key that no row can have")),
+            _ => return Err(SqlError::internal("point query key is NULL or out of range")),
         }
     }
     let of = |column: ColumnIndex| {

@@ -1,4 +1,4 @@
-//! Rows out of arrays: what functions that return sets give.
+//! ProjectSet: expands the results of set-returning functions, represented as arrays, into rows.
 
 use std::task::{Poll, ready};
 
@@ -9,20 +9,21 @@ use basalt_types::Datum;
 use super::ExecContext;
 use super::operator::{Opened, Operator, Row, evaluated, open};
 
-/// For each row of the input, as many rows as its longest array has elements.
+/// The operator for set-returning functions. It emits one row per element of each input row's
+/// longest array.
 pub struct Expanding<'p> {
     plan: &'p ExpandRows,
     input: Opened<'p>,
-    /// Rows of the input that are still to be expanded.
+    /// The input rows of the current batch that have not been expanded yet.
     rest: std::vec::IntoIter<Row>,
     current: Option<Current>,
 }
 
-/// A row that is being expanded.
+/// The input row being expanded, with its evaluated arrays.
 struct Current {
     row: Row,
     arrays: Row,
-    /// Elements that were given.
+    /// The number of output rows emitted for this input row so far.
     given: usize,
     count: usize,
 }
@@ -83,7 +84,8 @@ impl Operator for Expanding<'_> {
                 }
                 continue;
             }
-            // What there is goes first: the input may have to wait.
+            // Return the rows produced so far first, because they would be lost if the input
+            // returned `Pending`.
             if !batch.is_empty() {
                 break;
             }

@@ -1,9 +1,10 @@
-//! What execution reads from: one snapshot of the rows, with the transaction's own writes over it.
+//! The executor's interface to storage: an MVCC snapshot overlaid with the transaction's own
+//! writes.
 //!
-//! `shard::reader` implements [`Reader`] over the rows of one replica, `instance::statement::gathered` over rows
-//! fetched from several replica sets. What was read is noted where the rows are, for validation at commit. A scan keeps
-//! no cursor open: it is asked for the rows behind a [`ScanPosition`] again and again, so a statement may stop between
-//! two batches and go on later.
+//! [`Reader`] is implemented over the rows of a local replica, and over rows fetched from several
+//! replica sets. Reads are recorded on the replica that holds the rows, for validation at commit. A
+//! scan keeps no cursor open. Each call resumes after a [`ScanPosition`], so a statement can yield
+//! between batches.
 
 use basalt_base::{BucketId, IndexId, SqlError, SqlResult};
 use basalt_plan::catalog::VirtualTable;
@@ -13,25 +14,29 @@ use bytes::Bytes;
 
 use super::operator::Row;
 
-/// What [`Reader::scan`] gives where somebody else has the next rows and was not asked yet: the statement has to wait.
+/// The value that [`Reader::scan`] returns when the next rows must first be fetched from another
+/// instance. The statement must yield until they arrive.
 pub const NOT_HERE_YET: usize = usize::MAX;
 
-/// Takes the rows that a scan finds; `'s` is how long they stay where they are stored.
+/// A consumer of the encoded rows that a scan finds. `'s` is the lifetime of rows borrowed from
+/// storage.
 pub trait StoredRows<'s> {
-    /// Takes a row where it is stored.
+    /// Adds a row that is borrowed from storage.
     fn add(&mut self, row: &'s [u8]);
 
-    /// Where only the number of rows counts: rows may be added to it that nobody looks at.
+    /// Returns a counter if the consumer only needs the number of rows. The scan can then increment
+    /// it instead of adding rows.
     fn counter(&mut self) -> Option<&mut usize> {
         None
     }
 
-    /// Where rows may be added that stay where they are stored, many at once.
+    /// Returns a vector to which the scan can append borrowed rows in bulk, if the consumer has
+    /// one.
     fn stored(&mut self) -> Option<&mut Vec<&'s [u8]>> {
         None
     }
 
-    /// Takes one that stays as long as somebody keeps it.
+    /// Adds a reference-counted row that does not live for `'s`.
     fn add_shared(&mut self, row: &Bytes);
 }
 
@@ -45,7 +50,7 @@ impl StoredRows<'_> for Vec<Bytes> {
     }
 }
 
-/// Counts the rows that a scan finds.
+/// A scan consumer that only counts rows.
 #[derive(Debug, Default)]
 pub struct RowCounter(pub usize);
 
@@ -63,20 +68,21 @@ impl StoredRows<'_> for RowCounter {
     }
 }
 
-/// One snapshot.
+/// Read access to one snapshot of the database.
 pub trait Reader {
-    /// Number of buckets of the table's tier; not asked for global tables.
+    /// Returns the number of buckets in the table's tier. Not called for global tables.
     fn bucket_count(&self, table: &TableDef) -> u16;
 
-    /// The row with this primary key.
+    /// Returns the encoded row with this primary key, or `None` if there is none.
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>>;
 
-    /// Whether there is a row with this primary key. It may change, as long as there is one.
+    /// Returns whether a row with this primary key exists. The transaction depends only on the
+    /// row's existence, so concurrent updates of it need not conflict.
     fn has_row(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
         Ok(self.get(table, bucket, key)?.is_some())
     }
 
-    /// As [`Reader::get`], of a row that may change without anybody noting it.
+    /// Like [`Reader::get`], but the read is not validated at commit.
     fn get_unchecked(
         &self,
         table: &TableDef,
@@ -86,9 +92,10 @@ pub trait Reader {
         self.get(table, bucket, key)
     }
 
-    /// Looks at the next keys, at most `limit`, appends the rows that are under them, within each bucket or index in
-    /// ascending key order, or descending if [`ScanPosition::backwards`], and moves the position past them. At the end it
-    /// sets [`ScanPosition::done`]. Gives how many keys it looked at, or [`NOT_HERE_YET`].
+    /// Examines up to `limit` more keys, adds their rows to `rows`, and advances `position`. Within
+    /// each bucket or index, keys are in ascending order, or descending with
+    /// [`ScanPosition::backwards`]. Sets [`ScanPosition::done`] at the end. Returns the number of
+    /// keys examined, or [`ROWS_PENDING`].
     fn scan<'s>(
         &'s self,
         request: &ScanRequest<'_>,
@@ -97,74 +104,79 @@ pub trait Reader {
         rows: &mut dyn StoredRows<'s>,
     ) -> SqlResult<usize>;
 
-    /// Whether rows that were asked for are elsewhere and were passed off as not there: the statement will be run again
-    /// with them, and what it finds now does not count.
+    /// Returns whether some remote rows were reported as absent because they have not been fetched
+    /// yet. If so, the statement will be restarted with those rows and its current results are
+    /// discarded.
     fn is_missing_rows(&self) -> bool {
         false
     }
 
-    /// Whether the rows that a query finds are locked for its transaction: [`Reader::lock`] is told of them.
+    /// Returns whether the query must lock the rows that it finds, by calling [`Reader::lock`].
     fn locks_rows(&self) -> bool {
         false
     }
 
+    /// Records that the transaction must lock this row.
     fn lock(&self, _table: &TableDef, _bucket: BucketId, _key: &[u8]) {}
 
-    /// Locks a row unless another transaction has it: false then.
+    /// Tries to lock a row. Returns false if another transaction holds the lock.
     fn try_lock(&self, _table: &TableDef, _bucket: BucketId, _key: &[u8]) -> SqlResult<bool> {
-        Err(SqlError::internal("rows are to be locked where nobody can"))
+        Err(SqlError::internal("this reader does not support row locks"))
     }
 
-    /// All rows of a virtual table, with all its columns.
+    /// Returns all rows of a virtual table, with all its columns.
     fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>>;
 
-    /// A statement fails, as a new row has a unique value that this one has. Somebody may be about to delete or change it:
-    /// then the failure is not final.
+    /// Reports the existing row that caused a unique violation. The failure is not final if a
+    /// concurrent transaction is about to delete or update that row.
     fn note_conflict(&self, _table: &TableDef, _bucket: BucketId, _key: &[u8]) {}
 
-    /// Whether [`ScanRequest::filter`] spares work.
+    /// Returns whether passing [`ScanRequest::filter`] saves work.
     fn takes_filters(&self) -> bool {
         false
     }
 
-    /// Whether a scan reads less if its range is narrowed between two calls.
+    /// Returns whether a scan reads less if its range is narrowed between calls.
     fn takes_narrower_ranges(&self) -> bool {
         !self.takes_filters()
     }
 
-    /// The rows that all replica sets give for a [part](crate::sql::plan::part) of the query. `None`: they are asked for,
-    /// and the query has to wait.
+    /// Returns the rows that all replica sets produce for a serialized query fragment. Returns
+    /// `None` if they have been requested and the query must yield until they arrive.
     fn gather(&self, _part: &Bytes, _types: &[SqlType]) -> SqlResult<Option<GatheredRows>> {
-        Err(SqlError::internal("a part of a query where all rows are"))
+        Err(SqlError::internal("this reader does not support query fragments"))
     }
 }
 
-/// Rows that others have worked out; they are decoded as they are taken, as there may be millions.
+/// The result rows of a remote fragment. They are decoded lazily, because there may be millions.
 pub type GatheredRows = Box<dyn Iterator<Item = SqlResult<Row>>>;
 
-/// Rows to be scanned.
+/// The table, key range and options of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanRequest<'a> {
     pub table: &'a TableDef,
     pub source: ScanSource,
-    /// Of the primary key, or of the index's columns followed by the primary key.
+    /// The range of primary keys, or of index keys (the indexed columns followed by the primary
+    /// key).
     pub range: KeyRange,
-    /// Rows may come or change among them without anybody noting it: those that matter are locked.
+    /// Whether the scan is exempt from validation at commit, because the rows that matter are
+    /// locked instead.
     pub is_unchecked: bool,
-    /// A condition over all columns of the table, as bytes: rows for which it does not hold may be left out.
+    /// A serialized condition over all columns of the table. The reader may omit rows that do not
+    /// satisfy it.
     pub filter: Option<Bytes>,
 }
 
-/// What is scanned.
+/// The buckets or index that a scan reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ScanSource {
-    /// Every bucket that the reader covers, lowest first.
+    /// All buckets that the reader covers, in ascending order.
     AllBuckets,
     Bucket(BucketId),
     Index(IndexId),
 }
 
-/// Keys from `start`, which is included, to `end`, which is not; `None` has no end.
+/// A half-open range of encoded keys, `start..end`. An `end` of `None` is unbounded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyRange {
     pub start: Vec<u8>,
@@ -181,12 +193,14 @@ impl KeyRange {
     }
 }
 
-/// How far a scan has come. Execution makes it, the reader moves it.
+/// The resume point of a scan. The executor creates it and the reader advances it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScanPosition {
-    /// The last key looked at: its bucket (for an index, any) and its key.
+    /// The bucket and key last examined, or `None` at the start. The bucket is arbitrary for an
+    /// index scan.
     pub after: Option<(BucketId, Vec<u8>)>,
     pub done: bool,
-    /// Read each bucket, or the index, in descending order of keys. A hint: a reader may ignore it.
+    /// Whether to read each bucket, or the index, in descending key order. A reader may ignore this
+    /// hint.
     pub backwards: bool,
 }

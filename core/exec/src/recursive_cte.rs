@@ -1,4 +1,4 @@
-//! WITH RECURSIVE: rows that are made of those found just before.
+//! Execution of recursive CTEs (WITH RECURSIVE).
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -12,15 +12,16 @@ use super::memory::row_bytes;
 use super::operator::{Opened, Operator, Row, open};
 use crate::set_op::row_key;
 
-/// Gives the rows of the first term, then those of the second one over the rows found last, until it finds none.
+/// The operator for a recursive CTE. It returns the rows of the non-recursive term, then repeatedly
+/// evaluates the recursive term over the previous iteration's rows until no new rows appear.
 pub struct Recursing<'p> {
     node: &'p Recursive,
     operator: Opened<'p>,
-    /// The rows that the second term reads.
+    /// The working table, which the recursive term reads.
     working: Rc<Vec<Row>>,
-    /// The rows found since.
+    /// The rows produced by the current iteration, which become the next working table.
     found: Vec<Row>,
-    /// For UNION without ALL: every row so far.
+    /// The keys of all rows so far, for UNION without ALL.
     seen: BTreeSet<Vec<u8>>,
 }
 
@@ -30,7 +31,8 @@ impl<'p> Recursing<'p> {
         Recursing { node, operator: open(&node.first), working, found, seen: BTreeSet::new() }
     }
 
-    /// The rows that are new, which are kept for the next turn.
+    /// Removes duplicates from `batch` if required, and saves the remaining rows for the next
+    /// iteration. Returns those rows.
     fn keep(&mut self, batch: Vec<Row>, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
         let mut kept = Vec::with_capacity(batch.len());
         for row in batch {

@@ -1,4 +1,4 @@
-//! Reading tables, virtual tables and series.
+//! Scans of tables, virtual tables and `generate_series`.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -22,18 +22,19 @@ use super::reader::{KeyRange, RowCounter, ScanPosition, ScanRequest, ScanSource,
 use crate::exchange;
 use crate::vectorized::{self, Batch, FoundRows, RowCopies};
 
-/// Reads a table by its access path.
+/// The operator that reads a table through its access path.
 pub struct TableScanning<'p> {
     plan: &'p TableScan,
     state: ScanState<'p>,
-    /// Rows that were read and have to be looked at one by one.
+    /// The fetched rows that must be processed one at a time.
     stored: RowCopies,
-    /// How many of them were.
+    /// The number of rows in `stored` that have been processed.
     looked_at: usize,
-    /// Rows that were read last.
+    /// The size of the last fetched batch, used as a capacity hint.
     batch_rows: usize,
     failed: HeldError,
-    /// It gives one row at a time: whoever asks may want no more, and looking at one can be noticed.
+    /// Whether to return one row per call, because the filter is volatile and the consumer may stop
+    /// early.
     one_by_one: bool,
     first: Option<TopNScan>,
 }
@@ -46,41 +47,42 @@ enum ScanState<'p> {
     },
     Range {
         request: ScanRequest<'p>,
-        /// What all keys of the range begin with.
+        /// The equality prefix shared by all keys in the range.
         prefix: Vec<u8>,
         position: ScanPosition,
-        /// The ranges that are read after this one.
+        /// The ranges to scan after this one.
         others: std::vec::IntoIter<PrefixedRange>,
     },
 }
 
-/// A range, and what all of its keys begin with.
+/// The equality prefix of a key range, and the range.
 type PrefixedRange = (Vec<u8>, KeyRange);
 
-/// A scan below a top-N whose sort columns follow the equality prefix of the key. The sort keeps the best N rows, and
-/// narrows the range of keys by the last of them:
+/// The state of a scan below a top-N sort whose columns follow the key's equality prefix. The sort
+/// keeps the best N rows and uses the last of them to narrow the key range:
 ///
 /// ```text
-///   ORDER BY id LIMIT 2       bucket 0: 3 8 9       the first two so far are 3 and 8
-///                             bucket 1: 1 7 …       … end before 8; now they are 1 and 3
-///                             bucket 2:             … end before 3
+///   ORDER BY id LIMIT 2       bucket 0: 3 8 9       the best two are 3 and 8
+///                             bucket 1: 1 7 …       stops before 8; now they are 1 and 3
+///                             bucket 2:             stops before 3
 /// ```
 struct TopNScan {
     columns: Vec<(SqlType, KeyOrder)>,
-    /// The greatest keys come first.
+    /// Whether the sort order is the reverse of the key order.
     is_reversed: bool,
-    /// Rows that are read in the next step.
+    /// The number of rows to read in the next step. It doubles each time.
     batch_rows: usize,
 }
 
-/// Where only the first rows are wanted, so many are read at first.
+/// The minimum size of the first batch of a top-N scan.
 const FIRST_ROWS_MIN: usize = 16;
 
-/// A batch of fewer rows is faster gone through one by one. Tests have few rows, and take both ways.
+/// The smallest batch worth vectorizing. It is lower in tests, so that small tables exercise both
+/// paths.
 const BATCH_ROWS_MIN: usize = if cfg!(test) { 2 } else { 16 };
 
 impl<'p> TableScanning<'p> {
-    /// `is_limited`: not all of its rows may be wanted.
+    /// Creates the operator. `is_limited` means that the consumer may stop before the last row.
     pub fn new(plan: &'p TableScan, is_limited: bool) -> TableScanning<'p> {
         TableScanning {
             one_by_one: is_limited && plan.filter.as_ref().is_some_and(Expr::is_volatile),
@@ -94,8 +96,9 @@ impl<'p> TableScanning<'p> {
         }
     }
 
-    /// The next rows that the filter keeps, with the columns of the scan, as `make` has them; `None` at the end. Where `make` or the filter fails,
-    /// the rows come one by one, so that whoever fails for a row does so in its turn.
+    /// Reads, filters and projects the next batch and returns the result of `consume` on it, or
+    /// `None` at the end. If the filter or `consume` fails, the batch is processed one row at a
+    /// time instead, so that the error is raised only when execution reaches the offending row.
     pub fn next_with<T>(
         &mut self,
         context: &ExecContext<'_>,
@@ -132,7 +135,7 @@ impl<'p> TableScanning<'p> {
         Poll::Ready(self.look_at_rows(context).map(|rows| Some(Found::Rows(rows))))
     }
 
-    /// How many rows are next, whatever the filter says; `None` at the end.
+    /// Returns the number of rows in the next batch, ignoring the filter, or `None` at the end.
     pub fn next_count(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<usize>>> {
         if context.slice.is_spent() {
             return Poll::Pending;
@@ -142,7 +145,8 @@ impl<'p> TableScanning<'p> {
         Poll::Ready(Ok(has_more.then_some(counter.0)))
     }
 
-    /// Reads the next stored rows, unfiltered; false at the end.
+    /// Fetches the next batch of encoded rows into `found`, without filtering. Returns false at the
+    /// end.
     fn fetch<'s>(
         &mut self,
         found: &mut dyn StoredRows<'s>,
@@ -153,7 +157,8 @@ impl<'p> TableScanning<'p> {
             if let (Some(first), ScanState::Range { request, position, .. }) =
                 (&self.first, &mut self.state)
             {
-                // Of many buckets each is small; and from first to last is faster.
+                // Scan backward only within one bucket or index. Across all buckets each one is
+                // small, and a forward scan is faster.
                 let is_one = request.source != ScanSource::AllBuckets
                     || self.plan.table.distribution_columns().is_empty();
                 position.backwards = first.is_reversed && is_one;
@@ -161,7 +166,7 @@ impl<'p> TableScanning<'p> {
         }
         let table: &'p TableDef = &self.plan.table;
         match &mut self.state {
-            ScanState::New => Err(SqlError::internal("a scan that did not start")),
+            ScanState::New => Err(SqlError::internal("table scan was not started")),
             ScanState::Keys { keys, at } => {
                 if *at >= keys.len() {
                     return Ok(false);
@@ -199,10 +204,10 @@ impl<'p> TableScanning<'p> {
         }
     }
 
-    /// Goes through the rows that were read, one by one, until the slice is spent.
+    /// Filters and projects the fetched rows one at a time, until the slice runs out.
     fn look_at_rows(&mut self, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
         let locks = context.reader.locks_rows();
-        // What is locked is what the query asked for: a LIMIT may want no more.
+        // Lock only the rows that the consumer asks for, because a LIMIT may stop early.
         let one_by_one = locks || self.one_by_one;
         let left = self.stored.len() - self.looked_at;
         let mut batch = Vec::with_capacity(if one_by_one { 1 } else { left });
@@ -291,7 +296,7 @@ fn lock(table: &TableDef, row: &[Datum], context: &ExecContext<'_>) -> SqlResult
     Ok(())
 }
 
-/// Where a scan begins: its keys, or its range, from the values of its expressions.
+/// Evaluates the access path's expressions to get the keys or key ranges to scan.
 fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanState<'p>> {
     let table: &TableDef = &plan.table;
     let nothing = ScanState::Keys { keys: Vec::new(), at: 0 };
@@ -339,7 +344,8 @@ fn value(expr: &Expr, context: &ExecContext<'_>) -> SqlResult<Datum> {
     expr.eval(&NoRow, &context.eval)
 }
 
-/// The values of the keys of a `Get`, in which an array stands for several values of a column.
+/// Evaluates the keys of an `Access::Get`. An array in place of a scalar column expands to one key
+/// per element.
 fn key_values(
     table: &TableDef,
     keys: &[Vec<Expr>],
@@ -366,8 +372,8 @@ fn key_values(
     Ok(all)
 }
 
-/// The keys of a `Get` with their buckets, each once, in order; those that no row can have are
-/// left out.
+/// Returns the buckets and encoded keys of an `Access::Get`, sorted and deduplicated. Keys that
+/// cannot match any row are omitted.
 fn whole_keys(
     table: &TableDef,
     keys: &[Vec<Expr>],
@@ -405,12 +411,13 @@ fn bucket_of(
     }
     let of = |column: ColumnIndex| {
         let at = columns.iter().position(|known| *known == column);
-        &values[at.expect("a distribution column is among them")]
+        &values[at.expect("every distribution column has a value")]
     };
     key::bucket(table, || context.reader.bucket_count(table), of).map(Some)
 }
 
-/// The ranges of keys over columns of these types and orders, in order; none where no key fits.
+/// Evaluates `range` into sorted key ranges over key columns with the given types and orders. The
+/// result is empty if no key can match.
 fn key_ranges(
     columns: &[(SqlType, KeyOrder)],
     range: &RangeExprs,
@@ -424,7 +431,7 @@ fn key_ranges(
         }
     }
     let next = columns.get(range.equal.len());
-    let next = next.ok_or_else(|| SqlError::internal("a range over no column"));
+    let next = next.ok_or_else(|| SqlError::internal("key range has more columns than the key"));
     if !range.among.is_empty() {
         let (ty, order) = next?;
         let mut keys = Vec::new();
@@ -449,8 +456,8 @@ fn key_ranges(
     Ok(range.into_iter().map(|range| (prefix.clone(), range)).collect())
 }
 
-/// The values of a key column of type `ty` that an expression stands for: its own, or its elements if it is an array and
-/// the column is none. Those that no row can have are left out.
+/// Evaluates `expr` into candidate values for a key column of type `ty`. An array yields its
+/// elements unless the column is itself an array. NULL and out-of-range values are omitted.
 fn fitting_values(expr: &Expr, ty: SqlType, context: &ExecContext<'_>) -> SqlResult<Vec<Datum>> {
     let fitting = |value: Datum| match fit(value, ty) {
         Fit::Exact(value) => Some(value),
@@ -469,13 +476,13 @@ fn end(limit: Option<&Limit>, context: &ExecContext<'_>) -> SqlResult<Option<End
     Ok(Some(End { value: value(&limit.value, context)?, inclusive: limit.inclusive }))
 }
 
-/// Reads a virtual table, which is small and comes as a whole.
+/// The operator that scans a virtual table. Such tables are small and are materialized in full.
 pub struct VirtualScanning<'p> {
     plan: &'p VirtualScan,
-    /// The filter, with the values of what depends on no row.
+    /// The filter, with parameters and session values inlined.
     filter: Option<Expr>,
     rows: Option<Rc<Vec<Row>>>,
-    /// Rows that were looked at.
+    /// The index of the next row to test.
     at: usize,
 }
 
@@ -495,7 +502,8 @@ impl Operator for VirtualScanning<'_> {
             None => {
                 self.filter.clone_from(&self.plan.filter);
                 if let Some(filter) = &mut self.filter {
-                    // What fails does so at the first row that comes to it.
+                    // Ignore errors, because they are raised again by the first row that evaluates
+                    // the failing subexpression.
                     let _ = exchange::close(filter, context);
                 }
                 self.rows.insert(context.virtual_rows(&self.plan.table)?)
@@ -524,14 +532,15 @@ impl Operator for VirtualScanning<'_> {
     }
 }
 
-/// Gives `generate_series`.
+/// The operator for `generate_series`.
 pub struct SeriesScan<'p> {
     plan: &'p Series,
-    /// Next value, last value and step; the outer `None` before the start, the inner at the end.
+    /// The next value, the stop value and the step. `None` before the first call, and `Some(None)`
+    /// at the end.
     left: Option<Option<(i64, i64, Step)>>,
 }
 
-/// How a series goes on.
+/// The increment of a series.
 #[derive(Clone, Copy)]
 enum Step {
     Number(i64),
@@ -575,7 +584,7 @@ impl<'p> SeriesScan<'p> {
         Ok(Some((start, stop, step)))
     }
 
-    /// The value behind `last`; `None` where numbers end.
+    /// Returns the value after `last`, or `None` on integer overflow.
     fn after(&self, last: i64, step: Step, context: &ExecContext<'_>) -> SqlResult<Option<i64>> {
         match step {
             Step::Number(step) => Ok(last.checked_add(step)),

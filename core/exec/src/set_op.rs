@@ -1,4 +1,4 @@
-//! DISTINCT, INTERSECT and EXCEPT.
+//! The operators for DISTINCT, INTERSECT and EXCEPT.
 
 use std::collections::BTreeMap;
 use std::task::{Poll, ready};
@@ -14,7 +14,7 @@ use super::operator::{Input, Opened, Operator, Row};
 use crate::distinct::{Firsts, InOrder};
 use crate::external_sort::{Keyed, Sorted, Sorter};
 
-/// The key by which rows are the same.
+/// Encodes a whole row as a grouping key, so that rows that are not distinct have equal keys.
 pub fn row_key(types: &[SqlType], row: &Row) -> SqlResult<Vec<u8>> {
     let mut key = Vec::new();
     for (ty, value) in types.iter().zip(row) {
@@ -23,9 +23,10 @@ pub fn row_key(types: &[SqlType], row: &Row) -> SqlResult<Vec<u8>> {
     Ok(key)
 }
 
-/// Gives the first one of the rows that have the same values in some columns.
+/// The operator for DISTINCT and DISTINCT ON. It returns the first row for each combination of
+/// values in `columns`.
 pub struct Distinguishing<'p> {
-    /// `None` once it has given all of its rows.
+    /// The input, or `None` once it is exhausted.
     input: Option<Opened<'p>>,
     columns: &'p [(usize, SqlType)],
     firsts: Firsts,
@@ -68,19 +69,20 @@ impl Operator for Distinguishing<'_> {
     }
 }
 
-/// INTERSECT and EXCEPT: counts the rows of the right side, then picks from the left.
+/// The operator for INTERSECT and EXCEPT. It counts the right rows by key and then filters the left
+/// rows.
 pub struct SetMerging<'p> {
     kind: SetKind,
     all: bool,
-    /// `None` once it has given all of its rows.
+    /// The left input, or `None` once it is exhausted.
     left: Option<Input<'p>>,
     right: Option<Input<'p>>,
     types: &'p [SqlType],
     counts: BTreeMap<Vec<u8>, u64>,
-    /// Of the counts, as counted themselves.
+    /// The bytes reserved for `counts`.
     bytes: usize,
     given: Firsts,
-    /// Both sides, where there is no room for the counts.
+    /// The sort-based fallback, once `counts` has exceeded the memory budget.
     sorted: Option<SortedSides>,
 }
 
@@ -108,7 +110,7 @@ impl<'p> SetMerging<'p> {
     fn count_right(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         while let Some(right) = &mut self.right {
             if self.sorted.is_none() && context.memory.is_short(self.bytes) {
-                basalt_runtime::sometimes!("exec: both sides of a set operation are sorted");
+                basalt_runtime::sometimes!("exec: set operation spills to disk");
                 self.sorted = Some(SortedSides::new());
             }
             if let Some(sorted) = &mut self.sorted {
@@ -136,7 +138,8 @@ impl<'p> SetMerging<'p> {
         Poll::Ready(Ok(()))
     }
 
-    /// Whether a row goes on now, as it belongs to the result. `row` gives one that may, and has to wait.
+    /// Returns whether to emit a left row now. If duplicate elimination is spilling, the row is
+    /// obtained from `row` and may be emitted later.
     fn picks(
         &mut self,
         key: Vec<u8>,
@@ -145,7 +148,7 @@ impl<'p> SetMerging<'p> {
     ) -> SqlResult<bool> {
         let wants_match = self.kind == SetKind::Intersect;
         if self.all {
-            // Each right row matches one left row.
+            // With ALL, each right row matches at most one left row.
             let left = self.counts.get_mut(&key).filter(|count| **count > 0);
             let matched = left.is_some();
             if let Some(count) = left {
@@ -156,7 +159,7 @@ impl<'p> SetMerging<'p> {
         Ok(self.counts.contains_key(&key) == wants_match && self.given.take(key, row, context)?)
     }
 
-    /// The next rows where both sides are sorted.
+    /// Feeds the remaining left rows to the sort-based fallback and returns its next batch.
     fn next_sorted(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Vec<Row>>> {
         let Some(sorted) = &mut self.sorted else { return Poll::Ready(Ok(Vec::new())) };
         while let Some(left) = &mut self.left {
@@ -206,7 +209,8 @@ impl Operator for SetMerging<'_> {
     }
 }
 
-/// The rows of both sides, by their keys: the right ones first, as numbers of rows, then the left ones.
+/// The sort-based fallback of a set operation. For each key, the counts of right rows sort before
+/// the left rows.
 struct SortedSides {
     by_key: Sorter,
     left_rows: i64,
@@ -217,17 +221,18 @@ struct SortedSides {
     disk_bytes: u64,
 }
 
-/// The rows with one key.
+/// The matching state for the current key of the sorted rows.
 #[derive(Default)]
 struct Matching {
     key: Option<Datum>,
-    /// Right rows that have not matched a left one.
+    /// The number of right rows that have not matched a left row yet.
     right: i64,
     is_given: bool,
 }
 
 impl Matching {
-    /// Whether a row belongs to the result; the right ones never do.
+    /// Consumes the next sorted row and returns whether it belongs to the result. Right rows never
+    /// do.
     fn picks(&mut self, key: Datum, is_left: bool, row: &Row, kind: (bool, bool)) -> bool {
         let (wants_match, all) = kind;
         if self.key.as_ref() != Some(&key) {
@@ -259,7 +264,7 @@ impl SortedSides {
         }
     }
 
-    /// Takes over what was counted; ready when more right rows may be added.
+    /// Drains the in-memory counts into the sort. Ready when more right rows can be added.
     fn take_counts(
         &mut self,
         counts: &mut BTreeMap<Vec<u8>, u64>,
@@ -289,7 +294,7 @@ impl SortedSides {
         self.by_key.add(keys, row, context.memory)
     }
 
-    /// The next rows of the result, in the order of the left side; none behind the last.
+    /// Returns the next result rows in the order of the left input, or an empty batch at the end.
     fn poll_batch(
         &mut self,
         wants_match: bool,

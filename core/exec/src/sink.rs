@@ -1,4 +1,4 @@
-//! Where rows of a result go.
+//! Destinations for result rows.
 
 use basalt_base::SqlResult;
 use basalt_types::schema::ColumnIndex;
@@ -6,21 +6,22 @@ use basalt_types::{Datum, RowRef};
 
 use super::operator::project;
 
-/// Takes the rows of a result, one by one. The session encodes them for the wire as they come.
+/// A consumer of result rows. The session's implementation encodes each row for the wire as it
+/// arrives.
 pub trait RowSink {
-    /// One row, of the types that [`crate::sql::plan::Prepared::columns`] names.
+    /// Consumes one row, whose values have the statement's result column types.
     fn row(&mut self, values: &[Datum]) -> SqlResult<()>;
 
-    /// Throws the rows away: the statement is run again.
+    /// Discards the rows received so far, because the statement is being restarted.
     fn restart(&mut self);
 
-    /// One stored row, of which the result has these columns.
+    /// Consumes the given columns of an encoded row as one result row.
     fn stored(&mut self, row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<()> {
         self.row(&project(row, columns)?)
     }
 }
 
-/// Keeps the rows.
+/// Collects the rows in memory.
 impl RowSink for Vec<Vec<Datum>> {
     fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
         self.push(values.to_vec());
@@ -32,7 +33,7 @@ impl RowSink for Vec<Vec<Datum>> {
     }
 }
 
-/// Nobody wants the rows.
+/// A sink that discards all rows.
 pub struct Nowhere;
 
 impl RowSink for Nowhere {

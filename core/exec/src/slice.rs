@@ -1,11 +1,11 @@
-//! How far a statement goes before others have their turn.
+//! Time slices, which bound the work that a statement does before it yields.
 //!
-//! An instance answers nobody while it works on a statement: neither clients nor peers nor a cancel
-//! request. So a statement that looks at many rows is run in slices. Operators count the rows they
-//! look at; where a slice is spent, those that read rows, give rows they kept or are not done with a
-//! batch answer [`Poll::Pending`], and those above pass it on and keep what they have. The next slice
-//! asks again and goes on from there. A row whose expressions take many [steps](crate::expr::work) ends
-//! the slice as well, once it is done.
+//! An instance is single-threaded and cannot serve clients, peers or cancel requests while it
+//! executes a statement, so long statements run in slices. Operators count the rows that they
+//! process. When the budget is exhausted, an operator that scans rows, emits buffered rows or is in
+//! the middle of a batch returns [`Poll::Pending`]. Its ancestors propagate that and keep their
+//! state, and the next slice resumes from there. Expression evaluation has a separate budget of
+//! steps, which ends the slice after the current row.
 //!
 //! ```text
 //!   Execution::advance ─► Sort ─► Filter ─► Scan     2 batches, then Pending, up to the top
@@ -22,30 +22,31 @@ use basalt_expr::budget::{STEPS_MAX, Work};
 use super::operator::BATCH_ROWS;
 use super::reader::NOT_HERE_YET;
 
-/// Rows, or pairs of rows of a join, that a slice looks at: one to three milliseconds of work.
+/// The number of rows, or joined pairs, per slice. This is one to three milliseconds of work.
 pub const SLICE_ROWS: usize = 2 * BATCH_ROWS;
-/// To change a row takes as long as to look at so many more.
+/// The extra cost of modifying a row, in units of rows read.
 const ROWS_A_CHANGE: usize = 4;
-/// Steps of evaluation after which a slice ends with the row: some milliseconds as well.
+/// The number of expression evaluation steps per slice. This is also a few milliseconds of work.
 pub const SLICE_STEPS: u64 = 4_000_000;
 
 const _: () = assert!(SLICE_STEPS * 10 <= STEPS_MAX);
 
-/// The rows left to a statement until the others' turn.
+/// The budget of rows and evaluation steps that a statement may use before it yields.
 #[derive(Debug)]
 pub struct Slice {
     rows: usize,
     left: Cell<usize>,
     batch: usize,
-    /// A row that it needs is not here yet.
+    /// Whether the statement is waiting for rows from another instance.
     waits: Cell<bool>,
     work: Work,
-    /// Whether expressions have taken what they may.
+    /// Whether the budget of evaluation steps is exhausted.
     tired: Cell<bool>,
 }
 
 impl Slice {
-    /// A slice that ends with the batch that reaches `rows`.
+    /// Creates a slice with a budget of `rows`. The batch that reaches the budget is still
+    /// completed.
     pub fn new(rows: usize) -> Slice {
         let rows = rows.max(1);
         let (left, batch) = (Cell::new(rows), rows.min(BATCH_ROWS));
@@ -53,12 +54,13 @@ impl Slice {
         Slice { rows, left, batch, waits, work, tired }
     }
 
-    /// For a statement that is run in one go.
+    /// Creates a slice without a budget, for running a statement to completion.
     pub fn endless() -> Slice {
         Slice::new(usize::MAX)
     }
 
-    /// Counts rows looked at. [`NOT_HERE_YET`] ends the slice and counts nothing.
+    /// Charges `rows` processed rows to the budget. [`ROWS_PENDING`] instead ends the slice without
+    /// charging anything.
     pub fn look_at(&self, rows: usize) {
         if rows == NOT_HERE_YET {
             return self.waits.set(true);
@@ -66,37 +68,38 @@ impl Slice {
         self.left.set(self.left.get().saturating_sub(rows));
     }
 
-    /// Counts a row changed, which was looked at before. In a slice of few rows, which stands for a long one, that is
-    /// nothing.
+    /// Charges the extra cost of modifying a row that was already counted as read. Slices smaller
+    /// than [`SLICE_ROWS`] only simulate long statements and are not charged.
     pub fn change_one(&self) {
         if self.rows >= SLICE_ROWS {
             self.look_at(ROWS_A_CHANGE);
         }
     }
 
-    /// Rows looked at so far, at most those of the slice.
+    /// Returns the number of rows charged so far, capped at the budget.
     pub fn looked_at(&self) -> usize {
         self.rows - self.left.get()
     }
 
+    /// Returns whether the statement must yield.
     pub fn is_spent(&self) -> bool {
         self.left.get() == 0 || self.waits.get() || self.tired.get()
     }
 
-    /// Counts the steps of its expressions.
+    /// Returns the counter of expression evaluation steps.
     pub fn work(&self) -> &Work {
         &self.work
     }
 
-    /// Ends the slice if expressions have taken what they may; says so. To be called behind each row, when
-    /// what was done for it is kept.
+    /// Ends the slice if its budget of evaluation steps is exhausted, and returns whether it is.
+    /// Call this after each row, once the row's result has been saved.
     pub fn charge(&self) -> bool {
         let is_endless = self.rows == usize::MAX;
         self.tired.set(!is_endless && self.work.spent() >= SLICE_STEPS);
         self.tired.get()
     }
 
-    /// Rows to be asked for at once.
+    /// Returns the number of rows to request per batch.
     pub fn batch_rows(&self) -> usize {
         self.batch
     }

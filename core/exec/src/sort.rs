@@ -1,4 +1,4 @@
-//! ORDER BY, whole or only the first rows.
+//! The ORDER BY operator, including top-N sorts.
 
 use std::task::{Poll, ready};
 
@@ -13,7 +13,7 @@ use super::memory::Memory;
 use super::operator::{Input, Opened, Operator, Row, evaluated, limit_value, offset_value};
 use crate::external_sort::{Order, Sorted, SortedBy, Sorter};
 
-/// Sorts its input by keys; equal rows keep their order.
+/// The operator for ORDER BY. The sort is stable.
 pub struct Sorting<'p> {
     input: Input<'p>,
     keys: &'p [SortKey],
@@ -27,25 +27,25 @@ enum Stage {
     Giving(Sorted),
 }
 
-/// The input on its way into order.
+/// The state of a sort while it consumes its input.
 struct Taking {
     sorter: Sorter,
-    /// Rows that are enough for the limit above; `None` for all.
+    /// LIMIT plus OFFSET for a top-N sort, or `None` for a full sort.
     wanted: Option<usize>,
-    /// Leading sort keys by which the input can skip rows; 0 for none.
+    /// The number of leading sort keys that the input can use to skip rows, or 0 if it cannot.
     narrowing: usize,
-    /// The input was given a bound.
+    /// Whether a bound has been passed to the input.
     is_narrowed: bool,
-    /// No more rows come.
+    /// Whether the input is exhausted.
     is_over: bool,
 }
 
 impl Taking {
-    /// A new bound for the input: the leading keys of the N-th row so far. `None` if there are too few new rows, or if the
-    /// input has no use for a bound.
+    /// Returns a new bound for the input: the leading keys of the current N-th row. Returns `None`
+    /// if too few rows have arrived since the last bound, or if the input cannot use one.
     fn last_wanted(&mut self, memory: &Memory) -> Option<&[Datum]> {
         let wanted = self.wanted.filter(|wanted| *wanted > 0 && self.narrowing > 0)?;
-        // Each bound costs a sort: the next one waits for half as many rows again.
+        // Computing a bound requires a sort, so wait for N / 2 more rows before the next one.
         let enough = if self.is_narrowed { wanted + wanted / 2 + 1 } else { wanted };
         if self.sorter.rows_in_memory() < enough {
             return None;

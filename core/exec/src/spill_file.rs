@@ -1,4 +1,4 @@
-//! Rows on the disk, while there is no room for them in memory.
+//! Temporary files that hold spilled rows.
 
 use std::task::{Poll, ready};
 
@@ -13,17 +13,17 @@ use super::ExecContext;
 use super::memory::Spill;
 use super::operator::Row;
 
-/// What the bytes of a file are, for errors.
+/// The name of the data in decoding errors.
 const WHAT: &str = "a temporary file";
 
-/// Takes rows to the last, then gives them in the same order.
+/// A temporary file of rows. All rows are written first and then read back in the same order.
 pub struct RowFile {
     file: TemporaryFile,
-    /// A block is written when it has so many bytes.
+    /// The size in bytes at which the write buffer is flushed.
     block_bytes: usize,
-    /// Rows that are not written yet.
+    /// The encoded rows that have not been written yet.
     block: Writer,
-    /// Rows that were read and not given yet.
+    /// The unconsumed part of the last block read.
     read: Reader,
 }
 
@@ -37,12 +37,12 @@ impl RowFile {
         }
     }
 
-    /// Bytes on the disk.
+    /// Returns the size of the file in bytes.
     pub fn bytes(&self) -> u64 {
         self.file.bytes()
     }
 
-    /// Ready when another row may be added.
+    /// Flushes the write buffer if it is full. Ready when another row can be added.
     pub fn poll_room(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         if self.block.len() < self.block_bytes {
             return Poll::Ready(Ok(()));
@@ -50,19 +50,19 @@ impl RowFile {
         self.poll_write(context)
     }
 
-    /// Adds a row for which there is [room](RowFile::poll_room).
+    /// Appends a row to the write buffer. [`RowSpillFile::poll_ready`] must have returned ready.
     pub fn add<'v>(&mut self, values: impl Iterator<Item = &'v Datum> + Clone) {
         self.block.varint(values.clone().count() as u64);
         values.for_each(|value| value.write(&mut self.block));
     }
 
-    /// Ready when all rows are written, after which they can be read.
+    /// Flushes the write buffer. Ready when all writes have completed and reading can start.
     pub fn poll_end(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         ready!(self.poll_write(context))?;
         noted(self.file.poll_written(), context)
     }
 
-    /// The next row; `None` behind the last.
+    /// Returns the next row, or `None` at the end of the file.
     pub fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Row>>> {
         if self.read.left() == 0 {
             match ready!(noted(self.file.poll_next(), context))? {
@@ -74,7 +74,7 @@ impl RowFile {
         Poll::Ready(row.map(Some).map_err(|error| SqlError::internal(error.to_string())))
     }
 
-    /// Hands the present block to the disk.
+    /// Submits the write buffer to the disk.
     fn poll_write(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         if self.block.is_empty() {
             return Poll::Ready(Ok(()));
@@ -86,7 +86,7 @@ impl RowFile {
     }
 }
 
-/// Has the statement wait for what is not there yet.
+/// Converts the result of a disk poll, marking the statement as blocked on I/O if it is pending.
 fn noted<T>(polled: Poll<Result<T, DiskError>>, context: &ExecContext<'_>) -> Poll<SqlResult<T>> {
     if polled.is_pending() {
         context.memory.wait_for_disk();
@@ -94,7 +94,7 @@ fn noted<T>(polled: Poll<Result<T, DiskError>>, context: &ExecContext<'_>) -> Po
     polled.map_err(failed)
 }
 
-/// `53100` where the disk is full, else `58030`.
+/// Converts a disk error to 53100 if the disk is full, and to 58030 otherwise.
 fn failed(error: DiskError) -> SqlError {
     let state = match error.kind {
         DiskErrorKind::NoSpace => SqlState::DiskFull,

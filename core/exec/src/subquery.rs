@@ -1,4 +1,4 @@
-//! A subquery with one value, or whose rows are kept.
+//! Execution of scalar, EXISTS and materialized subqueries.
 
 use std::task::{Poll, ready};
 
@@ -9,51 +9,55 @@ use basalt_types::Datum;
 use super::ExecContext;
 use super::operator::{Opened, Row, open};
 
-/// A subquery under way.
+/// An executing subquery whose result is a single value or a materialized set of rows.
 pub struct Inquiry<'p> {
     operator: Opened<'p>,
     wants: Wants,
 }
 
 enum Wants {
-    /// Whether there is a row.
+    /// EXISTS: whether there is any row.
     Existence,
-    /// The value of the only column of the only row; the row, once it was met.
+    /// A scalar subquery, with its only row once that has been read.
     Value(Option<Row>),
-    /// All rows; those so far.
+    /// A materialized subquery, with the rows read so far.
     Rows(Vec<Row>),
 }
 
-/// What a subquery says.
+/// The result of a subquery.
 pub enum Answer {
     Value(Datum),
     Rows(Vec<Row>),
 }
 
 impl<'p> Inquiry<'p> {
-    /// Whether a subquery has a row.
+    /// Starts an EXISTS subquery.
     pub fn exists(plan: &'p Physical) -> Inquiry<'p> {
         Inquiry { operator: open(plan), wants: Wants::Existence }
     }
 
-    /// The value of a subquery of one column: NULL without a row, 21000 with several.
+    /// Starts a single-column scalar subquery. It yields NULL if there is no row, and fails with
+    /// 21000 if there are several.
     pub fn scalar(plan: &'p Physical) -> Inquiry<'p> {
         Inquiry { operator: open(plan), wants: Wants::Value(None) }
     }
 
-    /// All rows of a subquery, which count as kept.
+    /// Starts a subquery whose rows are all materialized and charged to the statement's memory.
     pub fn rows(plan: &'p Physical) -> Inquiry<'p> {
         Inquiry { operator: open(plan), wants: Wants::Rows(Vec::new()) }
     }
 
-    /// The answer of a subquery that has one value.
+    /// Runs a scalar or EXISTS subquery and returns its value.
     pub fn value(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Datum>> {
         match ready!(self.answer(context))? {
             Answer::Value(value) => Poll::Ready(Ok(value)),
-            Answer::Rows(_) => Poll::Ready(Err(SqlError::internal("rows in place of a value"))),
+            Answer::Rows(_) => {
+                Poll::Ready(Err(SqlError::internal("subquery returned rows instead of a value")))
+            }
         }
     }
 
+    /// Runs the subquery and returns its result, or `Pending` if the slice runs out first.
     pub fn answer(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Answer>> {
         loop {
             let rows = ready!(self.operator.next(context))?;

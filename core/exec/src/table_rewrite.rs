@@ -1,7 +1,7 @@
-//! The rows of a table as a new definition has them: what `ALTER TABLE` does to what is there.
+//! Rewrites and validates the existing rows of a table for `ALTER TABLE`.
 //!
-//! Each row is read, computed anew if its columns change, and checked. A violation is worded as PostgreSQL words it for
-//! rows that were there before the rule.
+//! Each row is read, recomputed if its columns change, and checked against the new constraints.
+//! Violations use PostgreSQL's wording for rows that existed before the constraint.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -21,7 +21,7 @@ use super::{CommandTag, ExecContext, violation};
 use crate::foreign_key::has_parent;
 use crate::write_set::{Changes, Place};
 
-/// What is done to each row.
+/// A conversion of a table's rows from its old definition to a new one.
 pub struct Rewrite {
     from: TableRef,
     from_layout: Arc<RowLayout>,
@@ -30,23 +30,24 @@ pub struct Rewrite {
     columns: Vec<Expr>,
     pub numbered: Vec<Numbered>,
     checks: Vec<Check>,
-    /// Whether a row had to go to another bucket.
+    /// Whether any rewritten row belongs in a different bucket than before.
     pub redistributes: bool,
 }
 
-/// A column that a sequence numbers.
+/// A column that is filled from a sequence during a table rewrite.
 pub struct Numbered {
     pub column: usize,
     pub sequence: TableRef,
-    /// How far it has come.
+    /// The current state of the sequence.
     pub at: SequenceValue,
 }
 
 impl Rewrite {
-    /// `columns` are those of a row of `into` over a row of `from`; none if the rows stay as they are.
+    /// Creates a rewrite. `columns` computes a row of `into` from a row of `from`. If it is empty,
+    /// rows are only validated.
     ///
     /// # Errors
-    /// `XX001` for a constraint that cannot be read.
+    /// XX001 if a stored constraint expression cannot be decoded.
     pub fn new(from: TableRef, into: TableRef, columns: Vec<Expr>) -> SqlResult<Rewrite> {
         let checks = Check::of_constraints(&into)?.into_iter().zip(&into.constraints.checks);
         let validated = checks.filter(|(_, def)| def.is_validated).map(|(check, _)| check);
@@ -65,15 +66,16 @@ impl Rewrite {
         })
     }
 
-    /// The version of the definition that the rows have so far.
+    /// Returns the catalog version of the old table definition.
     pub fn version_before(&self) -> CatalogVersion {
         self.from.version
     }
 
-    /// Looks at up to `limit` more rows and gives what is to be written for them.
+    /// Scans up to `limit` more rows and returns the writes for the rewritten rows whose bucket
+    /// satisfies `is_local`.
     ///
     /// # Errors
-    /// That of a row that does not fit the new definition.
+    /// Fails if a row does not satisfy the new definition.
     pub fn next(
         &mut self,
         position: &mut ScanPosition,
@@ -94,10 +96,11 @@ impl Rewrite {
         self.write(found, context, belongs_here)
     }
 
-    /// What is to be written for these rows, as they are stored, if they belong here.
+    /// Rewrites the given encoded rows and returns the writes for the rows whose new bucket
+    /// satisfies `is_local`.
     ///
     /// # Errors
-    /// That of a row that does not fit the new definition.
+    /// Fails if a row does not satisfy the new definition.
     pub fn write(
         &mut self,
         found: Vec<Bytes>,
@@ -107,7 +110,7 @@ impl Rewrite {
         let mut changes = Changes::new(&self.into, &self.layout, &self.checks);
         for bytes in found {
             if self.columns.is_empty() {
-                // A new column is NULL.
+                // Decode with the new layout, in which added columns read as NULL.
                 let mut row = RowRef::new(&self.layout, &bytes)?.datums()?;
                 changes.complete_row(&mut row, context).map_err(violation::of_row_there)?;
                 continue;
@@ -128,16 +131,16 @@ impl Rewrite {
         }
         match changes.finish(CommandTag::Insert(0), context.slice) {
             Poll::Ready(outcome) => Ok(outcome.writes),
-            Poll::Pending => Err(SqlError::internal("an endless slice was spent")),
+            Poll::Pending => Err(SqlError::internal("execution yielded in an unlimited slice")),
         }
     }
 }
 
-/// A foreign key that rows which are there have to satisfy from now on.
+/// A validation of a table's existing rows against a new foreign key.
 pub struct KeyCheck {
-    /// The table with the rows, as it is known to their store.
+    /// The child table's definition as storage currently knows it.
     stored: TableRef,
-    /// As it is defined from now on: it may have more columns.
+    /// The child table's new definition, which may have more columns.
     child: TableRef,
     child_layout: Arc<RowLayout>,
     parent: TableRef,
@@ -155,7 +158,7 @@ impl KeyCheck {
         KeyCheck { stored, child, child_layout, parent, parent_layout, key }
     }
 
-    /// Looks at up to `limit` more rows; `23503` for one without a parent.
+    /// Validates up to `limit` more rows. Fails with 23503 if one has no parent.
     pub fn next(
         &self,
         position: &mut ScanPosition,
@@ -213,7 +216,7 @@ impl Numbered {
         };
         let last = def.next(&self.sequence.name, self.at)?;
         self.at = SequenceValue { last, is_called: true };
-        // The sequence has the column's type, and so have its values.
+        // The sequence has the column's type, so its values are in range.
         Ok(match table.columns[self.column].ty {
             SqlType::Int2 => Datum::Int2(last as i16),
             SqlType::Int4 => Datum::Int4(last as i32),

@@ -1,4 +1,5 @@
-//! Queries that look for a row which violates a new constraint, among uncommitted rows or those of several replica sets.
+//! Builds SQL queries that search for a row violating a new constraint. They can validate
+//! uncommitted rows and rows on several replica sets.
 
 use basalt_base::{ConstraintId, SqlError};
 use basalt_types::schema::{CheckDef, ColumnIndex, ForeignKeyDef, IndexDef, TableDef, TableRef};
@@ -6,7 +7,7 @@ use basalt_types::{Datum, quote_identifier};
 
 use super::violation;
 
-/// A constraint that the existing rows may violate.
+/// A new constraint against which a table's existing rows must be validated.
 pub struct Constraint {
     pub table: TableRef,
     pub kind: ConstraintKind,
@@ -14,7 +15,7 @@ pub struct Constraint {
 
 pub enum ConstraintKind {
     NotNull(ColumnIndex),
-    /// With its condition as SQL text.
+    /// A CHECK constraint, with its condition as SQL text.
     Check {
         check: CheckDef,
         condition: String,
@@ -27,7 +28,7 @@ pub enum ConstraintKind {
 }
 
 impl Constraint {
-    /// Its id and name, if it is `NOT VALID`.
+    /// Returns the constraint's id and name if it is marked `NOT VALID`.
     pub fn not_valid(&self) -> Option<(ConstraintId, &str)> {
         match &self.kind {
             ConstraintKind::Check { check, .. } if !check.is_validated => {
@@ -40,7 +41,8 @@ impl Constraint {
         }
     }
 
-    /// The error for a row that [the query](Constraint::query) has found, with these values in these columns.
+    /// Returns the error for a row found by [`Self::query`]. `values` are the row's values in
+    /// `columns`.
     pub fn violation(&self, columns: &[ColumnIndex], values: Vec<Datum>) -> SqlError {
         let table = &self.table;
         let mut row = vec![Datum::Null; table.columns.len()];
@@ -64,7 +66,7 @@ impl Constraint {
         }
     }
 
-    /// A query for the key of a row that violates the constraint, and the columns that it gives.
+    /// Returns SQL that selects at most one violating row, and the table columns that it outputs.
     pub fn query(&self) -> (String, Vec<ColumnIndex>) {
         let table = relation(&self.table);
         let any_row_where = |condition: String| {

@@ -1,4 +1,4 @@
-//! Rows that violate a constraint, as PostgreSQL words it.
+//! Constraint violation errors, with PostgreSQL's wording.
 
 use basalt_base::{SqlError, SqlState};
 use basalt_catalog::ddl::not_null_column;
@@ -7,7 +7,7 @@ use basalt_expr::deparse::Style;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, text_format};
 
-/// `23502`: a column that must not be NULL is, in this row.
+/// Returns the error (23502) for a NULL in a NOT NULL column of `row`.
 pub fn not_null(table: &TableDef, column: &str, row: &[Datum]) -> SqlError {
     let message = format!(
         "null value in column \"{column}\" of relation \"{}\" violates not-null constraint",
@@ -19,7 +19,8 @@ pub fn not_null(table: &TableDef, column: &str, row: &[Datum]) -> SqlError {
         .with_column(column)
 }
 
-/// `23514`: the row does not satisfy this `CHECK`; `23502` if that stands in for `NOT NULL`.
+/// Returns the error (23514) for a row that violates a CHECK constraint, or 23502 if the constraint
+/// implements NOT NULL.
 pub fn check(table: &TableDef, constraint: &str, row: &[Datum]) -> SqlError {
     if let Some(column) = not_null_column(table, constraint) {
         return not_null(table, &table.columns[usize::from(column)].name, row);
@@ -33,7 +34,7 @@ pub fn check(table: &TableDef, constraint: &str, row: &[Datum]) -> SqlError {
         .with_constraint(constraint)
 }
 
-/// `23505`: there is a row with the same values in these columns.
+/// Returns the error (23505) for a new row that duplicates an existing row in `columns`.
 pub fn unique(
     table: &TableDef,
     constraint: &str,
@@ -47,7 +48,7 @@ pub fn unique(
         .with_constraint(constraint)
 }
 
-/// `23505`: the rows there are have the same values in these columns, so they cannot become unique.
+/// Returns the error (23505) for existing duplicates that prevent the creation of a unique index.
 pub fn duplicated(
     table: &TableDef,
     index: &str,
@@ -61,7 +62,7 @@ pub fn duplicated(
         .with_constraint(index)
 }
 
-/// `23503`: the row refers to one that is not there.
+/// Returns the error (23503) for a child row that references a missing parent.
 pub fn no_parent(
     child: &TableDef,
     parent: &TableDef,
@@ -86,7 +87,8 @@ pub fn no_parent(
         .with_constraint(constraint)
 }
 
-/// `23503`: this row of `child` still refers to one that was to go. `columns` are the child's, then the parent's.
+/// Returns the error (23503) for removing a parent key that the child `row` still references.
+/// `columns` are in the child and `referenced` in the parent.
 pub fn still_referenced(
     child: &TableDef,
     parent: &TableDef,
@@ -111,16 +113,17 @@ pub fn still_referenced(
         .with_constraint(constraint)
 }
 
-/// `22003`: a key does not fit the type of the column that refers to it.
+/// Returns the error (22003) for a cascaded key that is out of range for the referencing column.
 pub fn out_of_range(table: &TableDef, column: usize) -> SqlError {
     let ty = table.columns[column].ty.info().sql_name;
     SqlError::new(SqlState::NumericValueOutOfRange, format!("{ty} out of range"))
 }
 
-/// The violation of a new row, as it is told of one that was there before the constraint.
+/// Rewords a NOT NULL or CHECK violation for a row that existed before the constraint was added.
+/// Other errors are unchanged.
 pub fn of_row_there(error: SqlError) -> SqlError {
     let fields = &error.fields;
-    // That of a domain is about the value, whoever has it.
+    // A domain violation names no table and keeps its wording.
     let Some(table) = fields.table.as_deref() else { return error };
     let message = match (error.state, &fields.column, &fields.constraint) {
         (SqlState::NotNullViolation, Some(column), _) => {
@@ -138,7 +141,7 @@ pub fn of_row_there(error: SqlError) -> SqlError {
     error
 }
 
-/// `(a, b)=(1, x)`.
+/// Formats key columns and their values as `(a, b)=(1, x)`.
 fn key(table: &TableDef, columns: &[ColumnIndex], row: &[Datum]) -> String {
     let positions = || columns.iter().map(|column| usize::from(*column));
     let names: Vec<String> = columns

@@ -1,9 +1,9 @@
-//! The changes of one statement, before they become writes.
+//! The write set of one statement: its buffered row changes and their constraint checks.
 //!
-//! [`Changes`] lies over the snapshot like a sheet: a row it holds is the row's new state (or its
-//! deletion), everything else is as the reader says. Uniqueness is decided against both. An UPDATE
-//! takes all its rows out first and puts the new ones in at the end, so the order of rows never
-//! matters: `UPDATE t SET id = id + 1` works, as the SQL standard asks.
+//! A [`WriteSet`] overlays the snapshot. An entry holds the new version of a row or its deletion,
+//! and all other rows come from the reader. Uniqueness is checked against the combination. An
+//! UPDATE of key columns first removes all its old rows and then inserts the new ones, so row order
+//! never matters: `UPDATE t SET id = id + 1` succeeds, as the SQL standard requires.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -21,33 +21,35 @@ use super::operator::Row;
 use super::reader::{ScanPosition, ScanRequest, ScanSource};
 use super::{CommandTag, ExecContext, ExecOutcome, Slice, violation};
 
-/// Where a row is: its bucket and primary key.
+/// The location of a row: its bucket and encoded primary key.
 pub type Place = (BucketId, Vec<u8>);
 
-/// Changes that become writes in the time that a row takes to be looked at.
+/// The number of changes that are converted to writes per row of the slice's budget.
 const CHANGES_A_STEP: usize = 2;
 
-/// Rows looked at in one go when a unique index is probed.
+/// The number of rows fetched per call when probing a unique index.
 const PROBE_ROWS: usize = 16;
 
-/// The changes of a statement to one table.
+/// The buffered changes of one statement to one table.
 pub struct Changes<'a> {
     table: &'a TableDef,
     layout: &'a RowLayout,
     checks: &'a [Check],
     rows: BTreeMap<Place, Option<Bytes>>,
-    /// Per unique index, in the table's order: keys of rows that the statement put, and where.
+    /// For each index of the table, the unique keys of the rows written so far and their locations.
+    /// Empty for non-unique indexes.
     uniques: Vec<BTreeMap<Vec<u8>, Place>>,
-    /// Rows that got another primary key: where they were, and where they are.
+    /// The old and new locations of rows whose primary key changed.
     moved: BTreeMap<Place, Place>,
-    /// The same the other way round.
+    /// The inverse of `moved`, from new location to old.
     origins: BTreeMap<Place, Place>,
-    /// What has been taken from `rows` at the end.
+    /// The writes that [`WriteSet::finish`] has drained from `rows` so far.
     writes: Vec<RowWrite>,
 }
 
 impl Changes<'_> {
-    /// Frees up to `count` of the rows that it keeps; `false` once there are none.
+    /// Frees up to `count` buffered rows, so that a large write set can be dropped in time slices.
+    /// Returns false once it is empty.
     pub fn free(&mut self, count: usize) -> bool {
         (0..count).all(|_| {
             let unique = self.uniques.iter_mut().find_map(BTreeMap::pop_first);
@@ -58,14 +60,14 @@ impl Changes<'_> {
     }
 }
 
-/// A row that is in the way of a new one.
+/// An existing row that has the same unique key as a new row.
 #[derive(Debug)]
 pub struct Conflict {
     pub arbiter: Arbiter,
     pub place: Place,
-    /// Its values.
+    /// The values of the existing row.
     pub row: Vec<Datum>,
-    /// Whether this same statement put it there.
+    /// Whether the current statement wrote the existing row.
     pub is_ours: bool,
 }
 
@@ -84,12 +86,12 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// These changes, with what is checked of those to come.
+    /// Returns this write set with the row checks of `other`, which apply to subsequent changes.
     pub fn checked_as(self, other: Changes<'a>) -> Changes<'a> {
         Changes { checks: other.checks, ..self }
     }
 
-    /// The place of a row with these values.
+    /// Computes the bucket and encoded primary key of a row.
     pub fn place(&self, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<Place> {
         let count = || context.reader.bucket_count(self.table);
         let bucket = bucket(self.table, count, |column| &row[usize::from(column)])?;
@@ -100,45 +102,46 @@ impl<'a> Changes<'a> {
         self.table
     }
 
-    /// The next place behind `after` that changes.
+    /// Returns the first changed location after `after`, or the first of all for `None`.
     pub fn next_place(&self, after: Option<&Place>) -> Option<Place> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.rows.range((start, Bound::Unbounded)).next().map(|(place, _)| place.clone())
     }
 
-    /// Notes that a row has another place now.
+    /// Records that a row's primary key changed, moving it from `from` to `to`.
     pub fn note_move(&mut self, from: Place, to: Place) {
         self.origins.insert(to.clone(), from.clone());
         self.moved.insert(from, to);
     }
 
-    /// Where the row is now that was at this place, if it has another one.
+    /// Returns the new location of the row that was at `location`, or `None` if it did not move.
     pub fn destination_of(&self, place: &Place) -> Option<&Place> {
         self.moved.get(place)
     }
 
-    /// Where the row was before that is at this place now, if it had another one.
+    /// Returns the old location of the row now at `location`, or `None` if it did not move.
     pub fn origin_of(&self, place: &Place) -> Option<&Place> {
         self.origins.get(place)
     }
 
-    /// Whether the row that was at this place has another one now.
+    /// Returns whether the row that was at `location` has moved to another primary key.
     pub fn has_left(&self, place: &Place) -> bool {
         self.moved.contains_key(place)
     }
 
-    /// The row at a place before the statement.
+    /// Returns the row at `location` in the snapshot, ignoring this statement's changes.
     pub fn stored_row(&self, place: &Place, context: &ExecContext<'_>) -> SqlResult<Option<Row>> {
         let stored = context.reader.get(self.table, place.0, &place.1)?;
         stored.map(|bytes| RowRef::new(self.layout, &bytes)?.datums()).transpose()
     }
 
-    /// The row at a place as the statement has it now.
+    /// Returns the row at `location` with this statement's changes applied.
     pub fn current_row(&self, place: &Place, context: &ExecContext<'_>) -> SqlResult<Option<Row>> {
         Ok(self.row_at(place, context)?.map(|found| found.row))
     }
 
-    /// Whether there is a row now with the values that `row` has in the columns of a key.
+    /// Returns whether a row exists, with this statement's changes applied, that equals `row` in
+    /// the columns of the unique `key`.
     pub fn has_row_with(
         &self,
         key: Arbiter,
@@ -159,7 +162,8 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// Gives a row new values, as an UPDATE does; gives its place.
+    /// Replaces the row at `location` with `new`, checking its constraints immediately. Returns the
+    /// new location, which differs if the primary key changed.
     pub fn renew(
         &mut self,
         place: Place,
@@ -183,12 +187,12 @@ impl<'a> Changes<'a> {
         Ok(new_place)
     }
 
-    /// Whether the statement already changed the row at this place.
+    /// Returns whether the statement has already written or deleted the row at `location`.
     pub fn has(&self, place: &Place) -> bool {
         self.rows.contains_key(place)
     }
 
-    /// Whether the statement has put a row there.
+    /// Returns whether the statement has written a row at `location` and not deleted it since.
     pub fn puts(&self, place: &Place) -> bool {
         matches!(self.rows.get(place), Some(Some(_)))
     }
@@ -199,7 +203,7 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// Puts a row that conflicts with nothing, or that takes the place of its older self.
+    /// Buffers an insert or an in-place update. The caller must have checked for unique conflicts.
     pub fn put(&mut self, place: Place, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
         let mut bytes = Vec::new();
         self.layout.encode(row, &mut bytes)?;
@@ -216,7 +220,8 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// The first row in the way of `row` at `place`: by primary key, then by unique index.
+    /// Returns the first row that conflicts with inserting `row` at `location`, checking the
+    /// primary key and then each unique index.
     pub fn conflict(
         &self,
         place: &Place,
@@ -229,7 +234,7 @@ impl<'a> Changes<'a> {
         self.unique_conflict(place, row, None, context)
     }
 
-    /// The row in the way of `row` at `place` by this key alone.
+    /// Returns the row that conflicts with inserting `row` at `location` on the `arbiter` key only.
     pub fn conflict_in(
         &self,
         arbiter: Arbiter,
@@ -243,8 +248,9 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// The first row other than the one at `place` that has the same key in a unique index.
-    /// `before` are the values the row had: an index whose key did not change is not probed.
+    /// Returns the first row, other than the one at `location`, that has the same key as `row` in a
+    /// unique index. `before` holds the row's old values: the snapshot is not probed for an index
+    /// whose key is unchanged.
     pub fn unique_conflict(
         &self,
         place: &Place,
@@ -261,8 +267,8 @@ impl<'a> Changes<'a> {
         Ok(None)
     }
 
-    /// As [`Changes::unique_conflict`], in one index, which need not be unique. `except`: the row that `row`
-    /// takes the place of.
+    /// Like [`WriteSet::unique_conflict`], for the index at position `at` only. A non-unique index
+    /// never conflicts. `except` is the location of the row that `row` replaces.
     fn conflict_in_index(
         &self,
         at: usize,
@@ -290,7 +296,7 @@ impl<'a> Changes<'a> {
         if unchanged { Ok(None) } else { self.probe(at, index, key, except, context) }
     }
 
-    /// The row at a place as the statement sees it now.
+    /// Returns the current row at `location`, if any, as a primary key conflict.
     fn row_at(&self, place: &Place, context: &ExecContext<'_>) -> SqlResult<Option<Conflict>> {
         let (bytes, is_ours) = match self.rows.get(place) {
             Some(Some(bytes)) => (bytes.clone(), true),
@@ -304,8 +310,8 @@ impl<'a> Changes<'a> {
         Ok(Some(Conflict { arbiter: Arbiter::PrimaryKey, place: place.clone(), row, is_ours }))
     }
 
-    /// Looks for a stored row with this key in a unique index. Rows that the statement changed are
-    /// passed over: their new keys are in `uniques`.
+    /// Searches the snapshot for a row with this key in a unique index. Rows that the statement has
+    /// changed are skipped, because their new keys are in `uniques`.
     fn probe(
         &self,
         at: usize,
@@ -338,13 +344,14 @@ impl<'a> Changes<'a> {
         Ok(None)
     }
 
-    /// The outcome of the statement, as soon as all of its changes have become writes. Nothing may be changed after
-    /// the first call.
+    /// Converts the changes to writes and returns the statement's outcome, or `Pending` if the
+    /// slice runs out first. The write set must not be modified after the first call.
     pub fn finish(&mut self, tag: CommandTag, slice: &Slice) -> Poll<ExecOutcome> {
         if self.writes.is_empty() {
             self.writes.reserve_exact(self.rows.len());
         }
-        // Trees are taken apart piece by piece: to drop one with a million rows takes longer than a slice.
+        // Drain the maps incrementally, because dropping a million entries takes longer than a
+        // slice.
         while self.take_some() {
             slice.look_at(1);
             if slice.is_spent() {
@@ -354,7 +361,7 @@ impl<'a> Changes<'a> {
         Poll::Ready(ExecOutcome { tag, writes: std::mem::take(&mut self.writes) })
     }
 
-    /// Makes writes of some changes, about as much work as looking at a row; `false` once nothing is left.
+    /// Drains a few entries, about one row's worth of work. Returns false once all maps are empty.
     fn take_some(&mut self) -> bool {
         let table = self.table.id;
         for _ in 0..CHANGES_A_STEP {
@@ -371,10 +378,11 @@ impl<'a> Changes<'a> {
         true
     }
 
-    /// Gives a new row the values of its generated columns.
+    /// Computes the generated columns of a new row and checks its NOT NULL, CHECK and domain
+    /// constraints.
     ///
     /// # Errors
-    /// Those of their expressions; `23502` or `23514` for a row that violates a constraint which no other row is needed for.
+    /// 23502 or 23514 for a violated constraint, and any error from evaluating the expressions.
     pub fn complete_row(&self, row: &mut Row, context: &ExecContext<'_>) -> SqlResult<()> {
         for check in self.checks {
             let Some(column) = check.generates else { break };
@@ -402,7 +410,8 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// `23505` for a conflict of `row` with one that is there.
+    /// Returns the unique violation (23505) for a conflict of `row`, and reports the conflicting
+    /// row to the reader.
     pub fn violation(
         &self,
         conflict: &Conflict,
@@ -415,13 +424,13 @@ impl<'a> Changes<'a> {
         violation::unique(self.table, name, &columns, row)
     }
 
-    /// `23505` for a conflict of `row` with one that was there as well.
+    /// Returns the error (23505) for existing rows that violate a new unique key.
     pub fn duplicated(&self, arbiter: Arbiter, row: &[Datum]) -> SqlError {
         let (name, columns) = self.key(arbiter);
         violation::duplicated(self.table, name, &columns, row)
     }
 
-    /// Name and columns of a unique key.
+    /// Returns the name and columns of a unique key.
     fn key(&self, arbiter: Arbiter) -> (&str, Vec<ColumnIndex>) {
         match arbiter {
             Arbiter::PrimaryKey => (&self.table.primary_key_name, self.table.primary_key.clone()),

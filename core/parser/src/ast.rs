@@ -768,13 +768,13 @@ pub enum SystemScope {
     Tier(String),
 }
 
-/// What is left out of a frame.
+/// The EXCLUDE clause of a window frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exclusion {
     Nothing,
     CurrentRow,
-    /// The row and its peers.
+    /// Excludes the current row and its peers.
     Group,
-    /// The peers of the row, but not the row.
+    /// Excludes the peers of the current row, but not the row itself.
     Ties,
 }

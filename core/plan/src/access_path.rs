@@ -1,13 +1,16 @@
-//! How to find the rows of a table that satisfy conditions: whole key, range of a key, or all.
+//! Access path selection: chooses between point lookups, key ranges and a full scan.
 //!
-//! A condition `column = value`, `column < value`, `column IN (…)`, `column = ANY (array)` or `column LIKE 'abc%'` whose
-//! value depends on no row bounds a key. Paths, best first:
+//! A condition of the form `column = value`, `column < value`, `column IN (…)`,
+//! `column = ANY (array)` or `column LIKE 'abc%'` can bound a key if its value is row-independent.
+//! The paths, in order of preference, are:
 //!
-//! 1. every column of the primary key is equal to something, at most one of them to one of several values: single rows
-//!    ([`Access::Get`]);
-//! 2. the distribution columns are equal to something and the key begins with bounds: a range in one bucket;
-//! 3. the index with the best [`score`]; a unique one with all columns equal counts double;
-//! 4. a range of the primary key in every bucket; one bucket; everything.
+//! 1. Point lookups ([`Access::Get`]), if every primary key column has an equality. At most one may
+//!    have a list of values.
+//! 2. A primary key range in one bucket, if the distribution columns have equalities and the
+//!    leading key column is bounded.
+//! 3. The secondary index with the best [`score`]. A unique index with equalities on all columns
+//!    scores double.
+//! 4. A primary key range in every bucket, then a scan of one bucket, then a full scan.
 
 use basalt_catalog::ddl::generation_of;
 use basalt_expr::operator::Action;
@@ -18,48 +21,48 @@ use itertools::Itertools;
 
 use super::physical::{Access, Buckets, Limit, RangeExprs};
 
-/// A path and the conditions it leaves to be checked.
+/// An access path and the conditions that it enforces.
 pub struct Path {
     pub access: Access,
-    /// Positions of the conditions that the path ensures.
+    /// The positions of the conditions that the path enforces, which need no filter.
     pub ensured: Vec<usize>,
 }
 
-/// Most keys that one `Get` looks up.
+/// The maximum length of an IN list that can be used for key lookups.
 const KEYS_MAX: usize = 1_000;
 
-/// Most values of which one is looked for in every bucket.
+/// The maximum length of an IN list for which every bucket is searched once per value.
 const VALUES_IN_ALL_BUCKETS_MAX: usize = 16;
 
-/// What conditions say about columns.
+/// The sargable conditions of a scan, that is, the conditions that can bound a key.
 struct Known<'c> {
     bounds: Vec<Bound<'c>>,
     lists: Vec<Listed<'c>>,
 }
 
-/// A condition by which a column has one of some values.
+/// A condition that restricts a column to a list of values.
 struct Listed<'c> {
-    /// Position among the conditions.
+    /// The position of the condition in the scan's list.
     at: usize,
     column: ColumnIndex,
-    /// An array gives its elements.
+    /// The allowed values. An array stands for its elements.
     values: Vec<&'c Expr>,
 }
 
-/// A condition that bounds a column.
+/// A condition that compares a column with a row-independent value.
 struct Bound<'c> {
-    /// Position among the conditions.
+    /// The position of the condition in the scan's list.
     at: usize,
     column: ColumnIndex,
     op: CompareOp,
     value: &'c Expr,
 }
 
-/// A range of the primary key is looked for in each bucket: that takes as long as so many rows by their whole key.
+/// The cost of searching every bucket for a primary key range, in units of one point lookup.
 const ALL_BUCKETS: f64 = 1_000.0;
 
-/// Whether conditions over a table's columns find its rows without a look at many others: then the work of that, where
-/// 1 is that of one row by its key.
+/// Returns the cost of finding the rows that satisfy `conditions`, in units of one point lookup.
+/// Returns `None` if no access path has an equality prefix.
 pub fn lookup_work(table: &TableDef, conditions: &[Expr]) -> Option<f64> {
     let (range, work) = match choose(table, conditions).access {
         Access::Get { .. } => return Some(1.0),
@@ -72,7 +75,8 @@ pub fn lookup_work(table: &TableDef, conditions: &[Expr]) -> Option<f64> {
     (!range.equal.is_empty()).then_some(work)
 }
 
-/// The conditions with the columns of indexes in the place of the expressions that they are for.
+/// Replaces indexed expressions in `conditions` with the hidden columns that store them, so that
+/// expression indexes can match.
 pub fn over_expressions(table: &TableDef, mut conditions: Vec<Expr>) -> Vec<Expr> {
     let hidden = table.columns.iter().enumerate().filter(|(_, column)| column.hidden);
     let computed = hidden.filter_map(|(index, column)| {
@@ -93,19 +97,22 @@ pub fn over_expressions(table: &TableDef, mut conditions: Vec<Expr>) -> Vec<Expr
     conditions
 }
 
-/// Chooses the path for conditions over a table's columns, and [over those of its indexes](over_expressions).
+/// Chooses the best access path. `conditions` are over the table's columns, and should have been
+/// passed through [`substitute_index_exprs`].
 pub fn choose(table: &TableDef, conditions: &[Expr]) -> Path {
     let prefixes: Vec<Expr> = conditions.iter().filter_map(begins_with).flatten().collect();
     if prefixes.is_empty() {
         return choose_by(table, conditions);
     }
-    // What a pattern implies stands behind the conditions: a path ensures it, but not the pattern.
+    // Append the bounds implied by LIKE patterns. A path can enforce these bounds, but the pattern
+    // itself must remain a filter.
     let mut path = choose_by(table, &[conditions, &prefixes].concat());
     path.ensured.retain(|at| *at < conditions.len());
     path
 }
 
-/// `column >= 'abc' AND column < 'abd'`, for `column LIKE 'abc%'`.
+/// Derives `column >= 'abc'` and `column < 'abd'` from `column LIKE 'abc%'`. Returns `None` for
+/// other conditions.
 fn begins_with(condition: &Expr) -> Option<[Expr; 2]> {
     let Expr::Like { input, pattern, escape: None, negated: false, case_insensitive: false } =
         condition
@@ -144,7 +151,7 @@ fn choose_by(table: &TableDef, conditions: &[Expr]) -> Path {
     }
     let index = best_index(table, conditions);
     match index {
-        // A range of the primary key is looked for in each bucket.
+        // The index wins ties, because a primary key range must be searched in every bucket.
         Some((path, found)) if found >= score(&key) || !key_bounded => path,
         _ if key_bounded => Path {
             access: Access::KeyRange { range: key, buckets: Buckets::All },
@@ -160,8 +167,8 @@ fn choose_by(table: &TableDef, conditions: &[Expr]) -> Path {
     }
 }
 
-/// A scan of an index that is not partial, for the sake of its order. Where nothing else bounds it, it leaves out NULLs of
-/// the column that it is ordered by if a condition does.
+/// Returns a path that scans a non-partial index for its sort order. If the first column after the
+/// equality prefix has no other bound, an `IS NOT NULL` condition on it becomes one.
 pub fn in_order_of(table: &TableDef, index: usize, conditions: &[Expr]) -> Path {
     let columns = indexed_columns(table, &table.indexes[index]);
     let (mut range, mut ensured) = range(&Known::new(table, conditions), &columns);
@@ -180,14 +187,16 @@ pub fn in_order_of(table: &TableDef, index: usize, conditions: &[Expr]) -> Path 
     Path { access: Access::Index { index, range }, ensured }
 }
 
-/// How well a range tells rows: a column with a value counts more than one with bounds.
+/// Scores the selectivity of a range: two points per equality column, and one for a bound or list
+/// on the next column.
 fn score(range: &RangeExprs) -> usize {
     let is_bounded = !range.among.is_empty() || range.lower.is_some() || range.upper.is_some();
     2 * range.equal.len() + usize::from(is_bounded)
 }
 
-/// Compares a wanted order of rows with that of the keys which a path reads, after their equality prefix. Returns the type
-/// and key order of each leading column that agrees, and whether the keys have to be read backwards; `None` if none agrees.
+/// Compares the `wanted` sort order with the key order of an access path after its equality prefix.
+/// Returns the type and key order of each leading column that matches, and whether the keys must be
+/// read backward. Returns `None` if no column matches.
 pub fn matching_key_order(
     table: &TableDef,
     access: &Access,
@@ -208,7 +217,8 @@ pub fn matching_key_order(
         let def = &table.columns[usize::from(column)];
         let reverses = wanted.descending != order.descending;
         let has_nulls_there = (wanted.nulls_first != order.nulls_first) == reverses;
-        // Arrays with the same elements are not in the order of their dimensions.
+        // Key order differs from sort order for arrays with equal elements but different
+        // dimensions.
         let is_ordered = def.ty.element().is_none() && (has_nulls_there || !def.nullable);
         if column != key || !is_ordered || is_reversed.is_some_and(|known| known != reverses) {
             break;
@@ -229,7 +239,7 @@ impl<'c> Known<'c> {
     }
 }
 
-/// Reads `column IN (…)` and `column = ANY (array)`.
+/// Parses `column IN (…)` or `column = ANY (array)` if its values can be used as keys.
 fn listed<'c>(table: &TableDef, at: usize, condition: &'c Expr) -> Option<Listed<'c>> {
     let (input, values): (&Expr, Vec<&Expr>) = match condition {
         Expr::InList { input, list, negated: false } => (input, list.iter().collect()),
@@ -249,13 +259,13 @@ fn listed<'c>(table: &TableDef, at: usize, condition: &'c Expr) -> Option<Listed
     (values.len() <= KEYS_MAX && values.iter().all(fits)).then_some(Listed { at, column, values })
 }
 
-/// Reads a condition as a bound of a column, if it is one that keys can express.
+/// Parses a condition as a bound on a column, if a key range can express it.
 fn bound<'c>(table: &TableDef, at: usize, condition: &'c Expr) -> Option<Bound<'c>> {
     let Expr::Compare { op, left, right } = condition else { return None };
     if *op == CompareOp::Ne {
         return None;
     }
-    // A volatile one has another value for each row.
+    // A volatile expression cannot be a bound, because it has a different value for each row.
     let is_fixed = |value: &Expr| value.is_row_independent() && !value.is_volatile();
     let (column, op, value) = match (left.as_ref(), right.as_ref()) {
         (Expr::Column { index, .. }, value) if is_fixed(value) => (*index, *op, value),
@@ -267,7 +277,8 @@ fn bound<'c>(table: &TableDef, at: usize, condition: &'c Expr) -> Option<Bound<'
     fits_key(ty, value.ty()).then_some(Bound { at, column, op, value })
 }
 
-/// Whether a value of one type can be made a key of another, or known to lie outside of it.
+/// Returns whether a value of type `value` can be coerced to a key of type `column`, or recognized
+/// as out of range.
 fn fits_key(column: SqlType, value: SqlType) -> bool {
     let is_integer = |ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
     let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Name);
@@ -281,7 +292,8 @@ fn equal_to<'c, 'b>(bounds: &'b [Bound<'c>], column: ColumnIndex) -> Option<&'b 
     bounds.iter().find(|bound| bound.column == column && bound.op == CompareOp::Eq)
 }
 
-/// Single rows: every column of the primary key is equal to something, or one of them is one of some values.
+/// Returns a point lookup path if every primary key column has an equality, or all but one do and
+/// that one has a list of values.
 fn whole_key(table: &TableDef, known: &Known<'_>) -> Option<Path> {
     let (mut keys, mut ensured) = (vec![Vec::new()], Vec::new());
     for column in &table.primary_key {
@@ -299,7 +311,7 @@ fn whole_key(table: &TableDef, known: &Known<'_>) -> Option<Path> {
     Some(Path { access: Access::Get { keys }, ensured })
 }
 
-/// The bucket, where the distribution columns are equal to something.
+/// Returns the single bucket to scan if every distribution column has an equality.
 fn one_bucket(table: &TableDef, bounds: &[Bound<'_>]) -> Option<Buckets> {
     let values: Option<Vec<Expr>> = table
         .distribution_columns()
@@ -309,7 +321,8 @@ fn one_bucket(table: &TableDef, bounds: &[Bound<'_>]) -> Option<Buckets> {
     values.map(Buckets::One)
 }
 
-/// Whether it is worth it to look for a range of the primary key in every bucket, once for each value that a column may have.
+/// Returns whether the range's value list, if any, is known to be short enough to search every
+/// bucket once per value.
 fn fits_all_buckets(table: &TableDef, range: &RangeExprs) -> bool {
     let Some(column) = table.primary_key.get(range.equal.len()) else { return true };
     let ty = table.columns[usize::from(*column)].ty;
@@ -317,7 +330,8 @@ fn fits_all_buckets(table: &TableDef, range: &RangeExprs) -> bool {
         && range.among.iter().all(|value| fits_key(ty, value.ty()))
 }
 
-/// The range of a key with these columns: equal ones first, then what the next may have.
+/// Builds the range for a key with these columns: an equality prefix, then a list or bounds on the
+/// next column. Also returns the positions of the conditions that it enforces.
 fn range(known: &Known<'_>, columns: &[ColumnIndex]) -> (RangeExprs, Vec<usize>) {
     let Known { bounds, lists } = known;
     let mut range = RangeExprs::default();
@@ -352,7 +366,8 @@ fn range(known: &Known<'_>, columns: &[ColumnIndex]) -> (RangeExprs, Vec<usize>)
     (range, ensured)
 }
 
-/// The conditions by which the predicate of a partial index holds for all rows that are wanted; `None` if it may not.
+/// Checks whether `conditions` imply the predicate of a partial index. Returns the positions of the
+/// conditions that the index then enforces, or `None` if the implication cannot be proved.
 pub fn implied_by(
     table: &TableDef,
     predicate: ColumnIndex,
@@ -369,7 +384,7 @@ pub fn implied_by(
     };
     let mut ensured = Vec::new();
     for part in parts {
-        // What is compared is not NULL.
+        // A comparison implies that its operands are not NULL.
         let given = match &part {
             Expr::IsNull { input, negated: true } => {
                 over_expressions(table, vec![Expr::clone(input)]).pop()
@@ -390,16 +405,16 @@ pub fn implied_by(
     Some(ensured)
 }
 
-/// The columns of an index by which conditions can find rows.
+/// Returns the leading columns of an index that conditions can bound.
 fn indexed_columns(table: &TableDef, index: &IndexDef) -> Vec<ColumnIndex> {
-    // In descending keys, arrays with the same elements are not in the order of their dimensions.
+    // Descending keys do not order arrays with equal elements by their dimensions.
     let is_ordered = |c: &&IndexColumn| {
         !c.descending || table.columns[usize::from(c.column)].ty.element().is_none()
     };
     index.declared_columns().iter().take_while(is_ordered).map(|c| c.column).collect()
 }
 
-/// The index with the best [`score`], and that.
+/// Returns the path and [`score`] of the best secondary index, or `None` if no index is usable.
 fn best_index(table: &TableDef, conditions: &[Expr]) -> Option<(Path, usize)> {
     let known = Known::new(table, conditions);
     let mut best: Option<(Path, usize)> = None;

@@ -1,4 +1,5 @@
-//! What the planner asks about the schema. The layer above implements it over the ring's state.
+//! The planner's view of the schema. The instance implements it over the catalog that the ring
+//! replicates.
 
 use std::sync::Arc;
 
@@ -8,10 +9,10 @@ use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 use basalt_types::user_type::TypeDef;
 
-/// A table made up from the state of the cluster: `pg_class`, `_pico_instance`, … Read only.
+/// A read-only table generated from cluster state, such as `pg_class` or `_pico_instance`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VirtualTable {
-    /// Its oid; also what identifies it to whoever makes the rows.
+    /// The table's OID, which also selects the generator of its rows.
     pub id: TableId,
     pub schema: String,
     pub name: String,
@@ -25,7 +26,7 @@ pub struct VirtualColumn {
     pub ty: SqlType,
 }
 
-/// What a name in FROM stands for.
+/// A stored or virtual relation that a name in FROM can resolve to.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Relation {
     Table(TableRef),
@@ -47,7 +48,7 @@ impl Relation {
         }
     }
 
-    /// Columns, hidden ones too.
+    /// Returns the number of columns, including hidden ones.
     pub fn width(&self) -> usize {
         match self {
             Relation::Table(table) => table.columns.len(),
@@ -55,7 +56,7 @@ impl Relation {
         }
     }
 
-    /// Name, type and type modifier of the column at `index`.
+    /// Returns the name, type and type modifier of the column at `index`.
     pub fn column(&self, index: usize) -> Option<(&str, SqlType, i32)> {
         match self {
             Relation::Table(table) => {
@@ -68,31 +69,32 @@ impl Relation {
     }
 }
 
-/// One version of the schema. Names are in their stored spelling.
+/// Read access to one version of the schema. Names must already be case-folded and unquoted.
 pub trait Catalog {
     fn version(&self) -> CatalogVersion;
-    /// The operable table or virtual table of this name.
+    /// Returns the operable table or the virtual table with this name.
     fn relation(&self, schema: &str, name: &str) -> Option<Relation>;
-    /// The type of a user with this name.
+    /// Returns the user-defined type with this name.
     fn user_type(&self, schema: &str, name: &str) -> Option<Arc<TypeDef>>;
-    /// The functions of users with this name.
+    /// Returns all overloads of the user-defined function with this name.
     fn functions(&self, schema: &str, name: &str) -> Vec<Arc<FunctionDef>> {
         let _ = (schema, name);
         Vec::new()
     }
     fn table(&self, id: TableId) -> Option<TableRef>;
-    /// The views whose queries name a relation, by their oids.
+    /// Returns the views whose definitions reference `relation`, in OID order.
     fn views_of(&self, relation: TableId) -> Vec<TableRef> {
         let _ = relation;
         Vec::new()
     }
-    /// The index of this name (a primary key's too) and its table.
+    /// Returns the table and id of the index with this name, which may be a primary key.
     fn index(&self, schema: &str, name: &str) -> Option<(TableRef, IndexId)>;
     fn has_schema(&self, name: &str) -> bool;
     fn has_tier(&self, name: &str) -> bool;
     fn user(&self, name: &str) -> Option<UserId>;
-    /// Bytes of a table's rows and indexes; `None` where its rows are not here.
+    /// Returns the size in bytes of a table's rows and indexes, or `None` if this instance does not
+    /// store the table.
     fn table_bytes(&self, id: TableId) -> Option<u64>;
-    /// Whether rows lie in several replica sets.
+    /// Returns whether data is distributed over more than one replica set.
     fn is_spread(&self) -> bool;
 }

@@ -1,4 +1,4 @@
-//! `COPY`, as the session carries it out: with statements of its own.
+//! Plans for `COPY`, which the session executes by issuing ordinary SQL statements.
 
 use basalt_base::TableId;
 use basalt_types::SqlType;
@@ -9,17 +9,17 @@ pub enum Copy {
     Out(CopyOut),
 }
 
-/// `COPY … FROM STDIN`.
+/// The plan of `COPY … FROM STDIN`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyIn {
     pub table: TableId,
-    /// As errors name the table.
+    /// The table name to use in error messages.
     pub relation: String,
-    /// The table in SQL text, with its schema.
+    /// The schema-qualified table name as SQL text.
     pub target: String,
-    /// The columns that get values, in the order in which they come.
+    /// The target columns, in input order.
     pub columns: Vec<CopyColumn>,
-    /// SQL text of the condition that a row has to satisfy.
+    /// The WHERE condition as SQL text, if any.
     pub condition: Option<String>,
     pub format: CopyFormat,
 }
@@ -29,32 +29,32 @@ pub struct CopyColumn {
     pub name: String,
     pub ty: SqlType,
     pub typmod: i32,
-    /// What looks like NULL is a text.
+    /// `FORCE_NOT_NULL`: the null string is read as ordinary text.
     pub force_not_null: bool,
-    /// What looks like NULL is NULL, also in quotes.
+    /// `FORCE_NULL`: the null string is read as NULL even if it is quoted.
     pub force_null: bool,
 }
 
-/// `COPY … TO STDOUT`.
+/// The plan of `COPY … TO STDOUT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyOut {
-    /// `None` for a query, and for a catalog.
+    /// The source table, or `None` for a query or a system catalog.
     pub table: Option<TableId>,
-    /// The statement whose rows are sent.
+    /// The SQL text of the statement whose rows are sent.
     pub query: String,
-    /// For a table that is too much for one result.
+    /// The paginated form of the query, for a table that is too large for one result.
     pub pages: Option<CopyPages>,
-    /// Columns whose values are always in quotes.
+    /// The columns whose non-NULL values are always quoted.
     pub force_quote: ForceQuote,
     pub format: CopyFormat,
 }
 
-/// How to read a table in the order of its primary key.
+/// The SQL fragments for reading a table in pages, in primary key order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyPages {
-    /// `SELECT … FROM …`, with the columns of the key behind the others.
+    /// `SELECT … FROM …`, with the key columns after the copied columns.
     pub select: String,
-    /// The columns of the key, in SQL text.
+    /// The primary key columns as SQL text.
     pub key: Vec<String>,
 }
 
@@ -66,18 +66,18 @@ pub enum ForceQuote {
     Columns(Vec<String>),
 }
 
-/// How rows are written.
+/// The data format options of `COPY`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyFormat {
     pub kind: CopyKind,
     pub delimiter: u8,
-    /// What stands for NULL.
+    /// The string that represents NULL.
     pub null: String,
     pub header: CopyHeader,
     pub quote: u8,
-    /// Stands before a quote in quotes, and before itself.
+    /// The character that escapes a quote, or itself, inside a quoted value.
     pub escape: u8,
-    /// The encoding in the place of the client's, as PostgreSQL names it.
+    /// The PostgreSQL name of an encoding that overrides the client encoding.
     pub encoding: Option<String>,
 }
 
@@ -88,12 +88,12 @@ pub enum CopyKind {
     Binary,
 }
 
-/// Whether the first line names the columns.
+/// The `HEADER` option: whether the first line contains the column names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CopyHeader {
     None,
     Names,
-    /// It has to name those that are copied.
+    /// The header must match the names of the copied columns.
     Match,
 }
 

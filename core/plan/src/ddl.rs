@@ -1,24 +1,26 @@
-//! Schema changes as names and positions; ids are given when the ring applies them.
+//! Plans for schema changes. They use names and positions, because ids are assigned when the ring
+//! applies the change.
 
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest, ObjectName};
 use basalt_types::schema::Engine;
 
-/// One DDL statement.
+/// The plan of one DDL statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ddl {
     /// The command tag.
     pub tag: &'static str,
-    /// What the ring is asked for. `None`: there is nothing to do, and a notice says why.
+    /// The request to propose to the ring, or `None` if the statement is a no-op.
     pub request: Option<DdlRequest>,
-    /// For what `IF [NOT] EXISTS` skips.
+    /// The notices for objects skipped by `IF [NOT] EXISTS`.
     pub notices: Vec<String>,
-    /// What follows, for `CREATE TABLE AS` and materialized views.
+    /// The statements that populate the table afterward, for `CREATE TABLE AS` and materialized
+    /// views.
     pub filling: Option<Filling>,
-    /// It makes a temporary table.
+    /// The `ON COMMIT` action if the statement creates a temporary table.
     pub temporary: Option<OnCommit>,
 }
 
-/// What becomes of a temporary table when a transaction commits.
+/// The `ON COMMIT` action of a temporary table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnCommit {
     PreserveRows,
@@ -26,14 +28,15 @@ pub enum OnCommit {
     Drop,
 }
 
-/// How a table gets the rows of a query.
+/// The SQL statements that populate a table from a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filling {
-    /// The `DELETE` that comes first; none for a new table.
+    /// The `DELETE` to run first, or `None` for a new table.
     pub clear: Option<String>,
-    /// The `INSERT`, which means the same in every session.
+    /// The `INSERT`, written so that it does not depend on session settings.
     pub insert: String,
-    /// For when that fails: the `DROP` of a new table, or what makes a materialized view unreadable again.
+    /// The statement to run if the `INSERT` fails. It drops a new table or marks a materialized
+    /// view as unpopulated again.
     pub undo: Option<String>,
 }
 
@@ -42,17 +45,18 @@ impl Ddl {
         Ddl { request: Some(request), ..Ddl::none(tag, Vec::new()) }
     }
 
-    /// `IF [NOT] EXISTS` leaves nothing to do.
+    /// Creates a no-op plan with one notice, for a statement skipped by `IF [NOT] EXISTS`.
     pub fn nothing(tag: &'static str, notice: String) -> Ddl {
         Ddl::none(tag, vec![notice])
     }
 
-    /// Nothing to do, and what the client is told of it.
+    /// Creates a no-op plan that sends `notices` to the client.
     pub fn none(tag: &'static str, notices: Vec<String>) -> Ddl {
         Ddl { tag, request: None, notices, filling: None, temporary: None }
     }
 
-    /// The tables of a `TRUNCATE`, and whether their sequences begin anew.
+    /// Returns the tables of a `TRUNCATE` and whether it has `RESTART IDENTITY`, or `None` for
+    /// other statements.
     pub fn truncated(&self) -> Option<(&[ObjectName], bool)> {
         match &self.request {
             Some(DdlRequest::Truncate { tables, restart_identity }) => {
@@ -62,7 +66,7 @@ impl Ddl {
         }
     }
 
-    /// What the statement asks for and does not get, a sentence each.
+    /// Returns a warning for each option that is accepted but has no effect.
     pub fn warnings(&self) -> Vec<String> {
         let Some(DdlRequest::CreateTable(create)) = &self.request else { return Vec::new() };
         let CreateTableRequest { name, unlogged, engine, .. } = create;

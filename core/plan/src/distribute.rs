@@ -1,14 +1,16 @@
-//! What of a plan is done beside the rows, where these lie in several replica sets.
+//! Distributed planning: pushes parts of a plan down to the replica sets that store the rows.
 //!
 //! ```text
 //!   Aggregate                     Aggregate, final
-//!   └─ Scan t                ►    └─ Gather ◄── Scan t, Aggregate, partial      at each replica set
+//!   └─ Scan t                ►    └─ Gather ◄── Scan t, Aggregate, partial   at each replica set
 //!
 //!   Limit 10                      Limit 10
 //!   └─ Sort by a, top        ►    └─ Sort by a, top
 //!      └─ Scan t                     └─ Gather ◄── Scan t, Sort by a, top
 //! ```
-//! Only what gives fewer rows than there are is worth it. What is left of the plan reads the rows themselves.
+//!
+//! A fragment is created only for operators that reduce the number of rows: aggregation, top-N,
+//! LIMIT and DISTINCT. The rest of the plan fetches table rows and runs on the coordinator.
 
 use basalt_expr::Expr;
 
@@ -18,7 +20,8 @@ use super::{Plan, Prepared};
 use crate::fragment::{Part, Step};
 
 impl Prepared {
-    /// The statement with parts that each replica set carries out; `None` where there are none.
+    /// Returns a copy of the statement with fragments pushed down to the replica sets, or `None` if
+    /// nothing can be pushed down.
     pub fn distributed(&self) -> Option<Prepared> {
         let mut found = Distribution { known: self.params.len() + self.subqueries.len(), parts: 0 };
         let mut prepared = self.clone();
@@ -31,13 +34,15 @@ impl Prepared {
 }
 
 struct Distribution {
-    /// Parameters below this one have a value before the plan is run.
+    /// The number of parameters whose values are known before the plan runs. Higher ones are
+    /// correlated.
     known: usize,
     parts: usize,
 }
 
 impl Distribution {
-    /// Rows that are to be changed come whole.
+    /// Distributes a query or the source of an INSERT. Other DML is unchanged, because it needs the
+    /// complete target rows.
     fn distribute_source(&mut self, plan: &mut Plan) {
         match plan {
             Plan::Query(plan) => self.distribute(plan),
@@ -55,7 +60,8 @@ impl Distribution {
         plan.inputs_mut().into_iter().for_each(|input| self.distribute(input));
     }
 
-    /// What a node becomes that is done beside the rows, at least in part.
+    /// Returns the replacement for a node that can be executed at least partly on the replica sets,
+    /// or `None` if it cannot.
     fn gathered(&self, plan: &Physical) -> Option<Physical> {
         let gather = |mut part: Part, step: Step| {
             part.steps.push(step);
@@ -105,7 +111,7 @@ impl Distribution {
         })
     }
 
-    /// A plan as a part, if each replica set can carry it out.
+    /// Converts a plan to a fragment, or returns `None` if a replica set cannot execute it alone.
     fn part(&self, plan: &Physical) -> Option<Part> {
         match plan {
             Physical::Scan(scan) if self.is_everywhere(scan) => {
@@ -125,7 +131,8 @@ impl Distribution {
         }
     }
 
-    /// Whether a scan finds rows in every replica set, by what each can know.
+    /// Returns whether a scan covers all buckets of a sharded table and its expressions can be
+    /// evaluated remotely.
     fn is_everywhere(&self, scan: &TableScan) -> bool {
         let range = match &scan.access {
             Access::Full => None,
@@ -140,7 +147,8 @@ impl Distribution {
         !scan.table.distribution_columns().is_empty() && exprs.all(|expr| self.can_travel(expr))
     }
 
-    /// Whether an expression gives the same at any instance, once what depends on no row is a constant.
+    /// Returns whether an expression has the same value on every instance once parameters and
+    /// session values are inlined.
     fn can_travel(&self, expr: &Expr) -> bool {
         if let Expr::Param { index, .. } = expr {
             return *index < self.known;

@@ -1,8 +1,8 @@
-//! The foreign keys that a change of rows concerns: what is looked up, and what changes with it.
+//! Plans for enforcing the foreign keys that a DML statement affects, including through cascades.
 //!
 //! ```text
-//!   DELETE FROM customer      order.customer_id → customer  ON DELETE CASCADE       orders go, too
-//!                             line.order_id     → order     ON DELETE NO ACTION     no line may be left
+//!   DELETE FROM customer    order.customer_id → customer  ON DELETE CASCADE     deletes orders
+//!                           line.order_id     → order     ON DELETE NO ACTION   no line may remain
 //! ```
 
 use std::sync::Arc;
@@ -13,15 +13,15 @@ use basalt_types::schema::{ColumnIndex, Deferral, TableRef};
 
 use super::{Arbiter, Check, Physical};
 
-/// The foreign keys of a statement. No key is there twice.
+/// The foreign keys that a statement can affect, each listed once, and their tables.
 #[derive(Clone, Debug)]
 pub struct References {
-    /// Tables that the statement changes, then those that its keys lead to.
+    /// The tables that the statement modifies, followed by those reached through foreign keys.
     pub tables: Vec<Related>,
     pub keys: Vec<Reference>,
 }
 
-/// A table whose rows are looked up, or change as well.
+/// A table that foreign key enforcement reads or modifies.
 #[derive(Clone, Debug)]
 pub struct Related {
     pub table: TableRef,
@@ -29,38 +29,39 @@ pub struct Related {
     pub checks: Vec<Check>,
 }
 
-/// A foreign key; its tables by their positions.
+/// One foreign key. `child` and `parent` are positions in [`ForeignKeyPlan::tables`].
 #[derive(Clone, Debug)]
 pub struct Reference {
     pub name: String,
     pub child: usize,
     pub parent: usize,
-    /// Columns of the child.
+    /// The referencing columns of the child.
     pub columns: Vec<ColumnIndex>,
-    /// Columns of the parent, one for each of `columns`.
+    /// The referenced columns of the parent, one for each of `columns`.
     pub referenced: Vec<ColumnIndex>,
-    /// The parent's key that has them.
+    /// The parent's unique key on the referenced columns.
     pub arbiter: Arbiter,
     pub match_full: bool,
     pub deferral: Deferral,
-    /// Whether parents may be deleted or get other keys, so that their children are concerned.
+    /// Whether the statement can delete parent rows or change their keys.
     pub may_lose_parents: bool,
     pub on_delete: Action,
     pub on_update: Action,
-    /// Rows of the child, whole. Where `finds_by_key`, only those whose columns equal the parameters.
+    /// A plan that returns complete child rows. If `finds_by_key` is set, it returns only the rows
+    /// whose referencing columns equal the parameters.
     pub children: Physical,
     pub finds_by_key: bool,
 }
 
-/// What becomes of the rows that refer to one which is deleted, or gets another key.
+/// The referential action applied to child rows when their parent is deleted or its key changes.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// There may be none once the statement has done all it does.
+    /// Fails if a child has no parent at the end of the statement.
     NoAction,
-    /// There may be none.
+    /// Fails immediately if a child exists.
     Restrict,
-    /// They are deleted, or get the new key.
+    /// Deletes the children, or updates them to the new key.
     Cascade,
-    /// `SET NULL` and `SET DEFAULT`: expressions that depend on no row.
+    /// `SET NULL` or `SET DEFAULT`, as row-independent assignments.
     Set(Vec<(ColumnIndex, Expr)>),
 }

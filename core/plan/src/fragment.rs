@@ -1,23 +1,25 @@
-//! A part of a query that each replica set can answer from its own rows: one table is read, and what is found goes through
-//! some steps.
+//! Query fragments, which each replica set executes on its own rows. A fragment is one table scan
+//! followed by a pipeline of steps.
 //!
 //! ```text
 //!   SELECT city, count(*) FROM t WHERE age > $1 GROUP BY city
 //!
-//!   each replica set    scan t, age > 30 ─► groups with the states of their aggregates
-//!   client's instance   ─► gather ─► groups ─► …
+//!   each replica set    scan t, age > 30 ─► partial aggregate
+//!   coordinator         ─► gather ─► final aggregate ─► …
 //! ```
-//! It travels as bytes and needs neither parameters nor a session: what depends on them is a constant by then
-//! ([`Part::close`]).
+//!
+//! A fragment needs neither parameters nor a session, because their values are inlined as constants
+//! before it is sent. Its wire format is:
 //!
 //! ```text
-//! table       id varint, version varint
-//! access      u8: 1 all rows · 2 a range of the primary key · 3 of an index, its position varint; then the range
-//! range       list<expr> equal, list<expr> among, option<limit> lower, option<limit> upper, bool not NULL; a limit is an expr and whether it is
-//!             included
-//! filter      option<expr>
-//! columns     list<varint>
-//! steps       list: u8, fields in the order of the variant
+//! table     id varint, version varint
+//! access    u8: 1 full scan · 2 primary key range · 3 index, with its position as varint;
+//!           then the range
+//! range     list<expr> equal, list<expr> among, option<bound> lower, option<bound> upper,
+//!           bool not NULL; a bound is an expr and a bool for inclusive
+//! filter    option<expr>
+//! columns   list<varint>
+//! steps     list: u8 tag, then the variant's fields in order
 //! ```
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
@@ -34,35 +36,35 @@ use super::physical::{
     Access, Buckets, HashAggregate, Limit, Phase, Physical, RangeExprs, TableScan, Top,
 };
 
-/// A part.
+/// A table scan and a pipeline of steps that a replica set executes on its own rows.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Part {
     pub scan: TableScan,
     pub steps: Vec<Step>,
 }
 
-/// What is done with the rows of the step before.
+/// One step of a fragment, applied to the output of the previous step.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
     Filter(Expr),
     Project(Vec<Expr>),
-    /// Gives the keys of each group, then the states of its aggregates.
+    /// A partial aggregation. It outputs each group's keys, then its aggregate states.
     Aggregate {
         keys: Vec<Expr>,
         calls: Vec<AggregateCall>,
     },
-    /// Gives the first rows in an order.
+    /// A top-N sort.
     Top {
         keys: Vec<SortKey>,
         top: Top,
     },
     Limit(Expr),
-    /// Gives one of the rows that have the same values in these columns, given with their types.
+    /// Duplicate elimination on these (position, type) columns.
     Distinct(Vec<(usize, SqlType)>),
 }
 
 impl Part {
-    /// Types of its columns.
+    /// Returns the types of the output columns.
     pub fn types(&self) -> Vec<SqlType> {
         let column = |at: &ColumnIndex| self.scan.table.columns[usize::from(*at)].ty;
         let scanned = self.scan.columns.iter().map(column).collect();
@@ -76,7 +78,7 @@ impl Part {
         })
     }
 
-    /// The plan of the part.
+    /// Converts the fragment to an executable plan.
     pub fn into_physical(self) -> Physical {
         self.steps.into_iter().fold(Physical::Scan(self.scan), |input, step| {
             let input = Box::new(input);
@@ -94,10 +96,11 @@ impl Part {
         })
     }
 
-    /// Calls `close` on every expression: it replaces what others cannot know by its value.
+    /// Calls `rewrite` on every expression, so that the caller can inline parameters and session
+    /// values.
     ///
     /// # Errors
-    /// Those of `close`.
+    /// The first error from `rewrite`.
     pub fn close<E>(&mut self, mut close: impl FnMut(&mut Expr) -> Result<(), E>) -> Result<(), E> {
         for expr in self.scan.exprs_mut() {
             close(expr)?;
@@ -120,15 +123,16 @@ impl Part {
         w.into_bytes()
     }
 
-    /// The part of [`Part::to_bytes`]; `find` gives the table.
+    /// Decodes the output of [`Fragment::to_bytes`]. `find` looks up the table by id and version.
+    /// Returns `None` if it finds no table.
     ///
     /// # Errors
-    /// Bytes that are none; `None` in it where the table is not there in this version.
+    /// Fails if the bytes are malformed or refer to a column or index that the table does not have.
     pub fn from_bytes(
         bytes: Bytes,
         find: impl FnOnce(TableId, CatalogVersion) -> Option<TableRef>,
     ) -> CodecResult<Option<Part>> {
-        let mut r = Reader::new(bytes, "part of a query");
+        let mut r = Reader::new(bytes, "query fragment");
         let (id, version) = Wire::read(&mut r)?;
         let access = read_access(&mut r)?;
         let filter = r.option(Expr::decode)?;
@@ -142,8 +146,8 @@ impl Part {
         };
         let has_columns = columns.iter().all(|at| usize::from(*at) < table.columns.len());
         if !has_index || !has_columns {
-            let why = "columns or an index that the table does not have";
-            return Err(CodecError::Invalid { what: "part of a query", why });
+            let why = "unknown column or index";
+            return Err(CodecError::Invalid { what: "query fragment", why });
         }
         let (layout, alias) = (layout_of(&table), table.name.clone());
         let (ensured, skips_locked) = (Vec::new(), false);
@@ -154,7 +158,7 @@ impl Part {
 }
 
 impl TableScan {
-    /// Every expression, but for those that are there for EXPLAIN.
+    /// Returns all expressions that are evaluated, omitting those kept only for EXPLAIN.
     fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let of_access = match &mut self.access {
             Access::Get { keys } => keys.iter_mut().flatten().collect(),

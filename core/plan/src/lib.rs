@@ -1,8 +1,8 @@
-//! Plans: what a statement does, as data.
+//! Statement plans.
 //!
-//! A query is bound into a [`logical`] tree, rewritten by [`super::rules`], and lowered to a
-//! [`physical`] tree that [`crate::exec`] runs. A statement that reads or changes one row by its
-//! primary key becomes a [`PointPlan`] instead, which runs without a tree.
+//! A query is bound to a [`Logical`] tree, rewritten by the optimizer, and lowered to a
+//! [`Physical`] tree for the executor. A query that reads one row by primary key becomes a
+//! [`PointPlan`] instead, which runs without an operator tree.
 
 pub mod access_path;
 pub mod catalog;
@@ -40,63 +40,66 @@ use basalt_types::{SqlType, TextStyle, quote_identifier};
 
 use catalog::Catalog;
 
-/// A statement ready to run, as the plan cache keeps it.
+/// A planned statement that is ready to execute, as stored in the plan cache.
 #[derive(Clone, Debug)]
 pub struct Prepared {
-    /// The statement as it was planned: what is sent when another instance runs it.
+    /// The statement text, which is sent when the statement is forwarded to another instance.
     pub text: Arc<str>,
-    /// The types it was planned with, `Unknown` where the client left them open.
+    /// The parameter types that the client declared, with `Unknown` for unspecified ones.
     pub declared: Vec<SqlType>,
     pub plan: Plan,
-    /// Types of `$1`…
+    /// The resolved types of `$1`, `$2` and so on.
     pub params: Vec<SqlType>,
-    /// A parameter is compared or computed with in another type than its own: a constant would be converted
-    /// once, and might be looked up.
+    /// Whether the plan could be worse than one for literal constants, because a parameter is cast
+    /// or an index is defined with a constant. A literal would be converted once and might match an
+    /// index.
     pub converts_params: bool,
-    /// Columns of the rows it returns; `None` when it returns none.
+    /// The result columns, or `None` if the statement returns no rows.
     pub columns: Option<Vec<ResultColumn>>,
-    /// Uncorrelated subqueries, to be run before `plan`, first one first. The value of the k-th
-    /// is parameter `params.len() + k` of everything behind it.
+    /// The uncorrelated subqueries and CTEs, in execution order. The result of subquery `k` is
+    /// parameter `params.len() + k` for later subqueries and for `plan`.
     pub subqueries: Vec<Subquery>,
-    /// The foreign keys that its changes of rows concern; `None` for none.
+    /// The foreign keys affected by the statement's writes, or `None` if there are none.
     pub references: Option<Arc<References>>,
-    /// Parameters behind those, which correlated subqueries take from the rows around them.
+    /// The number of correlated parameters, which are numbered after the subquery results.
     pub outer_params: usize,
     pub touches: Touches,
     pub catalog_version: CatalogVersion,
-    /// The style in which its literals were read.
+    /// The format settings with which the literals were parsed.
     pub style: TextStyle,
-    /// The search path by which its names were resolved.
+    /// The search path with which names were resolved.
     pub search_path: Arc<[String]>,
-    /// Bytes of the tables that it reads, when it was planned by them.
+    /// The size in bytes of each table at planning time, if the plan depends on table sizes.
     pub planned_bytes: Vec<(TableId, u64)>,
-    /// For `EXPLAIN ANALYZE`: the statement runs, and in place of its rows its plan is shown, with what the parts gave.
+    /// The options of `EXPLAIN ANALYZE`, which executes the statement and returns its plan with row
+    /// counts instead of its rows.
     pub analyzes: Option<Analyze>,
 }
 
-/// How the plan of a statement is shown that has run.
+/// The output options of `EXPLAIN ANALYZE`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Analyze {
     pub json: bool,
-    /// Whether a last line tells which buckets it touches.
+    /// Whether to append a line that describes the buckets accessed.
     pub buckets: bool,
-    /// Whether a last line tells how long it took.
+    /// Whether to append a line with the execution time.
     pub summary: bool,
 }
 
-/// A table that has become so many times larger or smaller may want another plan.
+/// The factor by which a table must grow or shrink to make its plans stale.
 const OUTGROWN: u64 = 8;
-/// Below this size it does not matter.
+/// Table sizes below this many bytes are treated as equal when checking for stale plans.
 const SMALL_TABLE_BYTES: u64 = 64 << 10;
 
 impl Prepared {
-    /// Whether it may leave a foreign key to be judged when its transaction commits.
+    /// Returns whether the statement may defer a foreign key check until commit.
     pub fn may_defer_keys(&self) -> bool {
         let keys = self.references.iter().flat_map(|references| &references.keys);
         keys.into_iter().any(|key| key.deferral != Deferral::NotDeferrable)
     }
 
-    /// Whether the tables that it reads have by now quite other sizes than it was planned for.
+    /// Returns whether a table's size has changed so much since planning that the statement should
+    /// be replanned.
     pub fn is_outgrown(&self, catalog: &dyn Catalog) -> bool {
         self.planned_bytes.iter().any(|(table, planned)| {
             let now = catalog.table_bytes(*table).unwrap_or(0).max(SMALL_TABLE_BYTES);
@@ -106,54 +109,63 @@ impl Prepared {
     }
 }
 
-/// A column of a result, as RowDescription reports it.
+/// A result column, as reported in RowDescription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResultColumn {
     pub name: String,
     pub ty: SqlType,
     pub typmod: i32,
-    /// The table and `attnum` of a plain column; `None` for a computed one.
+    /// The source table and `attnum` of a plain column, or `None` for a computed one.
     pub origin: Option<(TableId, i16)>,
 }
 
-/// Relations a statement reads and writes: what its user needs rights for.
+/// The relations and functions that a statement accesses, for privilege checks, routing and
+/// locking.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Touches {
-    /// Tables of `own_reads` and `view_reads`, and what foreign keys lead to, each once.
+    /// All relations that are read, directly, through views or for foreign key checks, without
+    /// duplicates.
     pub reads: Vec<TableId>,
-    /// What the statement itself names: its user needs the right to read it.
+    /// The relations that the statement reads directly. The current user needs the read privilege
+    /// on them.
     pub own_reads: Vec<TableId>,
-    /// What views name, with the owner of the view, who needs the right.
+    /// The relations read through views, each with the view owner, who needs the read privilege.
     pub view_reads: Vec<(TableId, UserId)>,
-    /// Tables of `own_writes`, and what changes along with them.
+    /// All tables that are written, including through views and referential actions.
     pub writes: Vec<TableId>,
-    /// What the statement itself changes: its user needs the right to.
+    /// The relations that the statement writes directly. The current user needs the write privilege
+    /// on them.
     pub own_writes: Vec<TableId>,
-    /// What changes through views, with the owner of the view, who needs the right.
+    /// The relations written through views, each with the view owner, who needs the write
+    /// privilege.
     pub view_writes: Vec<(TableId, UserId)>,
-    /// Tables that it defines otherwise, empties or drops.
+    /// The tables that the statement alters, truncates or drops.
     pub alters: Vec<TableId>,
-    /// For each table it names, the catalog version that defined it: where these are the same, so is the plan.
+    /// The catalog version of each referenced table's definition. If these are equal on two
+    /// instances, so are the plans.
     pub definitions: Vec<CatalogVersion>,
-    /// Functions of users that it calls, by their oids.
+    /// The OIDs of the user-defined functions that the statement calls.
     pub calls: Vec<u32>,
-    /// It calls `nextval` and the like: it runs where the rows are led, with what its session knows of sequences.
+    /// Whether the statement calls `nextval` or a related function. It then runs on the leader,
+    /// with the session's sequence state.
     pub uses_sequences: bool,
-    /// It reads the relation of a sequence.
+    /// Whether the statement selects from a sequence as a relation.
     pub reads_sequence: bool,
-    /// The materialized view whose rows it changes: only `REFRESH` may.
+    /// The name of a materialized view that the statement writes, which only `REFRESH` may do.
     pub changes_view: Option<String>,
-    /// A materialized view that it reads and that is `WITH NO DATA`: the statement can be planned, but not run.
+    /// The name of an unpopulated (`WITH NO DATA`) materialized view that the statement reads. The
+    /// statement can be planned but not executed.
     pub unpopulated_view: Option<String>,
-    /// `FOR UPDATE`, `FOR SHARE` and the like: the rows it finds are locked for its transaction.
+    /// The lock mode of a `FOR UPDATE` or `FOR SHARE` clause, if any.
     pub locks_rows: Option<RowLock>,
-    /// `NOWAIT`: where one of them is locked, the statement fails.
+    /// `NOWAIT`: whether the statement fails instead of waiting for a row lock.
     pub fails_if_locked: bool,
-    /// `SKIP LOCKED`: rows are locked as they pass, and those that others have locked are left out.
+    /// `SKIP LOCKED`: whether rows are locked as they are returned, skipping those that other
+    /// transactions have locked.
     pub skips_locked: bool,
 }
 
-/// How a query locks the rows it finds.
+/// The mode in which a query locks the rows that it returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowLock {
     Share,
@@ -166,18 +178,19 @@ impl Touches {
         insert(&mut self.own_reads, id);
     }
 
-    /// The statement shows values of the relation, or computes with them.
+    /// Requires the read privilege on a relation whose values the statement returns or uses in
+    /// expressions.
     pub fn show(&mut self, id: TableId) {
         insert(&mut self.own_reads, id);
     }
 
-    /// A view of `owner` names the relation.
+    /// Records a read of the relation through a view owned by `owner`.
     pub fn read_for(&mut self, id: TableId, owner: UserId) {
         insert(&mut self.reads, id);
         insert(&mut self.view_reads, (id, owner));
     }
 
-    /// A foreign key leads to the table: nobody needs a right for that.
+    /// Records a read for a foreign key check, which requires no privilege.
     pub fn look_up(&mut self, id: TableId) {
         insert(&mut self.reads, id);
     }
@@ -187,32 +200,33 @@ impl Touches {
         insert(&mut self.own_writes, id);
     }
 
-    /// The statement changes rows through a view: its user needs the right for the view.
+    /// Records a write through a view. The current user needs the write privilege on the view.
     pub fn write_through(&mut self, view: TableId) {
         insert(&mut self.own_writes, view);
     }
 
-    /// A view of `owner` has the rows that change.
+    /// Records that `owner` needs the write privilege on a relation underlying one of its views.
     pub fn write_for(&mut self, id: TableId, owner: UserId) {
         insert(&mut self.view_writes, (id, owner));
     }
 
-    /// The rows of the table change because of a foreign key, or through a view.
+    /// Records a write caused by a referential action or made through a view, without requiring a
+    /// privilege.
     pub fn change_along(&mut self, id: TableId) {
         insert(&mut self.writes, id);
     }
 
-    /// Whether it locks rows that it finds, waiting for them or not.
+    /// Returns whether the statement takes row locks, including with `SKIP LOCKED`.
     pub fn locks_any_rows(&self) -> bool {
         self.locks_rows.is_some() || self.skips_locked
     }
 
-    /// Whether the rows that it locks may be locked by others at the same time.
+    /// Returns whether the statement takes only shared row locks.
     pub fn shares_rows(&self) -> bool {
         self.locks_rows == Some(RowLock::Share) && self.writes.is_empty()
     }
 
-    /// The tables that the statement reads or writes.
+    /// Returns the tables that the statement reads or writes. A table may appear twice.
     pub fn tables(&self) -> impl Iterator<Item = TableId> {
         self.reads.iter().chain(&self.writes).copied()
     }
@@ -224,27 +238,27 @@ fn insert<T: PartialEq>(list: &mut Vec<T>, item: T) {
     }
 }
 
-/// A part of a statement that is run by itself: an uncorrelated subquery in an expression, or a query of WITH.
+/// An uncorrelated subquery or CTE that is executed separately from the main plan.
 #[derive(Clone, Debug)]
 pub struct Subquery {
     pub kind: SubqueryKind,
-    /// A query, or a change of rows: its rows are those of RETURNING.
+    /// A query, or a DML statement whose result is its RETURNING rows.
     pub plan: Plan,
-    /// Whether it is run behind the statement: a change of rows that nobody names.
+    /// Whether it runs after the main plan, as an unreferenced data-modifying CTE does.
     pub is_last: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubqueryKind {
-    /// The only column of the only row; NULL without a row; 21000 with several.
+    /// A single value. It is NULL if there is no row, and error 21000 if there are several.
     Scalar,
-    /// Whether there is a row.
+    /// Whether the subquery returns any row.
     Exists,
-    /// All rows, for [`physical::Physical::Shared`].
+    /// All rows, materialized for [`Physical::CteScan`].
     Rows,
 }
 
-/// What a statement does.
+/// The plan of a statement, by kind.
 #[derive(Clone, Debug)]
 pub enum Plan {
     Query(Physical),
@@ -262,7 +276,8 @@ pub enum Plan {
 }
 
 impl Plan {
-    /// Where its rows come from.
+    /// Returns the operator tree of a query or of a DML statement's source, or `None` for other
+    /// plans.
     pub fn source(&self) -> Option<&Physical> {
         match self {
             Plan::Query(plan) => Some(plan),
@@ -274,7 +289,8 @@ impl Plan {
         }
     }
 
-    /// Whether only the first rows of an order are wanted somewhere: how they are found depends on the table's size.
+    /// Returns whether the plan contains a top-N sort, whose best access path depends on the table
+    /// size.
     pub fn wants_first_rows(&self) -> bool {
         fn has_top(plan: &Physical) -> bool {
             matches!(plan, Physical::Sort { top: Some(_), .. })
@@ -284,7 +300,7 @@ impl Plan {
     }
 }
 
-/// `EXPLAIN` of a statement.
+/// The plan of `EXPLAIN` without `ANALYZE`.
 #[derive(Clone, Debug)]
 pub struct Explain {
     pub of: Arc<Prepared>,
@@ -292,37 +308,42 @@ pub struct Explain {
     pub json: bool,
 }
 
-/// `INSERT`.
+/// The plan of an `INSERT`.
 #[derive(Clone, Debug)]
 pub struct Insert {
     pub table: TableRef,
     pub layout: Arc<RowLayout>,
-    /// Rows of all columns of the table, hidden ones too, in table order, of the columns' types.
+    /// The rows to insert. They have all the table's columns, including hidden ones, in table order
+    /// and already coerced.
     pub source: Physical,
     pub on_conflict: OnConflict,
     pub checks: Vec<Check>,
-    /// Expressions over the new row.
+    /// The RETURNING expressions, over the new row.
     pub returning: Option<Vec<Expr>>,
 }
 
-/// What every new row of a table goes through: a generated column gets its value, or a condition is checked.
+/// A step applied to every new row of a table: computing a generated column or checking a
+/// constraint.
 #[derive(Clone, Debug)]
 pub struct Check {
-    /// The column that gets the value of `condition`. These come first, and have no name.
+    /// The generated column that receives the value of `condition`, or `None` for a constraint.
+    /// Generated columns come first in a list and have no name.
     pub generates: Option<ColumnIndex>,
-    /// The name of the constraint; empty for the NOT NULL of a domain.
+    /// The constraint name. Empty for a domain's NOT NULL.
     pub name: String,
-    /// The domain whose constraint it is.
+    /// The name of the domain, for a domain constraint.
     pub domain: Option<String>,
-    /// Over all columns of the table. Only a row for which it is false violates the constraint.
+    /// An expression over all columns of the table. A constraint is violated only if it is false,
+    /// not if it is NULL.
     pub condition: Expr,
 }
 
 impl Check {
-    /// All of a table, in the order in which rows go through them.
+    /// Returns all steps for a table in execution order: generated columns, CHECK constraints, then
+    /// domain constraints.
     ///
     /// # Errors
-    /// `XX001` for an expression that cannot be read.
+    /// XX001 if a stored expression cannot be decoded.
     pub fn of(table: &TableDef) -> SqlResult<Vec<Check>> {
         let mut checks = Check::of_generated(table)?;
         checks.extend(Check::of_constraints(table)?);
@@ -330,7 +351,7 @@ impl Check {
         Ok(checks)
     }
 
-    /// The values of the generated columns.
+    /// Returns the steps that compute the table's generated columns.
     pub fn of_generated(table: &TableDef) -> SqlResult<Vec<Check>> {
         let mut checks = Vec::new();
         for (at, column) in table.columns.iter().enumerate() {
@@ -342,7 +363,7 @@ impl Check {
         Ok(checks)
     }
 
-    /// The `CHECK` constraints, in their order.
+    /// Returns the table's `CHECK` constraints, in catalog order.
     pub fn of_constraints(table: &TableDef) -> SqlResult<Vec<Check>> {
         let check = |def: &CheckDef| {
             let condition = Check::condition_of(def)?.fold();
@@ -351,7 +372,7 @@ impl Check {
         table.constraints.checks.iter().map(check).collect()
     }
 
-    /// The constraints of the domains that columns are of.
+    /// Returns the domain constraints of all the table's columns.
     pub fn of_domains(table: &TableDef) -> SqlResult<Vec<Check>> {
         let mut checks = Vec::new();
         for (at, column) in table.columns.iter().enumerate() {
@@ -362,7 +383,7 @@ impl Check {
         Ok(checks)
     }
 
-    /// The constraints of a domain, over a value.
+    /// Returns the constraints of a domain, applied to the expression `value`.
     pub fn of_domain(domain: &DomainDef, value: &Expr) -> SqlResult<Vec<Check>> {
         let name = Some(quote_identifier(&domain.name));
         let mut checks = Vec::with_capacity(domain.checks.len() + 1);
@@ -393,7 +414,7 @@ impl Check {
         Ok(checks)
     }
 
-    /// The condition of a `CHECK`, as it was written.
+    /// Decodes the condition of a `CHECK` constraint, without constant folding.
     pub fn condition_of(def: &CheckDef) -> SqlResult<Expr> {
         Expr::from_bytes(def.condition.clone()).map_err(|error| {
             SqlError::new(SqlState::DataCorrupted, format!("constraint \"{}\": {error}", def.name))
@@ -401,26 +422,26 @@ impl Check {
     }
 }
 
-/// `ON CONFLICT`.
+/// The `ON CONFLICT` action of an INSERT.
 #[derive(Clone, Debug)]
 pub enum OnConflict {
-    /// No clause: 23505.
+    /// No clause: a conflict fails with 23505.
     Error,
-    /// `None`: whatever the conflict.
+    /// `DO NOTHING` for conflicts on this arbiter, or on any unique key for `None`.
     Nothing(Option<Arbiter>),
     Update(ConflictUpdate),
 }
 
-/// The unique index whose conflicts a clause is about.
+/// A unique key of a table, such as the arbiter index of `ON CONFLICT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arbiter {
     PrimaryKey,
-    /// Position in the table's list of indexes.
+    /// A unique index, by position in the table's list of indexes.
     Index(usize),
 }
 
-/// `ON CONFLICT … DO UPDATE`: expressions over the existing row's columns, then the new row's
-/// (`excluded`).
+/// `ON CONFLICT … DO UPDATE`. The expressions are over the existing row's columns followed by those
+/// of the `excluded` row.
 #[derive(Clone, Debug)]
 pub struct ConflictUpdate {
     pub arbiter: Arbiter,
@@ -428,38 +449,38 @@ pub struct ConflictUpdate {
     pub condition: Option<Expr>,
 }
 
-/// `UPDATE`.
+/// The plan of an `UPDATE`.
 #[derive(Clone, Debug)]
 pub struct Update {
     pub table: TableRef,
     pub layout: Arc<RowLayout>,
-    /// Rows that begin with all columns of the table; columns of FROM follow.
+    /// The rows to update. They have all the table's columns, followed by those of the FROM clause.
     pub source: Physical,
-    /// Expressions over a row of `source`.
+    /// The SET assignments, over a row of `source`.
     pub assignments: Vec<(ColumnIndex, Expr)>,
     pub checks: Vec<Check>,
-    /// Expressions over a row of `source` with the table's columns renewed.
+    /// The RETURNING expressions, over a row of `source` with the table's columns updated.
     pub returning: Option<Vec<Expr>>,
 }
 
-/// `MERGE`.
+/// The plan of a `MERGE`.
 #[derive(Clone, Debug)]
 pub struct Merge {
     pub table: TableRef,
     pub layout: Arc<RowLayout>,
-    /// A row of USING, and behind it one of the table; NULLs where none matches.
+    /// The USING row followed by the matching target row, or by NULLs if there is none.
     pub source: Physical,
-    /// The position of the table's first column in such a row.
+    /// The position of the target table's first column in a row of `source`.
     pub first: usize,
     pub checks: Vec<Check>,
-    /// The first one that fits a row is carried out.
+    /// The WHEN clauses. The first that applies to a row is executed.
     pub clauses: Vec<MergeClause>,
 }
 
-/// `WHEN …`: expressions are over a row of the source.
+/// A `WHEN` clause of MERGE. Its expressions are over a row of the source.
 #[derive(Clone, Debug)]
 pub struct MergeClause {
-    /// It is about rows with a row of the table.
+    /// True for `WHEN MATCHED` and false for `WHEN NOT MATCHED`.
     pub is_matched: bool,
     pub condition: Option<Expr>,
     pub action: MergeAction,
@@ -470,17 +491,18 @@ pub enum MergeAction {
     Nothing,
     Delete,
     Update(Vec<(ColumnIndex, Expr)>),
-    /// The values of all columns of the table.
+    /// Inserts a row with these values, one for every column of the table.
     Insert(Vec<Expr>),
 }
 
-/// `DELETE`.
+/// The plan of a `DELETE`.
 #[derive(Clone, Debug)]
 pub struct Delete {
     pub table: TableRef,
     pub layout: Arc<RowLayout>,
-    /// Rows that begin with all columns of the table; columns of USING follow.
+    /// The rows to delete. They have all the table's columns, followed by those of the USING
+    /// clause.
     pub source: Physical,
-    /// Expressions over a row of `source`.
+    /// The RETURNING expressions, over a row of `source`.
     pub returning: Option<Vec<Expr>>,
 }

@@ -1,4 +1,4 @@
-//! Logical plans: relational algebra over rows whose columns are counted from 0.
+//! Logical plans: relational algebra in which columns are identified by 0-based position.
 
 use basalt_expr::Expr;
 use basalt_expr::aggregate::Aggregate;
@@ -8,42 +8,42 @@ use basalt_types::{KeyOrder, SqlType};
 use super::window::Windows;
 use crate::catalog::Relation;
 
-/// A relational expression. Each says what its rows look like.
+/// A node of a logical plan. Each variant defines the layout of its output rows.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Logical {
     Scan(Scan),
     Series(Series),
-    /// Rows that a WITH query gave once, before the statement.
+    /// A scan of a CTE that is materialized before the statement runs.
     Shared(Shared),
     Recursion(Recursion),
-    /// Literal rows, all of `width` columns.
+    /// Literal rows, each with `width` columns.
     Values {
         width: usize,
         rows: Vec<Vec<Expr>>,
     },
-    /// Rows of the input for which all conditions hold.
+    /// The input rows that satisfy all conditions.
     Filter {
         input: Box<Logical>,
         conditions: Vec<Expr>,
     },
-    /// One column per expression over the input's row.
+    /// One output column per expression, evaluated over the input row.
     Project {
         input: Box<Logical>,
         exprs: Vec<Expr>,
     },
-    /// The left row, then the right one.
+    /// A join. The output has the left columns, then the right columns.
     Join(Join),
-    /// The input's row, then one column about it.
+    /// The input columns, then one column with the result of a subquery.
     Mark(Mark),
-    /// The input's row, as often as its sets have rows, with those behind it.
+    /// The input columns, then the results of set-returning functions, with one row per element.
     Expand(Expand),
     Aggregate(Group),
-    /// The input's row, then a column for each window function.
+    /// The input columns, then one column per window function.
     Window {
         input: Box<Logical>,
         windows: Windows,
     },
-    /// The first one of the rows that have the same values in these columns.
+    /// The first input row for each combination of values in `columns`.
     Distinct {
         input: Box<Logical>,
         columns: Vec<usize>,
@@ -52,12 +52,13 @@ pub enum Logical {
         input: Box<Logical>,
         keys: Vec<SortKey>,
     },
-    /// Locks the rows of tables for the transaction, and leaves out those that another one has locked.
+    /// Locks the source rows of each input row, skipping rows that another transaction has locked.
     LockRows {
         input: Box<Logical>,
         tables: Vec<LockedTable>,
     },
-    /// `None` is no limit; the expressions depend on no row and are int8.
+    /// LIMIT and OFFSET. The expressions are row-independent and of type int8. `None` means that
+    /// the clause is absent.
     Limit {
         input: Box<Logical>,
         limit: Option<Expr>,
@@ -71,60 +72,63 @@ pub enum Logical {
     },
 }
 
-/// A relation: its columns at these positions, where all conditions hold. The conditions are over
-/// all columns of the relation.
+/// A scan that outputs `columns` of the rows that satisfy all `conditions`. The conditions refer to
+/// the relation's own column positions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Scan {
     pub relation: Relation,
-    /// The name it goes by in the statement.
+    /// The name by which the statement refers to the relation.
     pub alias: String,
     pub conditions: Vec<Expr>,
     pub columns: Vec<usize>,
-    /// Its rows are for [`Logical::LockRows`], which leaves out those that others have locked.
+    /// Whether the rows feed a [`Logical::LockRows`], for `SKIP LOCKED`.
     pub skips_locked: bool,
-    /// The position of an index that has the rows in an order of which the first ones are wanted.
+    /// The position of an index that the optimizer chose because it provides the order of a top-N.
     pub index: Option<usize>,
 }
 
-/// A table whose rows are locked as they pass.
+/// A table whose rows are locked by [`Logical::LockRows`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct LockedTable {
     pub table: TableRef,
-    /// Where the columns of its primary key stand in the rows.
+    /// The positions of the table's primary key columns in the input row.
     pub key: Vec<usize>,
 }
 
-/// `generate_series`: one column. The bounds depend on no row.
+/// A call of `generate_series`, which has one output column. The arguments are row-independent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Series {
     pub start: Expr,
     pub stop: Expr,
     pub step: Expr,
-    /// int4 or int8, as are the bounds; or a timestamp, and the step is an interval.
+    /// The type of the output and the bounds: int4, int8 or a timestamp type. For timestamps the
+    /// step is an interval.
     pub ty: SqlType,
 }
 
-/// The first of the parameters that stand for what a query of WITH RECURSIVE has found last; above those that stand
-/// for values.
+/// The first parameter number that identifies the working table of a recursive CTE. It is above all
+/// value parameters.
 pub const WORKING_TABLE: usize = 1 << 22;
 
-/// The rows of a WITH query that is run once, however often it is named.
+/// A reference to a CTE that is evaluated once, however often it is referenced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shared {
-    /// The parameter that stands for it, as for any subquery that is run before the statement.
+    /// The parameter number that identifies the CTE, assigned like that of any uncorrelated
+    /// subquery.
     pub param: usize,
     pub name: String,
     pub columns: Vec<(String, SqlType)>,
 }
 
-/// WITH RECURSIVE: the rows of `first`, then those of `next` over the rows found last, until it finds none.
+/// A recursive CTE. It outputs the rows of `first`, then repeatedly those of `next` over the
+/// previous iteration's rows, until there are none.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recursion {
     pub first: Box<Logical>,
     pub next: Box<Logical>,
-    /// The parameter by which `next` reads the rows found last: [`Shared::param`].
+    /// The [`CteScan::param`] through which `next` reads the working table.
     pub param: usize,
-    /// Rows may come again.
+    /// Whether duplicates are kept (UNION ALL).
     pub all: bool,
 }
 
@@ -133,69 +137,72 @@ pub struct Join {
     pub kind: JoinKind,
     pub left: Box<Logical>,
     pub right: Box<Logical>,
-    /// All must hold; over the left row, then the right one.
+    /// The join conditions, all of which must hold. They refer to the left columns followed by the
+    /// right columns.
     pub on: Vec<Expr>,
-    /// LATERAL: what the right side takes from the left row. It is run anew for each; never for full joins.
+    /// The parameters that a LATERAL right side takes from the left row. If there are any, the
+    /// right side runs once per left row. Always empty for full joins.
     pub arguments: Vec<MarkArgument>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinKind {
     Inner,
-    /// A left row without a match comes once, with NULLs.
+    /// An unmatched left row is output once, padded with NULLs.
     Left,
-    /// Both sides' rows without a match come once, with NULLs.
+    /// Unmatched rows of both sides are output once, padded with NULLs.
     Full,
-    /// The left rows that have a match, and nothing of the right ones.
+    /// Outputs the left rows that have a match, without right columns.
     Semi,
-    /// The left rows that have none.
+    /// Outputs the left rows that have no match, without right columns.
     Anti,
 }
 
 impl JoinKind {
-    /// Whether the rows are left rows without a right one behind them.
+    /// Returns whether the join outputs only the left columns.
     pub fn is_left_only(self) -> bool {
         matches!(self, JoinKind::Semi | JoinKind::Anti)
     }
 }
 
-/// What a subquery says about each row of the input, as a column of its own.
+/// A mark join, which appends the result of a subquery to each input row.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Mark {
     pub input: Box<Logical>,
     pub subquery: Box<Logical>,
     pub kind: MarkKind,
-    /// Set before the subquery is run for a row; where there are none it is run once.
+    /// The correlated parameters, bound from each input row. If there are none, the subquery runs
+    /// once.
     pub arguments: Vec<MarkArgument>,
-    /// A condition over the input's row. Where it is false, the column is not used and the subquery need not run.
+    /// A condition over the input row. If it is false, the mark column is unused and the subquery
+    /// need not run.
     pub guard: Option<Expr>,
-    /// Type of the column.
+    /// The type of the mark column.
     pub ty: SqlType,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum MarkKind {
-    /// Whether the subquery has a row with these values: true, false or NULL by SQL's rules.
-    /// `keys` are over the input's row; `matches`, equal in number and comparable with them, over
-    /// the subquery's.
+    /// `IN`, with SQL's three-valued logic. `keys` are over the input row and `matches` over the
+    /// subquery's row. They have the same length and pairwise comparable types.
     In { keys: Vec<Expr>, matches: Vec<Expr> },
-    /// The subquery's only value.
+    /// The single value of a scalar subquery.
     Scalar,
-    /// Whether the subquery has a row.
+    /// `EXISTS`: whether the subquery returns any row.
     Exists,
 }
 
-/// A parameter of a correlated subquery, or of the right side of a join.
+/// A correlated parameter of a subquery or of the right side of a dependent join.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MarkArgument {
-    /// An [`Expr::Param`].
+    /// The [`Expr::Param`] to bind.
     pub param: Expr,
-    /// Over the input's row.
+    /// The value to bind, as an expression over the outer row.
     pub value: Expr,
 }
 
 impl Mark {
-    /// The expressions over the input's row.
+    /// Returns the expressions that are evaluated over the input row.
     pub fn input_exprs_mut(&mut self) -> Vec<&mut Expr> {
         let keys = match &mut self.kind {
             MarkKind::In { keys, .. } => keys.as_mut_slice(),
@@ -205,7 +212,7 @@ impl Mark {
         keys.iter_mut().chain(arguments).chain(&mut self.guard).collect()
     }
 
-    /// The expressions over the subquery's row.
+    /// Returns the expressions that are evaluated over the subquery's row.
     pub fn matches_mut(&mut self) -> &mut [Expr] {
         match &mut self.kind {
             MarkKind::In { matches, .. } => matches,
@@ -213,7 +220,7 @@ impl Mark {
         }
     }
 
-    /// Every expression of the node.
+    /// Returns all expressions of the node.
     fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let (keys, matches) = match &mut self.kind {
             MarkKind::In { keys, matches } => (keys.as_mut_slice(), matches.as_mut_slice()),
@@ -224,52 +231,53 @@ impl Mark {
     }
 }
 
-/// Functions that return sets, over each row of the input.
+/// Set-returning functions evaluated for each input row (ProjectSet).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Expand {
     pub input: Box<Logical>,
-    /// Side by side, the shorter ones filled up with NULLs.
+    /// The functions, which are expanded in lockstep. Shorter results are padded with NULLs.
     pub rows: Vec<Rows>,
-    /// A last column counts the rows of each input row, from 1.
+    /// Whether to append a column that numbers the output rows of each input row, from 1.
     pub with_ordinality: bool,
-    /// An input row without any comes once, with NULLs.
+    /// Whether an input row whose sets are all empty is output once, with NULLs.
     pub keeps_empty: bool,
 }
 
-/// The rows of a set.
+/// The result of one set-returning function.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rows {
-    /// Over the input's row: an array with a row an element.
+    /// An expression over the input row that yields an array with one element per output row.
     pub array: Expr,
     pub ty: SqlType,
 }
 
 impl Expand {
-    /// How many columns it adds.
+    /// Returns the number of columns appended to the input row.
     pub fn added(&self) -> usize {
         self.rows.len() + usize::from(self.with_ordinality)
     }
 }
 
-/// Groups: the keys, then the aggregates. Without keys exactly one group.
+/// An aggregation. The output has the keys, then the aggregate results. Without keys there is
+/// exactly one group.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Group {
     pub input: Box<Logical>,
     pub keys: Vec<Expr>,
     pub calls: Vec<AggregateCall>,
-    /// GROUPING SETS: positions of keys. Each row is in a group of each set, where the other keys are NULL; a last
-    /// column has the number of the set, from 1.
+    /// The GROUPING SETS, each a list of positions in `keys`. Every input row is aggregated once
+    /// per set, with the other keys NULL. An extra last column holds the 1-based set number.
     pub sets: Option<Vec<Vec<usize>>>,
 }
 
-/// An aggregate over the rows of a group.
+/// A call of an aggregate function.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AggregateCall {
     pub aggregate: &'static Aggregate,
     pub args: Vec<Expr>,
     pub distinct: bool,
     pub filter: Option<Expr>,
-    /// The order in which the rows are taken; empty for any.
+    /// The ORDER BY of the aggregate's input. Empty if the order is unspecified.
     pub order: Vec<SortKey>,
 }
 
@@ -294,14 +302,14 @@ pub enum SetKind {
 }
 
 impl Join {
-    /// A join whose right side takes nothing from the left one.
+    /// Creates a join without correlated parameters.
     pub fn new(kind: JoinKind, left: Logical, right: Logical, on: Vec<Expr>) -> Join {
         Join { kind, left: Box::new(left), right: Box::new(right), on, arguments: Vec::new() }
     }
 }
 
 impl Logical {
-    /// Number of columns of the rows.
+    /// Returns the number of output columns.
     pub fn width(&self) -> usize {
         match self {
             Logical::Scan(scan) => scan.columns.len(),
@@ -327,7 +335,7 @@ impl Logical {
         }
     }
 
-    /// Types of the columns.
+    /// Returns the types of the output columns.
     pub fn types(&self) -> Vec<SqlType> {
         let of = |exprs: &[Expr]| exprs.iter().map(Expr::ty).collect();
         match self {
@@ -371,17 +379,17 @@ impl Logical {
         }
     }
 
-    /// One row without columns: what a SELECT without FROM reads.
+    /// Returns a plan that yields one row without columns, the input of a SELECT without FROM.
     pub fn one_row() -> Logical {
         Logical::Values { width: 0, rows: vec![Vec::new()] }
     }
 
-    /// Whether this is [`Logical::one_row`].
+    /// Returns whether this is [`Logical::one_row`].
     pub fn is_one_row(&self) -> bool {
         matches!(self, Logical::Values { width: 0, rows } if rows.len() == 1)
     }
 
-    /// Whether it reads the rows that go by this parameter.
+    /// Returns whether the plan scans the CTE or working table identified by `param`.
     pub fn reads(&mut self, param: usize) -> bool {
         match self {
             Logical::Shared(shared) => shared.param == param,
@@ -389,14 +397,15 @@ impl Logical {
         }
     }
 
-    /// Whether it could be noticed how often its rows are computed.
+    /// Returns whether any expression in the plan is volatile, so that the number of evaluations is
+    /// observable.
     pub fn is_volatile(&mut self) -> bool {
         let mut is_volatile = false;
         self.rewrite_exprs(&mut |expr| is_volatile |= expr.is_volatile());
         is_volatile
     }
 
-    /// The inputs, left before right.
+    /// Returns the child nodes, left before right.
     pub fn inputs_mut(&mut self) -> Vec<&mut Logical> {
         match self {
             Logical::Scan(_) | Logical::Series(_) | Logical::Shared(_) | Logical::Values { .. } => {
@@ -418,7 +427,7 @@ impl Logical {
         }
     }
 
-    /// The expressions of this node, not of its inputs.
+    /// Returns the expressions of this node, excluding those of its children.
     pub fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         match self {
             Logical::Scan(scan) => scan.conditions.iter_mut().collect(),
@@ -462,7 +471,7 @@ impl Logical {
 }
 
 impl AggregateCall {
-    /// Arguments, filter and sort keys.
+    /// Returns the argument, FILTER and ORDER BY expressions.
     pub fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let order = self.order.iter_mut().map(|key| &mut key.expr);
         self.args.iter_mut().chain(&mut self.filter).chain(order).collect()

@@ -1,4 +1,5 @@
-//! From logical to physical: access paths, join algorithms, top-N.
+//! Lowers a logical plan to a physical plan, choosing access paths, join algorithms and top-N
+//! sorts.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use super::window::Windows;
 use crate::access_path;
 use crate::catalog::Relation;
 
-/// The physical plan of a logical one, with the same rows.
+/// Converts a logical plan to an equivalent physical plan.
 pub fn lower(plan: Logical) -> Physical {
     match plan {
         Logical::Scan(scan) => lower_scan(scan),
@@ -76,7 +77,8 @@ pub fn lower(plan: Logical) -> Physical {
     }
 }
 
-/// What is grouped: rows of which no column is read keep those that they have.
+/// Lowers the input of an aggregation. An empty projection is dropped, because the aggregation
+/// ignores the extra columns.
 fn lower_grouped(input: Logical) -> Physical {
     match input {
         Logical::Project { input, exprs } if exprs.is_empty() => lower(*input),
@@ -84,7 +86,7 @@ fn lower_grouped(input: Logical) -> Physical {
     }
 }
 
-/// Rows are sorted into partitions first.
+/// Lowers a window node, adding a sort on its partition and order keys.
 fn lower_window(input: Logical, windows: Windows) -> Physical {
     let partition = windows.partition.iter().cloned();
     let partition = partition.map(|expr| SortKey { expr, descending: false, nulls_first: false });
@@ -96,7 +98,8 @@ fn lower_window(input: Logical, windows: Windows) -> Physical {
     Physical::Window { input, windows }
 }
 
-/// The layout of a table's rows. The version in a row's header is the table's, cut to its width.
+/// Returns the row layout of a table. The version in each row header is the table's catalog version
+/// truncated to 16 bits.
 pub fn layout_of(table: &TableDef) -> Arc<RowLayout> {
     Arc::new(RowLayout::new(&table.columns, table.version.0 as u16))
 }
@@ -136,7 +139,7 @@ fn conjunction(conditions: Vec<Expr>) -> Option<Expr> {
     (!conditions.is_empty()).then(|| Expr::and(conditions))
 }
 
-/// A projection of all columns in order is left out.
+/// Lowers a projection, omitting it if it is the identity.
 fn lower_project(input: Logical, exprs: Vec<Expr>) -> Physical {
     let width = input.width();
     let is_identity = exprs.len() == width
@@ -149,7 +152,7 @@ fn lower_project(input: Logical, exprs: Vec<Expr>) -> Physical {
         return input;
     }
     match input {
-        // Plain columns of a scan: let the scan give them in this order.
+        // Fold a projection of plain columns into the scan.
         Physical::Scan(mut scan) => match plain_columns(&exprs) {
             Some(columns) => {
                 scan.columns = columns.iter().map(|at| scan.columns[*at]).collect();
@@ -161,7 +164,7 @@ fn lower_project(input: Logical, exprs: Vec<Expr>) -> Physical {
     }
 }
 
-/// The columns that expressions are, if all of them are columns.
+/// Returns the column positions of `exprs`, or `None` unless all are plain column references.
 pub fn plain_columns(exprs: &[Expr]) -> Option<Vec<usize>> {
     let column = |e: &Expr| match e {
         Expr::Column { index, .. } => Some(*index),
@@ -178,7 +181,8 @@ fn lower_limit(input: Logical, limit: Option<Expr>, offset: Option<Expr>) -> Phy
     Physical::Limit { input, limit, offset }
 }
 
-/// What the sort is told of a LIMIT that a plan has its rows from, as many and in the same order.
+/// Returns the top-N slot of the sort below a LIMIT, if the nodes between them preserve the number
+/// and order of rows.
 fn top_of_sort(plan: &mut Physical) -> Option<&mut Option<Top>> {
     match plan {
         Physical::Sort { top, .. } => Some(top),
@@ -236,7 +240,8 @@ fn lower_join(join: Join) -> Physical {
     })
 }
 
-/// The sides of `left = right` over one side each; the condition itself if it is not of that form.
+/// Splits a hashable equality into a left key and a right key, each over its own side's row.
+/// Returns any other condition unchanged as `Err`.
 fn equal_sides(condition: Expr, left_width: usize) -> Result<(Expr, Expr), Expr> {
     let Expr::Compare { op: CompareOp::Eq, left, right } = condition else {
         return Err(condition);
@@ -258,7 +263,8 @@ fn equal_sides(condition: Expr, left_width: usize) -> Result<(Expr, Expr), Expr>
     Ok((left, right))
 }
 
-/// Whether an expression reads only the left side (true) or only the right (false).
+/// Returns `Some(true)` if an expression reads only left columns, `Some(false)` if it reads only
+/// right columns, and `None` if it reads both or neither.
 fn side(expr: &Expr, left_width: usize) -> Option<bool> {
     let (mut left, mut right) = (false, false);
     expr.walk(&mut |e| {
@@ -273,7 +279,7 @@ fn side(expr: &Expr, left_width: usize) -> Option<bool> {
     (left != right).then_some(left)
 }
 
-/// Whether equal values of the two types have equal bytes in [`crate::exec::key`]'s form.
+/// Returns whether equal values of the two types have equal hash keys in the executor.
 pub fn is_hashable(a: SqlType, b: SqlType) -> bool {
     let class = |ty| match ty {
         SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => SqlType::Int8,
@@ -298,7 +304,8 @@ fn lower_mark(mut mark: Mark) -> Physical {
 }
 
 impl JoinKind {
-    /// As EXPLAIN names it.
+    /// Returns the word that EXPLAIN prints before `Join`, with a trailing space. It is empty for
+    /// inner joins.
     pub fn name(self) -> &'static str {
         match self {
             JoinKind::Inner => "",
@@ -311,7 +318,7 @@ impl JoinKind {
 }
 
 impl Buckets {
-    /// Whether one bucket is enough.
+    /// Returns whether the scan is confined to one bucket.
     pub fn is_one(&self) -> bool {
         matches!(self, Buckets::One(_))
     }

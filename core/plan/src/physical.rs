@@ -1,4 +1,4 @@
-//! Physical plans: which operator, which index, in which buckets.
+//! Physical plans, which specify the operators, access paths and buckets to use.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::window::Windows;
 use crate::catalog::VirtualTable;
 use crate::fragment::Part;
 
-/// An operator and its inputs. Rows are as in the logical plan.
+/// A node of a physical plan. Output rows have the same layout as in the logical plan.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Physical {
     Scan(TableScan),
@@ -40,17 +40,17 @@ pub enum Physical {
     Expand(ExpandRows),
     Aggregate(HashAggregate),
     Gather(Gather),
-    /// The input comes partition by partition, each in order.
+    /// Window functions. The input must be sorted by partition and then by window order.
     Window {
         input: Box<Physical>,
         windows: Windows,
     },
-    /// The first one of the rows that have the same values in these columns, given with their types.
+    /// The first input row for each combination of values in these (position, type) columns.
     Distinct {
         input: Box<Physical>,
         columns: Vec<(usize, SqlType)>,
     },
-    /// At most `top` rows when given, which makes it a heap instead of a sort.
+    /// A sort. With `top`, only the first LIMIT plus OFFSET rows are retained.
     Sort {
         input: Box<Physical>,
         keys: Vec<SortKey>,
@@ -69,7 +69,7 @@ pub enum Physical {
         left: Box<Physical>,
         right: Box<Physical>,
     },
-    /// INTERSECT and EXCEPT; UNION is an append, with a distinct above.
+    /// INTERSECT or EXCEPT. UNION is planned as an `Append` under a `Distinct`.
     SetOperation {
         kind: SetKind,
         all: bool,
@@ -79,45 +79,46 @@ pub enum Physical {
     },
 }
 
-/// Highest LIMIT plus OFFSET of a top-N sort; beyond it, the whole input is sorted.
+/// The largest LIMIT plus OFFSET for a top-N sort. Above it, the whole input is sorted.
 pub const TOP_ROWS_MAX: u64 = 16 * 1_024;
 
-/// The limit and offset above a sort.
+/// The LIMIT and OFFSET that make a sort a top-N sort.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Top {
     pub limit: Expr,
     pub offset: Option<Expr>,
 }
 
-/// Reads a table. The row has the table's columns at `columns`.
+/// A table scan that outputs the table columns listed in `columns`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TableScan {
     pub table: TableRef,
     pub layout: Arc<RowLayout>,
     pub alias: String,
     pub access: Access,
-    /// What `access` does not ensure; over all columns of the table.
+    /// The residual condition that `access` does not enforce, over all columns of the table.
     pub filter: Option<Expr>,
     pub columns: Vec<ColumnIndex>,
-    /// The conditions that `access` ensures, for EXPLAIN.
+    /// The conditions that `access` enforces, kept for EXPLAIN.
     pub ensured: Vec<Expr>,
-    /// See [`Scan::skips_locked`](super::logical::Scan::skips_locked).
+    /// Whether the rows feed a [`Physical::LockRows`], for `SKIP LOCKED`.
     pub skips_locked: bool,
 }
 
-/// How the rows are found. The expressions depend on no row.
+/// The access path of a table scan. All its expressions are row-independent.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Access {
-    /// Rows by whole primary keys, in one bucket each. A value that is an array stands for each of its elements.
+    /// Point lookups by full primary key, each in one bucket. An array value stands for each of its
+    /// elements.
     Get {
         keys: Vec<Vec<Expr>>,
     },
-    /// A range of the primary key in the named buckets.
+    /// A primary key range in the given buckets.
     KeyRange {
         range: RangeExprs,
         buckets: Buckets,
     },
-    /// A range of a secondary index, by its position in the table.
+    /// A range of a secondary index, which is identified by its position in the table.
     Index {
         index: usize,
         range: RangeExprs,
@@ -125,33 +126,35 @@ pub enum Access {
     Full,
 }
 
-/// The buckets a scan must look at.
+/// The buckets that a scan must read.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Buckets {
     All,
-    /// The bucket of these values of the distribution columns.
+    /// The single bucket for these values of the distribution columns.
     One(Vec<Expr>),
 }
 
-/// Ranges of keys: equal in the first columns, bounded in the next one or equal to one of several values.
+/// The expressions that define key ranges: an equality prefix, then bounds or a list of values for
+/// the next column.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RangeExprs {
     pub equal: Vec<Expr>,
-    /// The next column has one of these values; an array gives its elements. Then it has no bounds.
+    /// The allowed values of the next column, where an array stands for its elements. If this is
+    /// not empty, there are no bounds.
     pub among: Vec<Expr>,
     pub lower: Option<Limit>,
     pub upper: Option<Limit>,
-    /// The next column is not NULL, as where there is a bound.
+    /// Whether NULLs in the next column are excluded, as they also are by any bound.
     pub is_not_null: bool,
 }
 
 impl RangeExprs {
-    /// How many columns have one value in each part of the range that is read.
+    /// Returns the number of leading columns that are constant within each scanned range.
     pub fn fixed_columns(&self) -> usize {
         self.equal.len() + usize::from(!self.among.is_empty())
     }
 
-    /// Whether it holds every key.
+    /// Returns whether the range covers all keys.
     pub fn is_unbounded(&self) -> bool {
         self.fixed_columns() == 0
             && self.lower.is_none()
@@ -160,47 +163,49 @@ impl RangeExprs {
     }
 }
 
-/// One end of a range.
+/// The lower or upper bound of a key range.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Limit {
     pub value: Expr,
     pub inclusive: bool,
 }
 
-/// Reads a virtual table. The row has the columns at `columns`.
+/// A scan of a virtual table that outputs the columns listed in `columns`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct VirtualScan {
     pub table: Arc<VirtualTable>,
     pub alias: String,
-    /// Over all columns of the table.
+    /// A condition over all columns of the table.
     pub filter: Option<Expr>,
     pub columns: Vec<usize>,
 }
 
-/// Joins by equal keys: hashes the right side, looks up the left one.
+/// An equi-join that builds a hash table from the right input and probes it with the left input.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HashJoin {
     pub kind: JoinKind,
     pub left: Box<Physical>,
     pub right: Box<Physical>,
-    /// Over a left row; each of the same type as its partner.
+    /// The key expressions over a left row. Each is hash-compatible with the corresponding right
+    /// key.
     pub left_keys: Vec<Expr>,
-    /// Over a right row.
+    /// The key expressions over a right row.
     pub right_keys: Vec<Expr>,
     pub right_width: usize,
     pub left_width: usize,
-    /// Over both; what the keys do not ensure.
+    /// The residual condition, over the left columns followed by the right columns.
     pub condition: Option<Expr>,
 }
 
 impl HashJoin {
-    /// Whether one right row of each key is enough: it only matters whether there is any.
+    /// Returns whether one right row per key is enough, as in a semi or anti join without a
+    /// residual condition.
     pub fn needs_one_match(&self) -> bool {
         self.kind.is_left_only() && self.condition.is_none()
     }
 }
 
-/// Joins by looking at every pair.
+/// A join that tests every pair of rows.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NestedLoop {
     pub kind: JoinKind,
@@ -211,7 +216,7 @@ pub struct NestedLoop {
     pub condition: Option<Expr>,
 }
 
-/// Joins each left row with what the right side gives for it.
+/// A join that re-executes the right input for each left row, with `arguments` bound from that row.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DependentJoin {
     pub kind: JoinKind,
@@ -223,7 +228,8 @@ pub struct DependentJoin {
     pub condition: Option<Expr>,
 }
 
-/// Adds what the subquery says about each row; the parts as in the logical plan.
+/// A mark join, which appends the result of a subquery to each input row. The fields are as in the
+/// logical plan.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MarkJoin {
     pub input: Box<Physical>,
@@ -231,13 +237,14 @@ pub struct MarkJoin {
     pub kind: MarkKind,
     pub arguments: Vec<MarkArgument>,
     pub guard: Option<Expr>,
-    /// The place of the column that it adds.
+    /// The position of the appended column.
     pub column: usize,
-    /// Whether it could be noticed for how many rows the subquery is run.
+    /// Whether the subquery is volatile, so that the number of executions is observable.
     pub is_volatile: bool,
 }
 
-/// Adds the elements of arrays to each row, one a row; the parts as in the logical plan.
+/// A ProjectSet node, which outputs one row per array element for each input row. The fields are as
+/// in the logical plan.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ExpandRows {
     pub input: Box<Physical>,
@@ -246,40 +253,41 @@ pub struct ExpandRows {
     pub keeps_empty: bool,
 }
 
-/// As [`super::logical::Recursion`].
+/// A recursive CTE. The fields are as in the logical plan.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recursive {
     pub first: Box<Physical>,
     pub next: Box<Physical>,
     pub param: usize,
-    /// Types of the columns where a row comes once only.
+    /// The column types for duplicate elimination, or `None` for UNION ALL.
     pub distinct: Option<Vec<SqlType>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct HashAggregate {
-    /// In the final phase its rows have the keys, then the states of the aggregates.
+    /// The input. In the final phase, its rows hold the keys followed by the partial aggregate
+    /// states.
     pub input: Box<Physical>,
     pub keys: Vec<Expr>,
     pub calls: Vec<AggregateCall>,
     pub phase: Phase,
-    /// As in the logical plan; only for whole aggregations.
+    /// The grouping sets, as in the logical plan. Only used in single-phase aggregation.
     pub sets: Option<Vec<Vec<usize>>>,
 }
 
-/// How far an aggregation goes.
+/// The role of an aggregation node in single-phase or two-phase aggregation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
-    /// From rows to results.
+    /// Aggregates input rows into final results.
     #[default]
     Whole,
-    /// From rows to the states of the aggregates.
+    /// Aggregates input rows into partial states.
     Partial,
-    /// From states to results.
+    /// Merges partial states into final results.
     Final,
 }
 
-/// The rows that all replica sets give for a part of the query.
+/// An exchange that executes a fragment on all replica sets and returns their combined rows.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Gather {
     pub part: Part,
@@ -287,7 +295,7 @@ pub struct Gather {
 }
 
 impl Physical {
-    /// The inputs, left before right.
+    /// Returns the child nodes, left before right.
     pub fn inputs(&self) -> Vec<&Physical> {
         match self {
             Physical::Scan(_)
@@ -316,7 +324,7 @@ impl Physical {
         }
     }
 
-    /// As [`Physical::inputs`].
+    /// Returns the child nodes mutably, left before right.
     pub fn inputs_mut(&mut self) -> Vec<&mut Physical> {
         match self {
             Physical::Scan(_)

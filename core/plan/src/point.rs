@@ -1,7 +1,7 @@
-//! The plan of a statement that reads one row by its whole primary key.
+//! Plans for point queries, which read one row by its full primary key.
 //!
-//! `SELECT a, b FROM t WHERE id = $1` needs no operators: encode the key, find the bucket, get the
-//! row, send columns a and b of it as they are stored. [`crate::exec::point`] runs it.
+//! `SELECT a, b FROM t WHERE id = $1` needs no operators. The executor encodes the key, computes
+//! the bucket, fetches the row, and sends columns `a` and `b` from the stored encoding.
 
 use std::sync::Arc;
 
@@ -12,38 +12,39 @@ use basalt_types::{Datum, SqlType};
 
 use super::physical::{Access, Physical, TableScan};
 
-/// One row by key.
+/// The plan of a query that reads one row by primary key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PointPlan {
     pub table: TableRef,
     pub layout: Arc<RowLayout>,
-    /// One a column of the primary key.
+    /// The source of each primary key column's value.
     pub key: Vec<KeySlot>,
-    /// Whether the distribution columns are the first ones of the primary key, in order, so that
-    /// the key's first bytes give the bucket; and how many they are.
+    /// The number of distribution columns if they are a prefix of the primary key, so that the
+    /// bucket can be computed from the leading key bytes. `None` otherwise.
     pub distribution_prefix: Option<usize>,
-    /// Columns of the result.
+    /// The table columns to output.
     pub columns: Vec<ColumnIndex>,
 }
 
-/// Where a key column's value comes from.
+/// The source and type of one key column's value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeySlot {
     pub source: SlotSource,
-    /// The column's type.
+    /// The type of the key column.
     pub ty: SqlType,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum SlotSource {
-    /// One of the statement's own: `$1` is 0. What stands for a subquery has no value here.
+    /// A statement parameter, where `$1` is 0. Subquery results are not available to point plans.
     Param(usize),
     Constant(Datum),
 }
 
 impl PointPlan {
-    /// The point plan of a scan that is nothing but a look-up of one key, made of constants and of the
-    /// statement's own parameters: it has `params` of them, and further ones stand for subqueries.
+    /// Returns a point plan if `plan` is an unfiltered lookup of one key made of constants and
+    /// statement parameters. `params` is the number of statement parameters. Higher numbers refer
+    /// to subquery results.
     pub fn of(plan: &Physical, params: usize) -> Option<PointPlan> {
         let Physical::Scan(scan) = plan else { return None };
         let TableScan { access: Access::Get { keys }, filter: None, .. } = scan else {
@@ -68,7 +69,7 @@ impl PointPlan {
 
 fn slot(expr: &Expr, ty: SqlType, params: usize) -> Option<KeySlot> {
     if expr.ty().element().is_some() && ty.element().is_none() {
-        // The elements of an array are several keys.
+        // An array stands for several keys.
         return None;
     }
     let source = match expr {

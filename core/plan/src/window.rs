@@ -1,11 +1,11 @@
-//! Window functions in plans: which rows each looks at.
+//! Plan nodes for window functions and their frames.
 //!
 //! ```text
 //!   sum(b) OVER (PARTITION BY a ORDER BY t ROWS BETWEEN 1 PRECEDING AND CURRENT ROW)
 //!
-//!   a  t  b      partition a = 1, in order of t       frame of the last row
-//!   1  1  10                                          ┐
-//!   1  2  20                                          │ 20 + 30
+//!   a  t  b      partition a = 1, ordered by t        frame of the last row
+//!   1  1  10
+//!   1  2  20                                          ┐ 20 + 30
 //!   1  3  30                                          ┘
 //! ```
 
@@ -17,12 +17,12 @@ use basalt_types::SqlType;
 
 use super::logical::SortKey;
 
-/// Window functions over the same partitions in the same order: a column each.
+/// Window function calls that share a PARTITION BY and ORDER BY. Each adds one output column.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Windows {
-    /// Columns of the input; rows with the same values are a partition.
+    /// The PARTITION BY keys, which are input columns.
     pub partition: Vec<Expr>,
-    /// Sort keys over columns of the input.
+    /// The ORDER BY keys, over input columns.
     pub order: Vec<SortKey>,
     pub calls: Vec<WindowCall>,
 }
@@ -30,12 +30,12 @@ pub struct Windows {
 #[derive(Clone, Debug, PartialEq)]
 pub struct WindowCall {
     pub kind: WindowKind,
-    /// Over the input's row.
+    /// The arguments, over the input row.
     pub args: Vec<Expr>,
-    /// The rows that an aggregate takes.
+    /// The FILTER clause of an aggregate.
     pub filter: Option<Expr>,
     pub frame: Frame,
-    /// Type of the result.
+    /// The result type.
     pub ty: SqlType,
 }
 
@@ -45,7 +45,7 @@ pub enum WindowKind {
     Aggregate(&'static Aggregate),
 }
 
-/// The rows of the partition that belong to a row.
+/// A window frame clause, which selects the rows of the partition that a call sees for each row.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame {
     pub unit: FrameUnit,
@@ -57,34 +57,35 @@ pub struct Frame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameUnit {
     Rows,
-    /// Values of the sort key.
+    /// Offsets are differences in the value of the sort key.
     Range,
-    /// Groups of peers: of rows with the same sort keys.
+    /// Offsets count peer groups, which are runs of rows with equal sort keys.
     Groups,
 }
 
-/// One end of a frame.
+/// The start or end of a window frame.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FrameBound {
-    /// The partition's first row for a start, its last one for an end.
+    /// The partition's first row as a start, or its last row as an end.
     Unbounded,
-    /// The row itself; by values or groups, its first peer for a start and its last one for an end.
+    /// The current row. In RANGE and GROUPS mode, its first peer as a start or its last peer as an
+    /// end.
     Current,
     Offset(FrameOffset),
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct FrameOffset {
-    /// How far from the row; depends on no row.
+    /// The offset from the current row, as a row-independent expression.
     pub distance: Expr,
-    /// Behind the row, and not before it.
+    /// True for FOLLOWING and false for PRECEDING.
     pub follows: bool,
-    /// The sort key at this distance from that of the row, for `RANGE`.
+    /// In RANGE mode, an expression for the current row's sort key plus or minus the offset.
     pub limit: Option<Expr>,
 }
 
 impl Windows {
-    /// Every expression, also those that depend on no row.
+    /// Returns all expressions, including row-independent ones.
     pub fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let order = self.order.iter_mut().map(|key| &mut key.expr);
         let calls = self.calls.iter_mut().flat_map(WindowCall::exprs_mut);
@@ -93,7 +94,7 @@ impl Windows {
 }
 
 impl WindowCall {
-    /// Arguments, filter and frame.
+    /// Returns the argument, FILTER and frame offset expressions.
     pub fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let bounds = [&mut self.frame.start, &mut self.frame.end].into_iter();
         let bounds = bounds.flat_map(FrameBound::exprs_mut);

@@ -1,8 +1,10 @@
-//! The plan cache of an instance: statements it has prepared, by text and what gave it its meaning.
+//! The per-instance plan cache, keyed by statement text and the context that determines its
+//! meaning.
 //!
-//! Bounded by entries and by bytes of text. A plan is up to a hundred times as long as its text, and not
-//! longer, since constants are folded only where they hardly grow. The one used longest ago goes first; plans of an older
-//! catalog version are never found again and go the same way.
+//! The cache is bounded by the number of entries and by the total length of their texts. Text
+//! length is a proxy for plan size: a plan is at most about a hundred times as large as its text,
+//! because constants are folded only if they barely grow. Eviction is LRU. Plans for an older
+//! catalog version are never looked up again and age out the same way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,24 +13,24 @@ use basalt_base::CatalogVersion;
 use basalt_plan::Prepared;
 use basalt_types::{SqlType, TextStyle};
 
-/// What decides the meaning of a text.
+/// A statement text with all the context that affects its plan.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CacheKey {
     pub text: Arc<str>,
-    /// As declared by the client.
+    /// The parameter types declared by the client.
     pub params: Vec<SqlType>,
     pub search_path: Arc<[String]>,
     pub catalog_version: CatalogVersion,
     pub style: TextStyle,
 }
 
-/// Prepared statements.
+/// An LRU cache of prepared statements.
 #[derive(Debug)]
 pub struct PlanCache {
     entries: BTreeMap<CacheKey, Entry>,
-    /// Uses so far; the age of an entry is counted in it.
+    /// A logical clock that advances on each hit or insertion.
     uses: u64,
-    /// Keys by last use: the first is the one to go. As many as entries.
+    /// The key of every entry by time of last use. The first is evicted next.
     by_use: BTreeMap<u64, CacheKey>,
     text_bytes: usize,
     limits: CacheLimits,
@@ -40,13 +42,14 @@ struct Entry {
     used: u64,
 }
 
-/// Bounds of a cache.
+/// The size limits of a plan cache.
 #[derive(Clone, Copy, Debug)]
 pub struct CacheLimits {
     pub entries: usize,
-    /// Bytes of all texts together.
+    /// The maximum total length of all statement texts, in bytes.
     pub text_bytes: usize,
-    /// Bytes of one text: longer ones are bulk loads, which do not come again.
+    /// The maximum length of one text, in bytes. Longer statements are typically bulk loads that
+    /// never repeat.
     pub longest_text: usize,
 }
 
@@ -67,20 +70,21 @@ impl PlanCache {
         }
     }
 
-    /// The plan of this key, if it is kept.
+    /// Returns the cached plan for `key`, if any, and marks it as most recently used.
     pub fn get(&mut self, key: &CacheKey) -> Option<Arc<Prepared>> {
         if basalt_runtime::buggify!("sql: a plan made again") {
             return None;
         }
         let entry = self.entries.get_mut(key)?;
         self.uses += 1;
-        let key = self.by_use.remove(&entry.used).expect("every entry has a use");
+        let key = self.by_use.remove(&entry.used).expect("every entry is in the LRU index");
         entry.used = self.uses;
         self.by_use.insert(self.uses, key);
         Some(entry.plan.clone())
     }
 
-    /// Keeps a plan; the ones used longest ago make room. A text above the bounds is not kept.
+    /// Caches a plan, evicting the least recently used entries as needed. Does nothing if the text
+    /// is too long.
     pub fn insert(&mut self, key: CacheKey, plan: Arc<Prepared>) {
         let longest = self.limits.longest_text.min(self.limits.text_bytes);
         if key.text.len() > longest || self.limits.entries == 0 {
@@ -90,7 +94,7 @@ impl PlanCache {
         self.text_bytes += key.text.len();
         self.by_use.insert(self.uses, key.clone());
         if let Some(old) = self.entries.insert(key, Entry { plan, used: self.uses }) {
-            let key = self.by_use.remove(&old.used).expect("every entry has a use");
+            let key = self.by_use.remove(&old.used).expect("every entry is in the LRU index");
             self.text_bytes -= key.text.len();
         }
         while self.entries.len() > self.limits.entries || self.text_bytes > self.limits.text_bytes {
@@ -108,7 +112,8 @@ impl PlanCache {
         self.entries.is_empty()
     }
 
-    /// Drops every plan: memory is short, or settings changed that plans depend on.
+    /// Drops all plans, such as under memory pressure or after a change to settings that affect
+    /// planning.
     pub fn clear(&mut self) {
         self.entries.clear();
         self.by_use.clear();

@@ -1,12 +1,12 @@
-//! From text to plan.
+//! The SQL front end, which turns statement text into a plan.
 //!
-//! 1. [`parse`]: text → statements, ours and sqlparser's.
-//! 2. [`bind`]: names and types, against a [`catalog`] → a [`plan::logical`] tree.
-//! 3. [`rules`]: a cheaper tree with the same rows.
-//! 4. [`plan`]: → a [`plan::physical`] tree, or a [`plan::PointPlan`] for one row by key.
+//! 1. The parser produces a syntax tree, using sqlparser and our own grammar extensions.
+//! 2. The binder resolves names and types against the catalog and produces a logical plan.
+//! 3. The optimizer rewrites it into a cheaper, equivalent logical plan.
+//! 4. Lowering produces a physical plan, or a `PointPlan` for a single-row lookup by primary key.
 //!
-//! [`prepare`] does 2 to 4; [`cache`] keeps what it made. [`explain`] prints a plan.
-//! [`crate::exec`] runs it.
+//! [`prepare()`] performs steps 2 to 4, and the plan cache stores its result. The executor runs the
+//! plan, and the `explain` module formats it.
 
 pub mod bind;
 pub mod cache;

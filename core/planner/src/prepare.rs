@@ -1,4 +1,4 @@
-//! From one parsed statement to a [`Prepared`]: bind, rewrite, lower.
+//! Plans one parsed statement by binding, optimizing and lowering it to a [`Prepared`].
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use super::bind::{
 };
 use crate::optimizer::rewrite;
 
-/// The plan of a statement. `source` is the whole query text, for positions in errors; `params`
-/// are the types the client declared, `Unknown` where it left them open.
+/// Plans a statement. `source` is the full query text, for error positions. `params` are the types
+/// that the client declared, with `Unknown` for unspecified ones.
 pub fn prepare(
     stmt: &Stmt,
     source: &Source<'_>,
@@ -102,19 +102,20 @@ pub fn prepare(
     Ok(finish.statement(bound, prepared))
 }
 
-/// What is done to everything bound once all parameters are known.
+/// The planning steps after binding, once the number of parameters is known: renumbering, CTE
+/// inlining, optimization and lowering.
 struct Finish<'a> {
     catalog: &'a dyn Catalog,
-    /// How many parameters the statement itself has.
+    /// The number of the statement's own parameters.
     own: usize,
-    /// All subqueries that depend on nothing around them. Those of WITH that are not shared stand in the plan
-    /// instead.
+    /// All uncorrelated subqueries and CTEs. CTEs that are not materialized are inlined into the
+    /// plan.
     subqueries: Vec<BoundSubquery>,
-    /// For each of them the parameter that stands for it.
+    /// The final parameter number of each entry in `subqueries`.
     positions: Vec<usize>,
-    /// The first parameter that carries a column into a correlated subquery.
+    /// The number of the first correlated parameter.
     outer: usize,
-    /// The first parameter that nothing stands for yet.
+    /// The next unused parameter number.
     free: Cell<usize>,
     /// See [`Prepared::converts_params`].
     converts_params: Cell<bool>,
@@ -157,7 +158,7 @@ impl<'a> Finish<'a> {
                 let plan = Explain { of: Arc::new(inner), buckets, json };
                 (Plan::Explain(plan), Some(vec![column]))
             }
-            // A row by its key comes without any other part of a statement.
+            // A point plan cannot lock rows or run data-modifying CTEs.
             Bound::Query { plan, columns } => {
                 let is_alone = touches.locks_rows.is_none()
                     && !touches.skips_locked
@@ -178,8 +179,8 @@ impl<'a> Finish<'a> {
         prepared
     }
 
-    /// Whether an index of a table is on an expression with a constant, or partial by one: only a statement that has the
-    /// same constant, no parameter, can use it.
+    /// Returns whether the table has an expression index or partial index whose definition contains
+    /// a constant. Such an index matches only the same literal, not a parameter.
     fn has_constant_index(&self, table: TableId) -> bool {
         let Some(table) = self.catalog.table(table) else { return false };
         table.columns.iter().filter(|column| column.hidden).any(|column| {
@@ -199,13 +200,13 @@ impl<'a> Finish<'a> {
         Subquery { kind: subquery.kind, plan, is_last }
     }
 
-    /// A query, or a change of rows, and the columns of what it gives.
+    /// Plans a bound query or DML statement. Returns the plan and its result columns, if any.
     fn change(&self, bound: Bound) -> (Plan, Option<Vec<ResultColumn>>) {
         match bound {
             Bound::Insert(insert) => {
                 let (returning, columns) = self.returning(insert.returning);
                 let source = self.plan(insert.source);
-                // Each value becomes one of its column's type, once.
+                // Casts of inserted values do not count, because each is evaluated only once.
                 self.converts_params.set(false);
                 let plan = Insert {
                     layout: basalt_plan::layout_of(&insert.table),
@@ -273,7 +274,8 @@ impl<'a> Finish<'a> {
         lower(rewrite(plan, self.catalog, &self.free))
     }
 
-    /// Puts the queries of WITH that are not shared where they are named, and numbers the others.
+    /// Inlines the CTEs that are not materialized, and assigns final parameter numbers to the
+    /// others.
     fn place_common_tables(&self, plan: &mut Logical) {
         while let Logical::Shared(shared) = plan {
             if shared.param >= WORKING_TABLE {
@@ -287,7 +289,8 @@ impl<'a> Finish<'a> {
             let SubqueryBody::Query(query) = &self.subqueries[at].body else { return };
             let mut query = query.clone();
             *plan = match query.is_volatile() {
-                // No condition on its rows moves into it: all of them are computed.
+                // A no-op LIMIT blocks predicate pushdown, so that a volatile CTE computes all its
+                // rows.
                 true => Logical::Limit { input: Box::new(query), limit: None, offset: None },
                 false => query,
             };
@@ -310,7 +313,8 @@ impl<'a> Finish<'a> {
         expr.fold()
     }
 
-    /// Moves the parameters of subqueries behind the statement's own.
+    /// Renumbers subquery results and correlated parameters to follow the statement's own
+    /// parameters.
     fn renumber(&self, expr: &mut Expr) {
         expr.rewrite(&mut |e| {
             if let Expr::Param { index, .. } = e {

@@ -6,7 +6,7 @@ use basalt_base::TableId;
 use basalt_plan::catalog::{Relation, VirtualColumn, VirtualTable};
 use basalt_sysviews::virtual_table;
 
-/// The virtual table of this name.
+/// Returns the built-in virtual table with this schema and name, if any.
 pub fn built_in_relation(schema: &str, name: &str) -> Option<Relation> {
     let found = virtual_table::find(Some(schema), name)?;
     let column = |(name, ty): &(&str, _)| VirtualColumn { name: (*name).to_owned(), ty: *ty };

@@ -1,4 +1,5 @@
-//! A catalog and a store for tests: tables made by the DDL plans themselves, rows in a tree.
+//! An in-memory catalog and row store for testing the planner and executor. It applies DDL plans
+//! directly and keeps rows in a `BTreeMap`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -39,7 +40,7 @@ use basalt_types::{
 };
 use bytes::Bytes;
 
-/// A database of one session.
+/// A single-session test database.
 #[derive(Clone)]
 pub struct TestDb {
     pub tables: Vec<TableRef>,
@@ -49,13 +50,14 @@ pub struct TestDb {
     search_path: Vec<String>,
     rng: RefCell<Rng>,
     pub memory_limit: usize,
-    /// Most rows that a scan gives at once: few, so that tests see it go on.
+    /// The maximum number of rows per scan call. It is small so that tests exercise resumption.
     pub scan_rows: usize,
-    /// Each statement is run once more with temporary files from so many bytes on, and has to do the same.
+    /// If set, each statement is repeated with this spill threshold in bytes and must give the same
+    /// result.
     pub spill_from: Option<usize>,
 }
 
-/// What a statement gives.
+/// The result rows and outcome of a statement.
 type Ran = SqlResult<(Vec<Vec<Datum>>, ExecOutcome)>;
 
 const BUCKETS: u16 = 30;
@@ -81,7 +83,8 @@ impl TestDb {
         }
     }
 
-    /// Runs every statement of a text; what a client would see of each, a line an item.
+    /// Runs all statements in `text` and returns their headers, rows and command tags, one per
+    /// line, or the first error.
     pub fn run(&mut self, text: &str) -> String {
         match self.try_run(text, &[]) {
             Ok(lines) => lines.join("\n"),
@@ -168,13 +171,13 @@ impl TestDb {
         let whole = self.run_in_slices(prepared, params, &self.rng, Slice::endless);
         let rows = if self.rows.len() > 1000 { 100 } else { 1 };
         let cut = self.run_in_slices(prepared, params, &rng, || Slice::new(rows));
-        assert_eq!(whole, cut, "{}: cut into slices it does something else", prepared.text);
+        assert_eq!(whole, cut, "{}: result differs when run in slices", prepared.text);
         if let Some(from) = self.spill_from.filter(|_| prepared.analyzes.is_none()) {
             let spilled = self.run_spilling(prepared, params, &again, from);
             assert_eq!(
                 comparable(prepared, &whole),
                 comparable(prepared, &spilled),
-                "{}: with temporary files it does something else",
+                "{}: result differs when spilling",
                 prepared.text
             );
         }
@@ -183,12 +186,13 @@ impl TestDb {
             && params.len() == prepared.params.len()
         {
             let point = self.run_point(plan, params);
-            assert_eq!(whole, point, "{}: the point path does something else", prepared.text);
+            assert_eq!(whole, point, "{}: result differs on the point path", prepared.text);
         }
         whole
     }
 
-    /// A statement with its constants as parameters, and these, if a session would run it so.
+    /// Returns the auto-parameterized plan of a statement and its extracted constants, or `None` if
+    /// a session would not parameterize it.
     fn shape(&self, text: &str) -> Option<(Prepared, Vec<Datum>)> {
         let lifted = basalt_parser::lift(text)?;
         let parsed = basalt_parser::parse(&lifted.text).unwrap().remove(0);
@@ -203,15 +207,18 @@ impl TestDb {
         Some((shape, constants))
     }
 
-    /// A statement does the same with its constants as parameters, or is refused both ways.
+    /// Asserts that auto-parameterization changes neither the result of a statement nor whether it
+    /// is rejected.
     fn compare_with_shape(&self, text: &str, prepared: &SqlResult<Prepared>) {
         let Some((shape, constants)) = self.shape(text) else { return };
-        let Ok(prepared) = prepared else { panic!("{text} is refused: {prepared:?}") };
+        let Ok(prepared) = prepared else {
+            panic!("{text} is accepted only with parameters: {prepared:?}")
+        };
         assert_eq!(shape.columns, prepared.columns, "{text}");
         assert_eq!(
             matches!(shape.plan, Plan::Point(_)),
             matches!(prepared.plan, Plan::Point(_)),
-            "{text}: only one of them is read by its key"
+            "{text}: parameterization changed the use of the point path"
         );
         let run = |prepared: &Prepared, params: &[Datum]| {
             let rng = RefCell::new(self.rng.borrow().clone());
@@ -220,7 +227,7 @@ impl TestDb {
         assert_eq!(run(&shape, &constants), run(prepared, &[]), "{text}");
     }
 
-    /// The point path as an instance takes it: with the statement's own parameters and no more.
+    /// Runs a point plan as an instance does, with only the statement's own parameters.
     fn run_point(
         &self,
         plan: &PointPlan,
@@ -232,7 +239,7 @@ impl TestDb {
         Ok((rows, ExecOutcome { tag: CommandTag::Select(sent), writes: Vec::new() }))
     }
 
-    /// How many slices of so many rows a statement takes.
+    /// Returns the number of slices of `rows` rows that a statement takes.
     pub fn slices(&self, text: &str, rows: usize) -> usize {
         let mut slices = 0;
         let slice = || {
@@ -243,12 +250,12 @@ impl TestDb {
         slices
     }
 
-    /// How many rows each batch of a query has.
+    /// Returns the number of rows in each output batch of a query.
     pub fn batches(&self, text: &str) -> Vec<usize> {
         let prepared = self.prepare(text).unwrap();
-        let Plan::Query(plan) = &prepared.plan else { panic!("{text} is no query") };
+        let Plan::Query(plan) = &prepared.plan else { panic!("{text} is not a query") };
         let memory = Memory::new(self.memory_limit, &Pool::new(usize::MAX, "All"));
-        // Room for what subqueries take from the rows around them.
+        // Allocate slots for the correlated parameters.
         let params = vec![Datum::Null; prepared.outer_params];
         self.with_eval(&params, &self.rng, |eval| {
             let (memory, slice, shared) = (&memory, &Slice::endless(), &SharedRows::new());
@@ -281,7 +288,8 @@ impl TestDb {
         self.run_with(memory, (prepared, params), rng, slice, || {})
     }
 
-    /// Runs a statement that writes what it can to temporary files, from so many bytes on.
+    /// Runs a statement with a spill threshold of `threshold` bytes, and asserts that it leaves no
+    /// temporary files.
     pub fn run_spilling(
         &self,
         prepared: &Prepared,
@@ -305,7 +313,7 @@ impl TestDb {
         ran
     }
 
-    /// Runs a statement in slices, between which `pause` is called.
+    /// Runs a statement in slices, calling `pause` between them.
     fn run_with(
         &self,
         memory: Memory,
@@ -369,7 +377,8 @@ impl TestDb {
         self.next_id
     }
 
-    /// Carries a change out; gives the notices, the warnings and the tag, or the request it knows nothing of.
+    /// Applies a DDL plan. Returns its notices, warnings and command tag, or the debug form of an
+    /// unsupported request.
     pub fn change_schema(&mut self, ddl: &Ddl) -> String {
         self.version += 1;
         match &ddl.request {
@@ -494,7 +503,7 @@ impl TestDb {
         }
     }
 
-    /// Keys and rows of an index, by scanning the table.
+    /// Builds the sorted keys and rows of an index by scanning the table.
     fn index_rows(&self, table: &TableDef, id: IndexId) -> Vec<(Vec<u8>, Bytes)> {
         let layout = layout_of(&Arc::new(table.clone()));
         let index = table.indexes.iter().find(|i| i.id == id).unwrap();
@@ -648,8 +657,8 @@ impl Catalog for TestDb {
     }
 }
 
-/// What two runs of a statement have in common: the order of rows that nobody asked for may be another, and so may be
-/// which error is met first.
+/// Normalizes a result for comparing runs with and without spilling. An unspecified row order may
+/// differ, and so may the failing row, so errors are reduced to their SQLSTATE.
 fn comparable(prepared: &Prepared, ran: &Ran) -> Result<(Vec<String>, ExecOutcome), SqlState> {
     let (rows, outcome) = ran.as_ref().map_err(|error| error.state)?;
     let mut rows: Vec<String> = rows.iter().map(|row| format!("{row:?}")).collect();
@@ -659,7 +668,8 @@ fn comparable(prepared: &Prepared, ran: &Ran) -> Result<(Vec<String>, ExecOutcom
     Ok((rows, outcome.clone()))
 }
 
-/// Whether a join gives its rows in another order where it does not fit in memory, and no sort comes behind it.
+/// Returns whether the plan's row order can change when a hash join spills, because no sort or
+/// aggregation follows the join.
 fn loses_order(plan: &Physical) -> bool {
     match plan {
         Physical::HashJoin(_) => true,
@@ -668,7 +678,7 @@ fn loses_order(plan: &Physical) -> bool {
     }
 }
 
-/// An error as one line and its details.
+/// Formats an error with its SQLSTATE, position, detail and hint. Panics on an internal error.
 pub fn shown_error(e: &SqlError) -> String {
     let mut text = format!("ERROR {} {}", e.state.code(), e.message);
     if let Some(position) = e.fields.position {

@@ -1,7 +1,8 @@
-//! Whole batches of a table's rows, a column at a time.
+//! Vectorized aggregation: adds whole batches of rows to their groups, one column at a time.
 //!
-//! First everything is worked out that the aggregates take, which may fail and changes nothing; then it is added to
-//! the groups.
+//! Each batch is processed in two steps. The first evaluates the group keys and aggregate
+//! arguments. It has no side effects, so the caller can fall back to row-at-a-time execution if it
+//! fails. The second adds the values to the groups.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -18,21 +19,21 @@ use super::groups::{Groups, counted_group, is_ordered};
 use crate::ExecContext;
 use crate::vectorized::{self, Batch, NO_ROW, Values, Vector};
 
-/// What a batch of rows brings to its groups.
+/// The evaluated group keys and aggregate arguments of one batch of rows.
 pub struct BatchValues {
     rows: usize,
     keys: Vec<Rc<Vector>>,
-    /// Of each aggregate.
+    /// The arguments of each aggregate call, in plan order.
     calls: Vec<Arguments>,
 }
 
 struct Arguments {
-    /// The rows that its FILTER takes.
+    /// Whether each row passes the call's FILTER clause, or `None` if there is no such clause.
     taken: Option<Vec<bool>>,
     values: Vec<Rc<Vector>>,
 }
 
-/// Whether an aggregation can take the rows of a table in batches.
+/// Returns whether an aggregation can consume its input in vectorized batches.
 pub fn takes(plan: &HashAggregate) -> bool {
     let exprs = plan.calls.iter().flat_map(|call| call.args.iter().chain(&call.filter));
     plan.phase != Phase::Final
@@ -42,8 +43,10 @@ pub fn takes(plan: &HashAggregate) -> bool {
 }
 
 impl BatchValues {
+    /// Evaluates the group keys, aggregate arguments and FILTER clauses for all rows of `batch`.
+    ///
     /// # Errors
-    /// That of any row.
+    /// Fails if an expression fails for any row.
     pub fn of(
         plan: &HashAggregate,
         batch: &Batch<'_>,
@@ -64,8 +67,10 @@ impl BatchValues {
         })
     }
 
+    /// Adds the batch to `groups`, creating groups for new keys.
+    ///
     /// # Errors
-    /// 53200, and those of [`Accumulator::add`](crate::expr::aggregate::Accumulator::add).
+    /// 53200 if the memory limit is exceeded, and any error from an accumulator.
     pub fn add_to(
         self,
         plan: &HashAggregate,
@@ -73,7 +78,7 @@ impl BatchValues {
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         let numbers = self.find_groups(plan, groups, context)?;
-        // With many groups there is nothing to share.
+        // Per-group partial results only pay off if there are no more groups than rows.
         let are_few = groups.all.len() <= self.rows.max(1);
         for (at, (call, arguments)) in plan.calls.iter().zip(&self.calls).enumerate() {
             let rows = GroupedRows::new(&numbers, groups.all.len(), arguments);
@@ -90,7 +95,7 @@ impl BatchValues {
         Ok(())
     }
 
-    /// The number of each row's group.
+    /// Returns the group id of each row, creating groups for new keys.
     fn find_groups(
         &self,
         plan: &HashAggregate,
@@ -115,15 +120,16 @@ impl BatchValues {
     }
 }
 
-/// The rows of a batch as one aggregate sees them.
+/// The rows of a batch as input to one aggregate call.
 struct GroupedRows<'a> {
-    /// The group of each.
+    /// The group id of each row.
     groups: &'a [u32],
     group_count: usize,
     arguments: &'a [Rc<Vector>],
-    /// Those that its FILTER takes; without it all.
+    /// Whether each row passes the FILTER clause. `None` means that all rows do.
     filtered: Option<&'a [bool]>,
-    /// Those of them whose first argument is not NULL.
+    /// Whether each row passes the FILTER clause and has a non-NULL first argument. `None` means
+    /// that all rows do.
     taken: Option<Cow<'a, [bool]>>,
 }
 
@@ -141,7 +147,8 @@ impl<'a> GroupedRows<'a> {
         GroupedRows { groups, group_count, arguments, filtered, taken }
     }
 
-    /// Changes the state of each taken row's group, which is `start` before.
+    /// Folds the value of each selected row into the state of its group, and returns the states by
+    /// group id. Every state begins as `start`.
     fn fold<S: Copy, T>(
         &self,
         start: S,
@@ -159,7 +166,7 @@ impl<'a> GroupedRows<'a> {
         values: impl Iterator<Item = T>,
         change: impl Fn(S, T) -> S,
     ) {
-        // One group's state can stay in a register.
+        // Fast path for a single group, whose state can stay in a register.
         if let ([state], None) = (&mut *states, &self.taken) {
             *state = values.fold(*state, change);
             return;
@@ -178,14 +185,14 @@ impl<'a> GroupedRows<'a> {
         }
     }
 
-    /// How many taken rows each group has.
+    /// Returns the number of selected rows in each group.
     fn counts(&self) -> Vec<i64> {
         self.fold(0, self.groups.iter(), |count, _| count + 1)
     }
 }
 
-/// Adds to each group at once what all of its rows bring. False, with nothing done, where the aggregate has to see each
-/// value.
+/// Reduces the batch to one partial result per group and adds it to the group's accumulator for
+/// call `at`. Returns false, having changed nothing, if the aggregate must see each value.
 fn add_together(
     aggregate: &Aggregate,
     at: usize,
@@ -218,13 +225,14 @@ fn add_together(
     }
 }
 
-/// The sum of each group's values, and its scale.
+/// Returns the sum of each group's values and the decimal scale of the sums, or `None` if the
+/// values are neither integers nor fixed-scale decimals.
 fn sums(aggregate: &Aggregate, rows: &GroupedRows<'_>) -> Option<(Vec<i128>, u16)> {
     let Some(values) = rows.arguments.first().filter(|_| !aggregate.only_counts()) else {
         return Some((vec![0; rows.group_count], 0));
     };
     match values.values() {
-        // A batch of these fits 64 bits.
+        // The sum of one batch of 16-bit or 32-bit integers cannot overflow 64 bits.
         Values::Integers(integers) if matches!(values.ty(), SqlType::Int2 | SqlType::Int4) => {
             let sums = rows.fold(0i64, integers.iter(), |sum, value| sum + value);
             Some((sums.into_iter().map(i128::from).collect(), 0))
@@ -239,7 +247,8 @@ fn sums(aggregate: &Aggregate, rows: &GroupedRows<'_>) -> Option<(Vec<i128>, u16
     }
 }
 
-/// The row with the least or the greatest value of each group; [`NO_ROW`] for a group without any.
+/// Returns the index of the row with the minimum or maximum value in each group, or [`NO_ROW`] for
+/// a group without values. Returns `None` if the values are not numbers.
 fn extremes(extreme: Ordering, values: &Vector, rows: &GroupedRows<'_>) -> Option<Vec<u32>> {
     fn of<T>(values: &[T], rows: &GroupedRows<'_>, replaces: impl Fn(&T, &T) -> bool) -> Vec<u32> {
         rows.fold(NO_ROW, (0..).zip(values), |best, (row, value)| {
@@ -253,7 +262,7 @@ fn extremes(extreme: Ordering, values: &Vector, rows: &GroupedRows<'_>) -> Optio
         Values::Integers(values) => Some(of(values, rows, |a, b| a <= b)),
         Values::Decimals { digits, .. } if is_max => Some(of(digits, rows, |a, b| a >= b)),
         Values::Decimals { digits, .. } => Some(of(digits, rows, |a, b| a <= b)),
-        // Of equal values the last one, as `-0` behind `0`.
+        // Among equal values the last one wins, which is visible for `0` and `-0`.
         Values::Floats(values) => Some(of(values, rows, |a, b| {
             let order = compare::compare_f64(*a, *b);
             order == extreme || order.is_eq()
@@ -262,7 +271,8 @@ fn extremes(extreme: Ordering, values: &Vector, rows: &GroupedRows<'_>) -> Optio
     }
 }
 
-/// Adds floats in the order of the rows. False, with nothing done, where a sum is not finite: that may be an error.
+/// Adds floats to the group sums in row order. Returns false, having changed nothing, if a sum is
+/// not finite, because the row-at-a-time path must then decide whether to report an overflow.
 fn add_floats(
     at: usize,
     floats: &[f64],
@@ -285,7 +295,8 @@ fn add_floats(
     Ok(true)
 }
 
-/// Adds the values of one row after the other to sums. False, with nothing done, where they are no integers or decimals.
+/// Adds each row's value directly to its group's sum, without building a `Datum`. Returns false,
+/// having changed nothing, if the values are neither integers nor fixed-scale decimals.
 fn add_to_sums(
     aggregate: &Aggregate,
     at: usize,
@@ -309,7 +320,7 @@ fn add_to_sums(
     Ok(true)
 }
 
-/// Adds one row after the other.
+/// Feeds the rows to their accumulators one at a time. This works for every aggregate.
 fn add_each(
     at: usize,
     rows: &GroupedRows<'_>,

@@ -1,7 +1,8 @@
-//! The groups of all rows of a batch.
+//! Maps all rows of a batch to group ids.
 //!
-//! The values of each key have numbers, and so have pairs of numbers, until there is one for all keys. A key is made
-//! bytes, and its group looked for, only where that is new.
+//! The values of each key column are dictionary-encoded into small integers. Pairs of these are
+//! encoded again, column by column, until one id represents the whole key. The group key is
+//! serialized and looked up in the group table only when that id is new.
 //!
 //! ```text
 //!   GROUP BY city, year
@@ -21,26 +22,29 @@ use crate::ExecContext;
 use crate::hash_table::{CodeTable, KeyTable};
 use crate::vectorized::{Values, Vector};
 
-/// In the place of a group's number: it was not looked for yet.
+/// A placeholder for a group id that has not been looked up yet.
 const UNKNOWN: u32 = u32::MAX;
 
-/// See the module.
+/// A cache from group key values to group ids, built from one dictionary per key column.
 #[derive(Default)]
 pub struct GroupNumbers {
     keys: Vec<ValueNumbers>,
-    /// For each key but the first: of what the keys before it have, and what it has.
+    /// One dictionary per key column after the first. It encodes the pair of the preceding columns'
+    /// combined id and this column's value id.
     pairs: Vec<CodeTable>,
-    /// The group of each number of all keys.
+    /// The group id for each combined id of all key columns.
     groups: Vec<u32>,
-    /// Bytes of memory that were counted.
+    /// The bytes reserved for the dictionaries.
     counted: usize,
 }
 
 impl GroupNumbers {
-    /// The group of each row; `find` gives it for a row whose key is new. There is at least one key.
+    /// Returns the group id of each row. `find` is called with the row index to resolve a key that
+    /// is not cached. `keys` must not be empty.
     ///
     /// # Errors
-    /// 53200, 42883 for a type whose values are not compared, and those of `find`.
+    /// 53200 if the memory limit is exceeded, 42883 for a type without equality, and any error from
+    /// `find`.
     pub fn find(
         &mut self,
         keys: &[Rc<Vector>],
@@ -70,7 +74,7 @@ impl GroupNumbers {
         Ok(numbers)
     }
 
-    /// Bytes of memory that were counted.
+    /// Returns the bytes reserved for the cache.
     pub fn memory_bytes(&self) -> usize {
         self.counted
     }
@@ -85,11 +89,11 @@ impl GroupNumbers {
     }
 }
 
-/// Numbers of the values of one key: 0 for NULL, then 1, 2, 3, …
+/// A dictionary for one key column. NULL has id 0, and other values are numbered from 1.
 #[derive(Default)]
 struct ValueNumbers {
     codes: CodeTable,
-    /// Values that are no codes themselves.
+    /// The values that cannot be packed into a 64-bit code.
     long: KeyTable,
 }
 
@@ -136,7 +140,8 @@ impl ValueNumbers {
     }
 }
 
-/// Among the codes of one key, those of values that are in its table have this; those of short texts have not.
+/// The bit that marks a code as an index into the table of long values. Codes of packed short
+/// strings never have it.
 const LONG: u64 = 1 << 63;
 
 fn long_code(table: &mut KeyTable, values: &Vector, row: usize) -> SqlResult<u64> {
@@ -145,7 +150,7 @@ fn long_code(table: &mut KeyTable, values: &Vector, row: usize) -> SqlResult<u64
     Ok(LONG | table.insert(&key) as u64)
 }
 
-/// A text of up to seven bytes as a number, which says how many they are as well.
+/// Packs a string of up to seven bytes and its length into a code. Returns `None` for a longer one.
 fn short_text(text: &[u8]) -> Option<u64> {
     if text.len() > 7 {
         return None;

@@ -1,4 +1,4 @@
-//! The groups of an aggregation, and the aggregates of each.
+//! The group table of a hash aggregation, and the per-group aggregate states.
 
 use std::collections::BTreeMap;
 use std::task::{Poll, ready};
@@ -18,36 +18,37 @@ use crate::hash_table::KeyTable;
 use crate::key::group_key;
 use crate::operator::{Row, evaluated};
 
-/// The groups so far, by the bytes of their keys.
+/// The groups in memory, indexed by encoded group key. Group ids are dense and start at 0.
 #[derive(Default)]
 pub struct Groups {
     numbers: KeyTable,
-    /// The same for whole batches.
+    /// A cache from key values to group ids, used for vectorized input.
     pub of_batches: GroupNumbers,
-    /// The numbers in the order of the keys.
+    /// The group ids in key order, which is the output order.
     pub order: BTreeMap<Vec<u8>, usize>,
-    /// Those that were not given yet.
+    /// The groups by id. An entry is `None` once its group has been emitted or spilled.
     pub all: Vec<Option<Group>>,
 }
 
 impl Groups {
-    /// The number of the group with this key.
+    /// Returns the id of the group with this encoded key.
     pub fn find(&self, key: &[u8]) -> Option<usize> {
         self.numbers.find(key)
     }
 
-    /// From now on rows are looked at one by one; gives how many bytes that spares.
+    /// Drops the group id cache when the aggregation stops using vectorized input. Returns the
+    /// number of bytes that were reserved for the cache.
     pub fn forget_batches(&mut self) -> usize {
         std::mem::take(&mut self.of_batches).memory_bytes()
     }
 
-    /// Takes the group with the first key. The number of its key stays.
+    /// Removes and returns the group with the smallest key. The key remains mapped to its id.
     pub fn pop_first(&mut self) -> Option<(Vec<u8>, Group)> {
         let (key, number) = self.order.pop_first()?;
         self.all[number].take().map(|group| (key, group))
     }
 
-    /// The number of the group with this key, which is `new` if there is none.
+    /// Returns the id of the group with this encoded key, calling `new` to create a missing group.
     pub fn find_or_add(
         &mut self,
         key: &[u8],
@@ -65,30 +66,31 @@ impl Groups {
 
     pub fn group(&mut self, number: usize) -> SqlResult<&mut Group> {
         let group = self.all.get_mut(number).and_then(Option::as_mut);
-        group.ok_or_else(|| SqlError::internal("a group that is not there"))
+        group.ok_or_else(|| SqlError::internal("aggregate group not found"))
     }
 }
 
-/// A group: its keys' values and its aggregates.
+/// One group: its key values and the state of each aggregate call.
 pub struct Group {
     keys: Row,
     pub states: Vec<State>,
-    /// The number of its set, from 1, where there are several.
+    /// The 1-based number of the group's grouping set, or `None` without GROUPING SETS.
     set: Option<i32>,
 }
 
-/// One aggregate over one group.
+/// The state of one aggregate call for one group.
 pub struct State {
     pub accumulator: Accumulator,
-    /// Arguments already seen, for DISTINCT.
+    /// The arguments seen so far, for a DISTINCT aggregate.
     seen: Option<Firsts>,
-    /// Arguments with the keys they are ordered by: those of ORDER BY, and with DISTINCT the arguments.
+    /// The buffered (sort keys, arguments) pairs of an ordered aggregate. The sort keys are the
+    /// ORDER BY expressions, followed by the arguments if the call is DISTINCT.
     ordered: Option<Vec<Keyed>>,
-    /// Bytes of the accumulator that were counted.
+    /// The bytes reserved for the accumulator.
     counted: usize,
 }
 
-/// A new group whose memory is counted.
+/// Creates a group and reserves memory for it. Fails with 53200 if the limit is exceeded.
 pub fn counted_group(
     plan: &HashAggregate,
     set: usize,
@@ -96,7 +98,7 @@ pub fn counted_group(
     values: impl Iterator<Item = Datum>,
     context: &ExecContext<'_>,
 ) -> SqlResult<Group> {
-    // The results come behind the keys.
+    // Leave capacity for the aggregate results, which are appended to the keys.
     let mut keys = Vec::with_capacity(plan.keys.len() + plan.calls.len() + 1);
     keys.extend(values);
     context.memory.take_row(&keys)?;
@@ -109,7 +111,7 @@ pub fn new_group(plan: &HashAggregate, set: usize, keys: Row) -> Group {
     Group { keys, states: plan.calls.iter().map(State::new).collect(), set }
 }
 
-/// Whether the rows of an aggregate are kept until the group is whole.
+/// Returns whether the call must buffer its input and sort it once the group is complete.
 pub fn is_ordered(call: &AggregateCall) -> bool {
     !call.order.is_empty() || (call.distinct && call.aggregate.depends_on_order())
 }
@@ -124,7 +126,7 @@ impl State {
         }
     }
 
-    /// Adds the state of the same aggregate over other rows.
+    /// Merges a partial state of the same aggregate into this one.
     fn merge(&mut self, state: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
         self.accumulator.merge(state)?;
         self.count_memory(context)
@@ -139,7 +141,7 @@ impl State {
         Ok(())
     }
 
-    /// Adds a row; `args` is room for the arguments.
+    /// Adds an input row, applying FILTER and DISTINCT. `args` is a reusable scratch buffer.
     fn add(
         &mut self,
         call: &AggregateCall,
@@ -173,7 +175,8 @@ impl State {
         self.keep(call, args, keys, context)
     }
 
-    /// Takes arguments that count, and the keys that they are ordered by.
+    /// Accumulates arguments that passed FILTER and DISTINCT. An ordered aggregate buffers them
+    /// with their sort `keys` instead.
     fn keep(
         &mut self,
         call: &AggregateCall,
@@ -194,7 +197,7 @@ impl State {
         Ok(())
     }
 
-    /// Takes the arguments that were told apart on the disk.
+    /// Accumulates the distinct arguments that were spilled and deduplicated on disk.
     fn poll_rest(
         &mut self,
         call: &AggregateCall,
@@ -226,13 +229,16 @@ impl State {
     }
 }
 
-/// The last value of a row that is a piece of a group: it has the keys and the accumulators. Other pieces end in twice the
-/// number of a call for arguments that it has seen, and in one more for those that it keeps in order.
+/// The tag of a spilled group's first chunk, which holds the keys and accumulator states.
+///
+/// Each chunk is a row whose last value is its tag. For aggregate call `i`, tag `2 * i` marks
+/// DISTINCT keys already seen, and tag `2 * i + 1` marks buffered input of an ordered aggregate.
 pub const HEAD: i32 = -1;
-/// Values or rows in a piece, at most.
+/// The maximum number of DISTINCT keys or buffered rows per chunk.
 const PIECE: usize = 256;
 
-/// What a group is made of, for [`Group::begin`] and [`Group::add_piece`].
+/// A group serialized as a sequence of tagged rows. [`Group::from_head`] and [`Group::add_chunk`]
+/// restore it.
 pub type Pieces = Box<dyn Iterator<Item = Row>>;
 
 fn pieces(
@@ -248,13 +254,14 @@ fn pieces(
     })
 }
 
-/// Values in a row of those that an aggregate keeps in order: keys, then arguments.
+/// Returns the number of sort keys and the number of arguments in each buffered row of an ordered
+/// aggregate.
 fn ordered_widths(call: &AggregateCall) -> (usize, usize) {
     (call.order.len() + if call.distinct { call.args.len() } else { 0 }, call.args.len())
 }
 
 impl Group {
-    /// Takes the group apart, so that it can be written to the disk.
+    /// Serializes the group into chunks so that it can be spilled.
     pub fn into_pieces(self, plan: &HashAggregate) -> SqlResult<Pieces> {
         let (mut head, mut rest) = (self.keys, Vec::<Pieces>::new());
         for (at, (call, state)) in plan.calls.iter().zip(self.states).enumerate() {
@@ -273,7 +280,8 @@ impl Group {
         Ok(Box::new(std::iter::once(head).chain(rest.into_iter().flatten())))
     }
 
-    /// A group again of which this is the first piece, without its last value; its memory is counted.
+    /// Restores a spilled group from its first chunk, `head`, whose tag has been removed, and
+    /// reserves memory for it.
     pub fn begin(
         plan: &HashAggregate,
         set: usize,
@@ -292,7 +300,8 @@ impl Group {
         Ok(group)
     }
 
-    /// Adds another piece, whose last value was this.
+    /// Restores one more chunk of a spilled group. `tag` is the value that was removed from the end
+    /// of `values`.
     pub fn add_piece(
         &mut self,
         plan: &HashAggregate,
@@ -322,7 +331,7 @@ impl Group {
         Ok(())
     }
 
-    /// Ready when more rows may be taken: what is distinct is told apart on the disk where there is no room.
+    /// Spills the DISTINCT sets under memory pressure. Ready when the group can accept more rows.
     pub fn poll_room(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         for seen in self.states.iter_mut().filter_map(|state| state.seen.as_mut()) {
             ready!(seen.poll_room(context))?;
@@ -330,7 +339,8 @@ impl Group {
         Poll::Ready(Ok(()))
     }
 
-    /// Takes what was told apart on the disk, once no more rows come.
+    /// Accumulates the DISTINCT arguments that were spilled. Must be called after the last input
+    /// row.
     pub fn poll_rest(
         &mut self,
         plan: &HashAggregate,
@@ -342,12 +352,13 @@ impl Group {
         Poll::Ready(Ok(()))
     }
 
-    /// Bytes written to the disk for what is distinct.
+    /// Returns the number of bytes spilled for DISTINCT aggregates.
     pub fn disk_bytes(&self) -> u64 {
         self.states.iter().flat_map(|state| &state.seen).map(Firsts::disk_bytes).sum()
     }
 
-    /// Adds a row; `args` is room for the arguments.
+    /// Adds an input row to every aggregate, or merges its partial states in the final phase.
+    /// `args` is a reusable scratch buffer.
     pub fn add(
         &mut self,
         plan: &HashAggregate,
@@ -368,6 +379,8 @@ impl Group {
         Ok(())
     }
 
+    /// Returns the group's output row: the keys, then the aggregate results (or partial states in
+    /// the partial phase), then the grouping set number if there is one.
     pub fn finish(self, plan: &HashAggregate) -> SqlResult<Row> {
         let mut row = self.keys;
         for (state, call) in self.states.into_iter().zip(&plan.calls) {
@@ -382,5 +395,5 @@ impl Group {
 }
 
 fn no_piece() -> SqlError {
-    SqlError::internal("what is no piece of a group")
+    SqlError::internal("invalid chunk of a spilled aggregate group")
 }

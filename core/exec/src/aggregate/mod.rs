@@ -1,11 +1,12 @@
-//! Grouping and aggregates. Groups come out in the order of their keys.
+//! Hash aggregation. Groups are emitted in key order.
 //!
-//! The rows of an aggregate are taken as they come, unless it has an ORDER BY: then they are kept until the
-//! group is whole. With DISTINCT they are taken in the order of the arguments, as PostgreSQL does, which
-//! finds what is distinct by sorting: where the result depends on it.
+//! An aggregate accumulates rows as they arrive, unless it has an ORDER BY, in which case its input
+//! is buffered until the group is complete. A DISTINCT aggregate whose result depends on input
+//! order sees its arguments in sorted order, as in PostgreSQL, which implements DISTINCT by
+//! sorting.
 //!
-//! The rows of tables and joins are taken [a column at a time](batch) where that is possible. Groups that do not fit in
-//! memory are made [later].
+//! Input from table scans and hash joins is aggregated in vectorized batches where possible. Groups
+//! that do not fit in memory are spilled to disk.
 
 mod batch;
 mod group_ids;
@@ -28,21 +29,21 @@ use batch::BatchValues;
 use groups::{Group, Groups, counted_group, new_group};
 use spill::{Later, Merging};
 
-/// Groups its input.
+/// The operator for GROUP BY and aggregate functions.
 pub struct Aggregation<'p> {
     plan: &'p HashAggregate,
     source: Source<'p>,
-    /// No more rows come.
+    /// Whether the input is exhausted.
     is_over: bool,
     stage: Stage,
-    /// Written to the disk for the group of a plan without keys.
+    /// The bytes spilled by the single group of an aggregation without keys.
     disk_bytes: u64,
 }
 
-/// Where the rows come from.
+/// The input of an aggregation, either row-at-a-time or vectorized.
 enum Source<'p> {
     Rows(Input<'p>),
-    /// With rows that have to be taken one by one.
+    /// Vectorized input, with any pending rows that must be added one at a time.
     Batches(Box<BatchInput<'p>>, std::vec::IntoIter<Row>),
 }
 
@@ -52,18 +53,18 @@ enum Stage {
     Merging(Box<Merging>),
 }
 
-/// Rows on their way into groups.
+/// The state of an aggregation while it consumes its input.
 #[derive(Default)]
 struct Grouping {
     groups: Groups,
-    /// Of the groups, as counted.
+    /// The bytes reserved for `groups`.
     bytes: usize,
-    /// The others, once there is no room for more.
+    /// The spill state, or `None` while all groups fit in memory.
     later: Option<Later>,
     scratch: Scratch,
 }
 
-/// Room for what is worked out of one row, kept for the next.
+/// Scratch buffers that are reused across rows.
 #[derive(Default)]
 struct Scratch {
     key: Vec<u8>,
@@ -74,13 +75,13 @@ struct Scratch {
 impl<'p> Aggregation<'p> {
     pub fn new(plan: &'p HashAggregate) -> Aggregation<'p> {
         let mut groups = Groups::default();
-        // Without keys there is a group without rows, too.
+        // An empty grouping set has one group even if there are no input rows.
         for set in 0..set_count(plan) {
             if !(0..plan.keys.len()).any(|key| has_key(plan, set, key)) {
                 let values = vec![Datum::Null; plan.keys.len()];
                 let group = new_group(plan, set, values);
                 let added = groups.find_or_add(&set_prefix(plan, set), || Ok(group));
-                assert!(added.is_ok(), "nothing fails that is there already");
+                assert!(added.is_ok(), "adding a preallocated group cannot fail");
             }
         }
         let batches = batch::takes(plan).then(|| BatchInput::open(&plan.input)).flatten();
@@ -93,22 +94,22 @@ impl<'p> Aggregation<'p> {
     }
 }
 
-/// Sets of keys; one where there are no GROUPING SETS.
+/// Returns the number of grouping sets, which is 1 without GROUPING SETS.
 fn set_count(plan: &HashAggregate) -> usize {
     plan.sets.as_ref().map_or(1, Vec::len)
 }
 
-/// Whether all rows are in one group, which is there before any of them.
+/// Returns whether the aggregation has exactly one group, which exists before any input is read.
 fn is_one_group(plan: &HashAggregate) -> bool {
     plan.keys.is_empty() && plan.sets.is_none()
 }
 
-/// Whether the rows are grouped by a key in this set.
+/// Returns whether grouping set `set` includes the key at position `key`.
 fn has_key(plan: &HashAggregate, set: usize, key: usize) -> bool {
     plan.sets.as_ref().is_none_or(|sets| sets[set].contains(&key))
 }
 
-/// What the bytes of a set's groups begin with.
+/// Returns the prefix of the encoded group keys of grouping set `set`.
 fn set_prefix(plan: &HashAggregate, set: usize) -> Vec<u8> {
     match &plan.sets {
         None => Vec::new(),
@@ -117,7 +118,7 @@ fn set_prefix(plan: &HashAggregate, set: usize) -> Vec<u8> {
 }
 
 impl Grouping {
-    /// Adds a row to its group in each set.
+    /// Adds a row to its group in each grouping set.
     fn add(&mut self, plan: &HashAggregate, row: &Row, context: &ExecContext<'_>) -> SqlResult<()> {
         let Grouping { groups, bytes, later, scratch } = self;
         let Scratch { key, values, args } = scratch;
@@ -158,7 +159,7 @@ impl Grouping {
         Ok(())
     }
 
-    /// Ready when more rows may be taken.
+    /// Starts or continues spilling under memory pressure. Ready when more rows can be added.
     fn poll_room(
         &mut self,
         plan: &HashAggregate,
@@ -179,7 +180,8 @@ impl Grouping {
         Poll::Ready(Ok(()))
     }
 
-    /// Polls the group of a plan without keys, and counts what that keeps or gives back.
+    /// Runs `poll` on the single group of an aggregation without keys, and records the change in
+    /// its reserved memory.
     fn poll_group(
         &mut self,
         context: &ExecContext<'_>,
@@ -191,14 +193,14 @@ impl Grouping {
 }
 
 impl Source<'_> {
-    /// Adds some rows to their groups; false when there are no more.
+    /// Adds up to one batch of input rows to their groups. Returns false at the end of the input.
     fn poll_add(
         &mut self,
         plan: &HashAggregate,
         grouping: &mut Grouping,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<bool>> {
-        // One group alone can go nowhere else: it has to fit.
+        // A single group cannot be spilled, so it must stay within the memory limit.
         let is_alone = is_one_group(plan);
         let mut add_row = |row: &Row| match is_alone {
             true => grouping.add(plan, row, context),

@@ -1,15 +1,18 @@
-//! GROUP BY, of more groups than there is memory for.
+//! Spills a hash aggregation to disk when its groups exceed the memory budget.
 //!
-//! When memory gets short no more groups are begun. Rows of those that are there are still added to them; the others are
-//! sorted by the key of their group, and make one group after the other in the end:
+//! Under memory pressure the aggregation stops creating groups. Rows of existing groups are still
+//! aggregated in memory. All other rows go to an external sort on the group key, and are aggregated
+//! one group at a time at the end of the input:
 //!
 //! ```text
-//!   row of a group in memory ─► added to it ─────────────────────────────────┐
-//!   row of another group ─────► sorted, on the disk if need be ─► its group ─┴─► in the order of the keys
+//!   row of an in-memory group ─► aggregated in place ────────────────┐
+//!   row of any other group ────► external sort ─► sorted aggregation ┴─► output in key order
 //! ```
-//! Groups may grow all the same, as those of `array_agg` do. Then what they are so far is sorted with the rows, before
-//! them, and from then on there is no group in memory but the one whose rows come. That one has to fit, but for the
-//! arguments of an aggregate with DISTINCT, which are [told apart](crate::exec::firsts) on the disk as well.
+//!
+//! Existing groups can keep growing, for example with `array_agg`. If they grow too much, their
+//! states are serialized into the same sort, ahead of their remaining rows. From then on only the
+//! group being aggregated is in memory. That group must fit, except for the arguments of DISTINCT
+//! aggregates, which can spill separately.
 
 use std::collections::btree_map;
 use std::iter::Peekable;
@@ -25,29 +28,30 @@ use crate::external_sort::{Keyed, Sorted, Sorter};
 use crate::memory::{HeldBytes, row_bytes};
 use crate::operator::{BATCH_BYTES, BATCH_ROWS, Row};
 
-/// Groups in memory may grow by this part before they are sorted, too.
+/// The in-memory groups may grow by one part in this many before they are spilled too.
 const GROWTH: usize = 8;
 
-/// Rows of groups that are not in memory, and groups that were.
+/// The spilled state of a hash aggregation: rows whose group is not in memory, and evicted groups.
 pub struct Later {
     by_key: Sorter,
-    /// Bytes that the groups in memory may have.
+    /// The size in bytes above which the in-memory groups are evicted.
     bytes_max: usize,
-    /// The groups in memory are on their way here.
+    /// Whether the in-memory groups are being evicted into the sorter.
     takes_all: bool,
-    /// The next one of them, with its key.
+    /// The key and remaining chunks of the group being evicted.
     moving: Option<(Datum, Pieces)>,
 }
 
 impl Later {
-    /// For the rows of other groups than those in memory, which have so many bytes.
+    /// Starts spilling. `bytes` is the current size of the in-memory groups.
     pub fn new(bytes: usize) -> Later {
-        basalt_runtime::sometimes!("exec: groups wait for the end of the rows");
+        basalt_runtime::sometimes!("exec: hash aggregation spills rows");
         let by_key = Sorter::by_keys([SqlType::Bytea]);
         Later { by_key, bytes_max: bytes + bytes / GROWTH, takes_all: false, moving: None }
     }
 
-    /// Keeps a row for a group with these values as its keys.
+    /// Spills a row whose group is not in memory. `key` is the encoded group key and `values` are
+    /// the key values.
     pub fn add_row(
         &mut self,
         key: &[u8],
@@ -58,12 +62,14 @@ impl Later {
         let mut kept: Row = values.collect();
         kept.reserve_exact(row.len() + 1);
         kept.extend_from_slice(row);
-        // It is no piece of a group.
+        // A NULL tag distinguishes an input row from a chunk of an evicted group.
         kept.push(Datum::Null);
         self.by_key.add(vec![Datum::Bytea(key.into())], kept, context.memory)
     }
 
-    /// Ready when more rows may be taken; `bytes` is what the groups in memory have.
+    /// Evicts the in-memory groups if they have grown too large, and lets the sorter write to disk.
+    /// Ready when more rows can be added. `bytes` is the memory reserved for `groups`, and is reset
+    /// on eviction.
     pub fn poll_room(
         &mut self,
         plan: &HashAggregate,
@@ -72,7 +78,7 @@ impl Later {
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<()>> {
         if *bytes > self.bytes_max {
-            basalt_runtime::sometimes!("exec: groups that grow are sorted");
+            basalt_runtime::sometimes!("exec: hash aggregation evicts growing groups");
             self.takes_all = true;
         }
         loop {
@@ -99,7 +105,8 @@ impl Later {
         }
     }
 
-    /// All groups, once no more rows come; those in memory have so many bytes.
+    /// Finishes the sort after the last input row, and returns a merger over the in-memory and
+    /// spilled groups. `bytes` is the memory reserved for `groups`.
     pub fn poll_end(
         &mut self,
         groups: &mut Groups,
@@ -129,30 +136,31 @@ impl Later {
     }
 }
 
-/// Gives the groups in memory and those whose rows were sorted, in the order of their keys. None is among both.
+/// A merge of the in-memory groups with the groups aggregated from spilled rows, in key order. No
+/// key occurs in both.
 pub struct Merging {
     order: Peekable<btree_map::IntoIter<Vec<u8>, usize>>,
     all: Vec<Option<Group>>,
-    /// Of the groups in memory.
+    /// The memory reserved for the in-memory groups.
     held: HeldBytes,
     sorted: Sorted,
-    /// The next one of the sorted rows.
+    /// The lookahead row from the sorter.
     next: Option<Keyed>,
     is_over: bool,
     current: Option<Current>,
     ready: Vec<Row>,
     ready_bytes: usize,
-    /// Room for arguments.
+    /// A scratch buffer for aggregate arguments.
     args: Row,
 }
 
-/// The group whose rows come.
+/// The spilled group that is being aggregated.
 struct Current {
     key: Datum,
     group: Group,
-    /// Bytes that it takes.
+    /// The bytes reserved for the group.
     bytes: usize,
-    /// How many came since there was room for more.
+    /// The number of rows added since the last check for memory pressure.
     rows: usize,
 }
 
@@ -161,7 +169,7 @@ impl Merging {
         self.sorted.disk_bytes()
     }
 
-    /// The next groups; none behind the last.
+    /// Returns the output rows of the next groups, or an empty batch at the end.
     pub fn poll_batch(
         &mut self,
         plan: &HashAggregate,
@@ -220,7 +228,8 @@ impl Merging {
         }
     }
 
-    /// Adds a sorted row to its group.
+    /// Adds a sorted input row or group chunk to the current group, starting a group if there is
+    /// none.
     fn add(
         &mut self,
         plan: &HashAggregate,
@@ -233,7 +242,7 @@ impl Merging {
             Some(current) => current,
             None => {
                 let Some(Datum::Bytea(key)) = keys.pop() else {
-                    return Err(SqlError::internal("rows of a group without a key"));
+                    return Err(SqlError::internal("spilled aggregate row has no group key"));
                 };
                 let set = set_of(plan, &key);
                 let begin = || match last {
@@ -263,13 +272,13 @@ impl Merging {
 }
 
 impl Current {
-    /// Polls its group, and counts what that keeps or gives back.
+    /// Runs `poll` on the group and records the change in its reserved memory.
     fn poll<T>(&mut self, context: &ExecContext<'_>, poll: impl FnOnce(&mut Group) -> T) -> T {
         context.memory.measured(&mut self.bytes, || poll(&mut self.group))
     }
 }
 
-/// The number of the set in the key of a group.
+/// Returns the 0-based grouping set index stored in the prefix of an encoded group key.
 fn set_of(plan: &HashAggregate, key: &[u8]) -> usize {
     let set = plan.sets.as_ref().and_then(|_| key.first_chunk::<4>());
     set.map_or(0, |set| u32::from_be_bytes(*set) as usize)

@@ -1,7 +1,8 @@
-//! The right rows of a hash join: their columns, and where each key is.
+//! The build side of a vectorized hash join: its columns and an index on the join key.
 //!
-//! A key is one integer: itself, or the number that its bytes have in a [`KeyTable`]. Integers of a narrow range, as
-//! generated ids are, have a slot each; others share slots by their hash. Rows of one slot are linked, first to last.
+//! Every key is reduced to one integer, either the key itself or the id of its encoded bytes in a
+//! [`KeyTable`]. Keys in a dense range, such as generated ids, index the slot array directly. Other
+//! keys are hashed. The rows of each slot are chained in input order.
 
 use std::rc::Rc;
 
@@ -13,68 +14,69 @@ use crate::Memory;
 use crate::hash_table::{KeyTable, Keys};
 use crate::vectorized::{NO_ROW, Values, Vector, is_integral};
 
-/// Rows of one side, and their keys.
+/// One batch of a join input: its columns and its evaluated join keys.
 pub struct Side {
     pub columns: Vec<Rc<Vector>>,
     pub keys: Vec<Rc<Vector>>,
 }
 
 impl Side {
-    /// Bytes of the longest row, or a few more, as far as rows have various lengths.
+    /// Returns an upper bound on the bytes of variable-length data in any one row.
     pub fn longest_bytes(&self) -> usize {
         self.columns.iter().map(|column| column.longest_bytes()).sum()
     }
 }
 
-/// The left row and the right row of each pair; the right one may be [`NO_ROW`].
+/// The left and right row indexes of joined pairs. A right index may be [`NO_ROW`].
 pub type Places = (Vec<u32>, Vec<u32>);
 
-/// See the module.
+/// The columnar hash table that holds the build (right) side of a join.
 pub struct JoinTable {
     columns: Vec<Vector>,
     longest_bytes: usize,
-    /// The key of each row.
+    /// The integer key of each row.
     keys: Vec<i64>,
-    /// The rows whose key is not NULL: nothing equals the others.
+    /// Whether each row's key is non-NULL. Rows with a NULL key match nothing.
     has_key: Vec<bool>,
-    /// Numbers of the keys, if they are not integers themselves.
+    /// The ids of the encoded keys, or `None` if the key is a single integer column.
     numbers: Option<KeyTable>,
-    /// The least and the greatest key.
+    /// The minimum and maximum key, or `None` if there is no non-NULL key.
     range: Option<(i64, i64)>,
     slots: Slots,
-    /// For each row the link to the next one of its slot.
+    /// For each row, the link to the next row in the same slot.
     next: Vec<u32>,
-    /// Rows from this one on are linked.
+    /// The index of the first linked row. Rows are linked from last to first.
     linked: usize,
-    /// Whether there are two rows in one slot.
+    /// Whether any slot has more than one row.
     has_chains: bool,
 }
 
-/// The number of a row plus one, or this: memory comes full of zeros.
+/// The end of a chain. Other links are a row index plus one, so that zeroed memory is an empty
+/// table.
 const NO_LINK: u32 = 0;
 
-/// The link to the first row of each slot.
+/// The slot array, which holds the link to the first row of each chain.
 enum Slots {
-    /// Of each key from the least one on.
+    /// Direct addressing: the slot is `key - min`.
     OfKeys { least: i64, links: Vec<u32> },
-    /// Of the upper bits of the hash: all but so many.
+    /// Hashing: the slot is the key's hash shifted right by `shift` bits.
     OfHashes { shift: u32, links: Vec<u32> },
 }
 
-/// Left rows on their way through the table.
+/// The progress of probing the table with one batch of left rows.
 #[derive(Default)]
 pub struct Probe {
     keys: Vec<i64>,
-    /// The link to the right row that each looks at next.
+    /// For each left row, the link to the next right row to test.
     next: Vec<u32>,
-    /// The rows before this one are done.
+    /// The index of the current left row. Earlier rows are finished.
     row: usize,
-    /// Whether the row has found a partner.
+    /// Whether the current left row has found a match.
     has_found: bool,
 }
 
 impl JoinTable {
-    /// For rows with columns of these types, and keys of these expressions.
+    /// Creates an empty table for rows with the given column types and key expressions.
     pub fn new(types: &[SqlType], keys: &[Expr]) -> JoinTable {
         let is_integer = matches!(keys, [key] if is_integral(key.ty()));
         JoinTable {
@@ -91,12 +93,12 @@ impl JoinTable {
         }
     }
 
-    /// Bytes of the longest row, as far as rows have various lengths.
+    /// Returns an upper bound on the bytes of variable-length data in any one row.
     pub fn longest_bytes(&self) -> usize {
         self.longest_bytes
     }
 
-    /// How many rows there are.
+    /// Returns the number of rows.
     pub fn len(&self) -> usize {
         self.keys.len()
     }
@@ -105,10 +107,10 @@ impl JoinTable {
         &self.columns
     }
 
-    /// Takes rows.
+    /// Appends a batch of build rows.
     ///
     /// # Errors
-    /// 53200.
+    /// 53200 if the memory limit is exceeded.
     pub fn add(&mut self, side: &Side, memory: &Memory) -> SqlResult<()> {
         let columns: usize = side.columns.iter().map(|column| column.memory_bytes()).sum();
         let before = self.numbers.as_ref().map_or(0, KeyTable::memory_bytes);
@@ -141,14 +143,15 @@ impl JoinTable {
         Ok(())
     }
 
-    /// Makes room for links, once all rows are there.
+    /// Allocates the slot array and the chain links. Must be called after the last row is added.
     ///
     /// # Errors
-    /// 53200; 54000 for more rows than have numbers.
+    /// 53200 if the memory limit is exceeded, or an internal error if the row indexes do not fit in
+    /// 32 bits.
     pub fn begin_links(&mut self, memory: &Memory) -> SqlResult<()> {
         let count = self.keys.len();
         if u32::try_from(count + 1).is_err() {
-            return Err(SqlError::internal("a join of more than 2^32 rows"));
+            return Err(SqlError::internal("hash join build side exceeds 2^32 rows"));
         }
         let (least, greatest) = self.range.unwrap_or_default();
         let range = usize::try_from(i128::from(greatest) - i128::from(least) + 1);
@@ -167,9 +170,9 @@ impl JoinTable {
         Ok(())
     }
 
-    /// Links the next rows, at most so many; false when all are.
+    /// Links up to `count` more rows into their chains. Returns false when all rows are linked.
     pub fn link(&mut self, count: usize) -> bool {
-        // From the last row to the first: each is put in front of those that come behind it.
+        // Prepend rows from last to first, so that each chain ends up in input order.
         let end = self.linked;
         self.linked = end.saturating_sub(count);
         for row in (self.linked..end).rev().filter(|row| self.has_key[*row]) {
@@ -185,7 +188,7 @@ impl JoinTable {
         self.linked > 0
     }
 
-    /// Begins with left rows of these keys.
+    /// Starts probing the table with the join keys of a left batch.
     pub fn probe(&self, keys: &[Rc<Vector>]) -> SqlResult<Probe> {
         let (keys, has_key) = match &self.numbers {
             None => integers(keys)?,
@@ -195,7 +198,7 @@ impl JoinTable {
                 (keys, found.iter().map(Option::is_some).collect())
             }
         };
-        // One after the other, so that they wait for memory together.
+        // Load all chain heads in one tight loop, so that their cache misses overlap.
         let mut next: Vec<u32> = match &self.slots {
             Slots::OfKeys { least, links } => {
                 let link = |key: &i64| links.get(key.wrapping_sub(*least) as usize).copied();
@@ -209,8 +212,8 @@ impl JoinTable {
         Ok(Probe { keys, next, row: 0, has_found: false })
     }
 
-    /// The next pairs with the same key, and with `keeps_left` the left rows that have none. Looks at so many pairs, as long
-    /// as the left rows are not done.
+    /// Tests up to `limit` candidates and returns the pairs with equal keys. With `keeps_left`, an
+    /// unmatched left row is paired with [`NO_ROW`].
     pub fn next_pairs(&self, probe: &mut Probe, keeps_left: bool, limit: usize) -> Places {
         let (mut left, mut right) = (Vec::with_capacity(limit), Vec::with_capacity(limit));
         let is_exact = matches!(self.slots, Slots::OfKeys { .. });
@@ -240,33 +243,33 @@ impl JoinTable {
 }
 
 impl Probe {
-    /// Whether all left rows have met their partners.
+    /// Returns whether all left rows have been probed.
     pub fn is_done(&self) -> bool {
         self.row == self.next.len()
     }
 }
 
-/// Bytes that a row takes besides its columns.
+/// The overhead in bytes per build row, in addition to its columns.
 const ROW_BYTES: usize = size_of::<i64>() + size_of::<bool>() + size_of::<u32>();
 
-/// There is a slot for each key of a range up to so many times the number of rows.
+/// Direct addressing is used if the key range needs at most this many slots per row.
 const SLOTS_A_ROW_MAX: usize = 4;
 
-/// The slot of a key among 2^(64 - shift).
+/// Hashes a key to one of 2^(64 - `shift`) slots (Fibonacci hashing).
 fn slot(key: i64, shift: u32) -> usize {
     ((key as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> shift) as usize
 }
 
-/// The keys, and whether they are not NULL.
+/// Returns the values of a single integer key column, and whether each is non-NULL.
 fn integers(keys: &[Rc<Vector>]) -> SqlResult<(Vec<i64>, Vec<bool>)> {
-    let [key] = keys else { return Err(SqlError::internal("a key of several integers")) };
+    let [key] = keys else { return Err(SqlError::internal("expected a single integer join key")) };
     let Values::Integers(values) = key.values() else {
-        return Err(SqlError::internal("a key that is no integer"));
+        return Err(SqlError::internal("join key is not an integer"));
     };
     Ok((values.clone(), (0..values.len()).map(|row| !key.is_null(row)).collect()))
 }
 
-/// The bytes of the keys; none where one of them is NULL.
+/// Encodes each row's key. A key that contains a NULL is left empty.
 fn key_bytes(keys: &[Rc<Vector>]) -> SqlResult<Keys> {
     let count = keys.first().map_or(0, |key| key.len());
     let (mut all, mut bytes) = (Keys::default(), Vec::new());

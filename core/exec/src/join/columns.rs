@@ -1,13 +1,14 @@
-//! A hash join of columns.
+//! The vectorized hash join.
 //!
 //! ```text
-//!   right side ──► JoinTable: its columns, and where each key is
+//!   right side ──► BuildTable: columns and a key index
 //!                      │
-//!   left side  ──► a batch of keys ──► pairs of row numbers ──► the columns that somebody looks at
+//!   left side  ──► batch of keys ──► pairs of row indexes ──► columns gathered on demand
 //! ```
-//! It takes joins whose keys cannot fail, and that give what matches, or the left row alone. The others go [row by
-//! row](super::HashJoining), with the same result. Where the table does not fit in memory both sides are
-//! [sorted](super::sorted).
+//!
+//! It handles inner joins, and left joins without a residual condition, provided that the key
+//! expressions cannot fail. Other joins use the row-at-a-time hash join, which returns the same
+//! result. If the build side does not fit in memory, the join falls back to sort-merge.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -28,56 +29,58 @@ use crate::batches::{BatchInput, Found};
 use crate::operator::{BATCH_BYTES, BATCH_ROWS, Row};
 use crate::vectorized::{self, Batch, JoinedRows, Vector};
 
-/// See the module.
+/// A hash join that consumes and produces column batches.
 pub struct ColumnJoining<'p> {
     plan: &'p HashJoin,
     left: BatchInput<'p>,
     right: BatchInput<'p>,
     stage: Stage,
     table: JoinTable,
-    /// Columns of the left rows that are being joined.
+    /// The columns of the current left batch.
     batch: Vec<Rc<Vector>>,
-    /// How many pairs with them are looked at together: long values are copied for each.
+    /// The maximum number of pairs per output batch. It is lower for wide rows, because their
+    /// values are copied for each pair.
     pairs_max: usize,
     probe: Probe,
-    /// Pairs to be looked at one by one, and how many of them were.
+    /// The pairs that must be processed one at a time, and the number processed so far.
     rest: Option<(Places, usize)>,
-    /// Of the table, as counted.
+    /// The bytes reserved for the build table.
     bytes: usize,
     sorted: Option<Box<Sides<'p>>>,
 }
 
-/// Both sides on their way into order.
+/// The sort-merge fallback, with the progress of feeding it both inputs.
 struct Sides<'p> {
     joining: SortedJoining<'p>,
-    /// Where the next rows come from.
+    /// The source of the next rows to sort.
     from: Origin,
     rows: VecDeque<Row>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Origin {
-    /// The right rows that are there already, from this one on.
+    /// The rows already in the build table, starting at this index.
     Table(usize),
     Right,
     Left,
     Nowhere,
 }
 
-/// Rows are linked faster than they are read.
+/// The number of rows that are linked into hash chains per row of the slice's budget, because
+/// linking is cheaper than reading.
 const LINKS_A_BATCH: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The right rows come into the table.
+    /// The right rows are being added to the build table.
     Collecting,
-    /// Their keys are linked.
+    /// The hash chains are being built.
     Linking,
     Joining,
 }
 
 impl Side {
-    /// All columns of a batch.
+    /// Decodes all columns of a batch and evaluates its join keys.
     fn of(
         batch: &Batch<'_>,
         types: &[SqlType],
@@ -111,7 +114,7 @@ impl Side {
         Side::of(&Batch::joined(rows), types, keys, context)
     }
 
-    /// The next rows of an input; `None` at the end.
+    /// Reads the next batch of an input and evaluates its join keys. Returns `None` at the end.
     fn next(
         input: &mut BatchInput<'_>,
         keys: &[Expr],
@@ -128,7 +131,8 @@ impl Side {
 }
 
 impl<'p> ColumnJoining<'p> {
-    /// `None` for a join that has to go row by row.
+    /// Opens a vectorized join. Returns `None` if the join or an input requires row-at-a-time
+    /// execution.
     pub fn open(plan: &'p HashJoin) -> Option<ColumnJoining<'p>> {
         let condition = plan.condition.as_ref();
         let is_known = match plan.kind {
@@ -156,12 +160,12 @@ impl<'p> ColumnJoining<'p> {
         })
     }
 
-    /// Types of the columns: those of the left row, then those of the right one.
+    /// Returns the output column types: the left columns, then the right columns.
     pub fn types(&self) -> Vec<SqlType> {
         [self.left.types(), self.right.types()].concat()
     }
 
-    /// As [`BatchInput::next_with`], with these columns of the joined rows.
+    /// Like [`BatchInput::next_with`], projecting the joined rows to `columns`.
     pub fn next_with<T>(
         &mut self,
         columns: &[ColumnIndex],
@@ -196,7 +200,7 @@ impl<'p> ColumnJoining<'p> {
         Poll::Ready(self.look_at_pairs(columns, context).map(|rows| Some(Found::Rows(rows))))
     }
 
-    /// Puts the right rows into the table.
+    /// Builds the hash table from the right input, or switches to sort-merge under memory pressure.
     fn build(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         while self.stage == Stage::Collecting && self.sorted.is_none() {
             let side = ready!(Side::next(&mut self.right, &self.plan.right_keys, context))?;
@@ -227,7 +231,8 @@ impl<'p> ColumnJoining<'p> {
         Poll::Ready(Ok(()))
     }
 
-    /// These columns of the next joined rows where both sides are sorted.
+    /// Feeds both inputs to the sort-merge fallback and returns its next batch, projected to
+    /// `columns`.
     fn next_sorted(
         &mut self,
         columns: &[ColumnIndex],
@@ -268,12 +273,12 @@ impl<'p> ColumnJoining<'p> {
         Poll::Ready(Ok(joined.map(|rows| rows.into_iter().map(wanted).collect())))
     }
 
-    /// Bytes written to temporary files.
+    /// Returns the number of bytes written to temporary files.
     pub fn disk_bytes(&self) -> u64 {
         self.sorted.as_ref().map_or(0, |sides| sides.joining.disk_bytes())
     }
 
-    /// The next pairs of rows with the same key; `None` at the end.
+    /// Returns the next pairs of rows with equal keys, or `None` at the end.
     fn next_pairs(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Places>>> {
         let keeps_left = self.plan.kind == JoinKind::Left;
         loop {
@@ -283,7 +288,7 @@ impl<'p> ColumnJoining<'p> {
                 }
                 let limit = self.pairs_max.min(context.slice.batch_rows());
                 let places = self.table.next_pairs(&mut self.probe, keeps_left, limit);
-                // Rows that only share a slot with others give no pair.
+                // Hash collisions cost time without producing pairs, so charge the whole limit.
                 let looked_at = if self.probe.is_done() { places.0.len() } else { limit };
                 context.slice.look_at(looked_at);
                 if !places.0.is_empty() {
@@ -307,7 +312,7 @@ impl<'p> ColumnJoining<'p> {
         Batch::joined(JoinedRows { left, right, places })
     }
 
-    /// Goes through pairs one by one, until the slice is spent.
+    /// Filters and materializes the pending pairs one at a time, until the slice runs out.
     fn look_at_pairs(
         &mut self,
         columns: &[ColumnIndex],
@@ -324,7 +329,8 @@ impl<'p> ColumnJoining<'p> {
             };
             let wanted = match wanted {
                 Ok(wanted) => wanted,
-                // It fails again once the rows before it are taken.
+                // Return the preceding rows first. The next call evaluates this pair again and
+                // fails.
                 Err(_) if !rows.is_empty() => break,
                 Err(error) => return Err(error),
             };

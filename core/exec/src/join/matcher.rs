@@ -1,4 +1,5 @@
-//! What joins do with a left row and the right rows that may match it.
+//! The matching logic shared by the row-at-a-time joins: the residual condition, and the semantics
+//! of outer, semi and anti joins.
 
 use std::collections::VecDeque;
 
@@ -12,7 +13,7 @@ use crate::key::hash_key;
 use crate::memory::row_bytes;
 use crate::operator::{BATCH_BYTES, BATCH_ROWS, HeldError, Row};
 
-/// See the module.
+/// The state for joining each left row with its candidate right rows and buffering the output.
 pub struct Matcher<'p> {
     pub kind: JoinKind,
     condition: Option<&'p Expr>,
@@ -20,21 +21,22 @@ pub struct Matcher<'p> {
     right_width: usize,
     pub right: Vec<Row>,
     pub joining: Option<Joining>,
-    /// Right rows that found a match, for a full join.
+    /// Whether each right row has found a match, for a full join.
     matched: Vec<bool>,
-    /// Joined rows not yet given.
+    /// The joined rows that have not been returned yet.
     pub ready: VecDeque<Row>,
-    /// Bytes of the left rows that went into them; the right rows are kept anyway.
+    /// The size in bytes of the left rows in `ready`. Right rows are not counted, because they stay
+    /// in memory anyway.
     ready_bytes: usize,
     failed: HeldError,
-    /// Whether the right rows without a match were added.
+    /// Whether the unmatched right rows have been emitted.
     finished: bool,
 }
 
-/// A left row on its way through its candidates.
+/// The left row being matched against its candidates.
 pub struct Joining {
     pub row: Row,
-    /// Candidates before this one are done.
+    /// The index of the next candidate to test.
     pub next: usize,
     found: bool,
 }
@@ -70,14 +72,14 @@ impl<'p> Matcher<'p> {
         Ok(())
     }
 
-    /// Begins with the next left row.
+    /// Makes `row` the current left row.
     pub fn begin(&mut self, row: Row) {
         self.ready_bytes += row_bytes(&row);
         self.joining = Some(Joining { row, next: 0, found: false });
     }
 
-    /// Joins the left row under way with a batch of its candidates: `count` in all, of which
-    /// `candidate` says where each is among the right rows.
+    /// Joins the current left row with up to one batch of its `count` candidates. `candidate` maps
+    /// a candidate number to an index into `right`.
     pub fn join(
         &mut self,
         count: usize,
@@ -86,7 +88,7 @@ impl<'p> Matcher<'p> {
     ) -> SqlResult<()> {
         let Some(joining) = &mut self.joining else { return Ok(()) };
         let end = count.min(joining.next + context.slice.batch_rows());
-        // A left row without candidates was looked at, too.
+        // A left row without candidates still counts against the slice.
         context.slice.look_at((end - joining.next).max(1));
         while joining.next < end {
             if self.kind.is_left_only() && self.condition.is_none() {
@@ -96,7 +98,7 @@ impl<'p> Matcher<'p> {
             }
             let at = candidate(joining.next);
             joining.next += 1;
-            // The last candidate may have the left row itself.
+            // The last candidate can reuse the left row instead of copying it.
             let is_last = joining.next == count;
             let mut row = if is_last { std::mem::take(&mut joining.row) } else { Vec::new() };
             row.reserve_exact(self.left_width + self.right_width - row.len());
@@ -144,7 +146,7 @@ impl<'p> Matcher<'p> {
         Ok(())
     }
 
-    /// Adds the right rows that found no match, once.
+    /// Emits the unmatched right rows of a full join. Later calls do nothing.
     pub fn finish(&mut self) {
         if self.finished || self.kind != JoinKind::Full {
             return;
@@ -160,7 +162,8 @@ impl<'p> Matcher<'p> {
         self.right = right;
     }
 
-    /// Lets go of the right rows: there are no more left rows for them.
+    /// Discards the right rows once no more left rows can match them. A full join first emits the
+    /// unmatched ones.
     pub fn forget_right(&mut self) {
         if self.kind == JoinKind::Full {
             self.add_all_unmatched();
@@ -169,7 +172,7 @@ impl<'p> Matcher<'p> {
         self.matched.clear();
     }
 
-    /// Whether another left row fits in the batch.
+    /// Returns whether the output batch has capacity for another left row and no error is pending.
     pub fn wants_more(&mut self) -> bool {
         if self.ready.is_empty() {
             self.ready_bytes = 0;
@@ -177,7 +180,8 @@ impl<'p> Matcher<'p> {
         !self.failed.is_held() && self.ready.len() < BATCH_ROWS && self.ready_bytes < BATCH_BYTES
     }
 
-    /// The next joined rows. Where joining has failed, those before come first.
+    /// Returns the next batch of joined rows, or `None` at the end. An error in `joined` is
+    /// deferred until the preceding rows have been returned.
     pub fn batch(&mut self, joined: SqlResult<()>) -> SqlResult<Option<Vec<Row>>> {
         if let Err(error) = joined {
             self.failed.hold(error, self.ready.len())?;
@@ -190,14 +194,14 @@ impl<'p> Matcher<'p> {
     }
 }
 
-/// Adds a right row without a left one.
+/// Appends an unmatched right row to `ready`, with NULLs for the left columns.
 pub fn add_unmatched(left_width: usize, right: &Row, ready: &mut VecDeque<Row>) {
     let mut row = vec![Datum::Null; left_width];
     row.extend_from_slice(right);
     ready.push_back(row);
 }
 
-/// Puts the bytes of the keys into `key`; false when one is NULL.
+/// Encodes the join key of `row` into `key`. Returns false if any key column is NULL.
 pub fn join_key(
     exprs: &[Expr],
     row: &Row,

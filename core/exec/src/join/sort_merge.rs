@@ -1,15 +1,16 @@
-//! A hash join whose right side does not fit in memory.
+//! The sort-merge fallback for a hash join whose build side does not fit in memory.
 //!
-//! Both sides are sorted by the bytes of their keys, the right one before the left one. So the right rows of one key are
-//! at hand when the left rows with it come:
+//! Both inputs go into one external sort, ordered by encoded key and then right before left. The
+//! right rows of a key are therefore buffered by the time its left rows arrive:
 //!
 //! ```text
 //!   key   side    row
-//!   a     right   r1, r4     kept
+//!   a     right   r1, r4     buffered
 //!   a     left    l2, l7     each is joined with r1 and r4
-//!   b     right   r2         kept in their place
+//!   b     right   r2         replaces the buffer
 //! ```
-//! The right rows of any one key have to fit in memory. The joined rows come in the order of the keys.
+//!
+//! The right rows of any single key must fit in memory. The output is in key order.
 
 use std::collections::VecDeque;
 use std::task::{Poll, ready};
@@ -25,29 +26,30 @@ use crate::external_sort::{Sorted, Sorter};
 use crate::memory::row_bytes;
 use crate::operator::{BATCH_ROWS, Row};
 
-/// What the bytes of a key begin with; those that hold a NULL have no others, and equal nothing.
+/// The first byte of a sort key. A join key that contains a NULL is encoded as this byte alone, and
+/// matches nothing.
 const NULL: u8 = 0;
 const NOT_NULL: u8 = 1;
 
-/// See the module.
+/// A join that sorts both inputs by key, spilling to disk, and merges them.
 pub struct SortedJoining<'p> {
     plan: &'p HashJoin,
     sorter: Sorter,
-    /// Once all rows are there.
+    /// The sorted rows, once both inputs have been added.
     sorted: Option<Sorted>,
-    /// Has the right rows of one key.
+    /// The matcher, which holds the right rows of the current key.
     matcher: Matcher<'p>,
-    /// Of these, as counted.
+    /// The bytes reserved for the right rows in `matcher`.
     bytes: usize,
-    /// That key.
+    /// The current key.
     key: Datum,
-    /// Room for keys.
+    /// A scratch buffer for encoding keys.
     room: Vec<u8>,
 }
 
 impl<'p> SortedJoining<'p> {
     pub fn new(plan: &'p HashJoin) -> SortedJoining<'p> {
-        basalt_runtime::sometimes!("exec: both sides of a join are sorted");
+        basalt_runtime::sometimes!("exec: hash join falls back to sort-merge");
         let condition = plan.condition.as_ref();
         SortedJoining {
             plan,
@@ -60,7 +62,7 @@ impl<'p> SortedJoining<'p> {
         }
     }
 
-    /// Adds a row of one side.
+    /// Adds a left or right row to the sort.
     pub fn add(&mut self, is_left: bool, row: Row, context: &ExecContext<'_>) -> SqlResult<()> {
         let exprs = if is_left { &self.plan.left_keys } else { &self.plan.right_keys };
         let has_key = join_key(exprs, &row, &mut self.room, context)?;
@@ -72,7 +74,7 @@ impl<'p> SortedJoining<'p> {
         self.sorter.add(keys, row, context.memory)
     }
 
-    /// Adds rows of one side, which it takes from `rows`; ready when there are none left, and more may be added.
+    /// Drains `rows` into the sort. Ready when `rows` is empty and more can be added.
     pub fn poll_add(
         &mut self,
         is_left: bool,
@@ -92,7 +94,8 @@ impl<'p> SortedJoining<'p> {
         }
     }
 
-    /// The next joined rows, once those of both sides are there.
+    /// Returns the next batch of joined rows, or `None` at the end. Both inputs must have been
+    /// added.
     pub fn poll_next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         let joined = ready!(self.fill(context));
         Poll::Ready(self.matcher.batch(joined))
@@ -102,7 +105,7 @@ impl<'p> SortedJoining<'p> {
         self.sorter.disk_bytes()
     }
 
-    /// Joins until a batch is ready, or there is no row any more.
+    /// Joins rows until an output batch is ready or the sorted rows are exhausted.
     fn fill(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         while self.matcher.wants_more() {
             if context.slice.is_spent() {
@@ -117,7 +120,9 @@ impl<'p> SortedJoining<'p> {
         Poll::Ready(Ok(()))
     }
 
-    /// Begins with the next left row, with the right rows of its key at hand; false where there is none.
+    /// Advances to the next left row, buffering the right rows of its key. Returns false at the
+    /// end. Also returns true, without a left row, if unmatched right rows have filled the output
+    /// batch.
     fn next_left(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<bool>> {
         if self.sorted.is_none() {
             self.sorted = Some(ready!(self.sorter.poll_end(context))?);

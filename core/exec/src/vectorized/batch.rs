@@ -1,4 +1,4 @@
-//! Stored rows, and columns of them.
+//! Batches of encoded or joined rows, whose columns are decoded on demand.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -18,11 +18,11 @@ use crate::operator::Row;
 use crate::reader::StoredRows;
 use crate::slice::SLICE_STEPS;
 
-/// Copies of stored rows, one behind the other.
+/// Owned copies of encoded rows, stored contiguously.
 #[derive(Debug, Default)]
 pub struct RowCopies {
     bytes: Vec<u8>,
-    /// Where each row ends.
+    /// The end offset of each row in `bytes`.
     ends: Vec<usize>,
 }
 
@@ -31,7 +31,7 @@ impl RowCopies {
         self.ends.len()
     }
 
-    /// The row with this number, from 0.
+    /// Returns the row at the 0-based position `number`.
     pub fn row(&self, number: usize) -> &[u8] {
         let start = number.checked_sub(1).map_or(0, |before| self.ends[before]);
         &self.bytes[start..self.ends[number]]
@@ -48,7 +48,8 @@ impl RowCopies {
     }
 }
 
-/// The rows that a scan has found: all of them where they are stored, or all of them copied.
+/// The rows returned by one scan step. Either all of them are borrowed from storage, or all are
+/// copied.
 #[derive(Default)]
 pub struct FoundRows<'s> {
     stored: Vec<&'s [u8]>,
@@ -56,7 +57,8 @@ pub struct FoundRows<'s> {
 }
 
 impl<'s> FoundRows<'s> {
-    /// None so far; `room` is for copies. About `expected` will come.
+    /// Creates an empty collection with capacity for `expected` rows. `buffer` is cleared and
+    /// reused for copies.
     pub fn new(mut room: RowCopies, expected: usize) -> FoundRows<'s> {
         room.clear();
         FoundRows { stored: Vec::with_capacity(expected), copies: room }
@@ -97,31 +99,33 @@ impl<'s> StoredRows<'s> for FoundRows<'s> {
     }
 }
 
-/// Rows, or those of them that a filter has kept. A column is worked out when somebody first looks at it.
+/// A batch of rows, possibly filtered. Each column is decoded on first use and then cached.
 pub struct Batch<'a> {
     rows: Rows<'a>,
-    /// The columns that expressions number; without them those of the rows.
+    /// The mapping from column numbers in expressions to columns of the rows. `None` is the
+    /// identity.
     columns: Option<&'a [ColumnIndex]>,
-    /// Columns of the rows that have been looked at.
+    /// The columns decoded so far, by position in the underlying rows.
     known: RefCell<BTreeMap<usize, Rc<Vector>>>,
 }
 
 enum Rows<'a> {
-    /// Of a table.
+    /// Encoded rows of a table.
     Stored(&'a RowLayout, Vec<&'a [u8]>),
     Joined(JoinedRows<'a>),
 }
 
-/// Pairs of rows.
+/// The output of a join, as pairs of row indexes into the columns of its two sides.
 pub struct JoinedRows<'a> {
     pub left: &'a [Rc<Vector>],
     pub right: &'a [Vector],
-    /// Which row of the left side each has, and which of the right side, or [`NO_ROW`].
+    /// The left and right row index of each pair. The right index is [`NO_ROW`] for an unmatched
+    /// left row.
     pub places: (Vec<u32>, Vec<u32>),
 }
 
 impl<'a> Batch<'a> {
-    /// Rows of a table.
+    /// Creates a batch of encoded table rows.
     pub fn stored(layout: &'a RowLayout, rows: Vec<&'a [u8]>) -> Batch<'a> {
         Batch { rows: Rows::Stored(layout, rows), columns: None, known: RefCell::default() }
     }
@@ -130,7 +134,7 @@ impl<'a> Batch<'a> {
         Batch { rows: Rows::Joined(rows), columns: None, known: RefCell::default() }
     }
 
-    /// From now on, expressions number these columns.
+    /// Projects the batch, so that column `i` in an expression refers to `columns[i]`.
     pub fn with_columns(self, columns: &'a [ColumnIndex]) -> Batch<'a> {
         Batch { columns: Some(columns), ..self }
     }
@@ -150,10 +154,10 @@ impl<'a> Batch<'a> {
         (0..self.len()).map(|row| BatchRow { batch: self, row })
     }
 
-    /// The first `width` columns of each row.
+    /// Materializes the first `width` columns of each row.
     ///
     /// # Errors
-    /// Those of values that cannot be read.
+    /// Fails if a value cannot be decoded.
     pub fn to_rows(&self, width: usize) -> SqlResult<Vec<Row>> {
         let mut rows = Vec::with_capacity(self.len());
         for row in self.rows() {
@@ -166,7 +170,7 @@ impl<'a> Batch<'a> {
         Ok(rows)
     }
 
-    /// The values of the column with this number.
+    /// Returns the values of column `number`, decoding them on first use.
     pub fn column(&self, number: usize, ty: SqlType) -> SqlResult<Rc<Vector>> {
         let column = self.place(number);
         if let Some(known) = self.known.borrow().get(&column) {
@@ -180,7 +184,7 @@ impl<'a> Batch<'a> {
         Ok(values)
     }
 
-    /// The rows that are to be kept.
+    /// Returns the batch with only the rows for which `keep` is true.
     pub fn filter(self, keep: &[bool]) -> Batch<'a> {
         if !keep.contains(&false) {
             return self;
@@ -197,22 +201,23 @@ impl<'a> Batch<'a> {
         Batch { rows, columns: self.columns, known: RefCell::new(known.collect()) }
     }
 
-    /// Where the rows have the column with this number.
+    /// Maps a column number in an expression to its position in the underlying rows.
     fn place(&self, number: usize) -> usize {
-        // A number beyond the columns names none of the rows' either.
+        // An out-of-range number maps to a position that is also out of range.
         let at = |columns: &[ColumnIndex]| columns.get(number).map(|at| usize::from(*at));
         self.columns.map_or(number, |columns| at(columns).unwrap_or(usize::MAX))
     }
 }
 
 impl JoinedRows<'_> {
-    /// A column of one side, and which of its rows each pair has.
+    /// Returns the source vector of a joined column and each pair's row index into it.
     fn side(&self, column: usize) -> SqlResult<(&Vector, &[u32])> {
         if let Some(values) = self.left.get(column) {
             return Ok((values, &self.places.0));
         }
         let values = self.right.get(column - self.left.len());
-        let values = values.ok_or_else(|| SqlError::internal("no such column of a join"))?;
+        let values =
+            values.ok_or_else(|| SqlError::internal("join column index is out of range"))?;
         Ok((values, &self.places.1))
     }
 
@@ -236,8 +241,9 @@ impl JoinedRows<'_> {
     }
 }
 
-/// Runs `work` over columns. `None` where it fails, or where it takes so many steps that others must have their turn
-/// before it ends: then the rows are to be gone through one by one.
+/// Runs `work`, a vectorized evaluation, with the step budget of one slice. Returns `None` if it
+/// fails or exceeds the budget. The caller must then process the batch one row at a time, which can
+/// yield between rows and attribute an error to its row.
 pub fn try_vectorized<T>(
     context: &ExecContext<'_>,
     work: impl FnOnce(&EvalContext<'_>) -> SqlResult<T>,
@@ -249,7 +255,7 @@ pub fn try_vectorized<T>(
     Some(found)
 }
 
-/// One row of a batch.
+/// A view of one row of a batch.
 pub struct BatchRow<'a> {
     batch: &'a Batch<'a>,
     row: usize,

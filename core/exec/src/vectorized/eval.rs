@@ -1,7 +1,8 @@
-//! Expressions over all rows of a batch.
+//! Vectorized expression evaluation.
 //!
-//! A node whose values are kept in one of the ways that [`Values`] knows is worked out for all rows in one loop. Any
-//! other one, and one in which something does not fit, as a sum that overflows, is evaluated row by row.
+//! An expression node whose operands have a typed [`Values`] representation is evaluated for all
+//! rows in one loop. Any other node is evaluated row by row, as is a node that hits an exceptional
+//! case such as overflow.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -15,10 +16,11 @@ use basalt_types::{Datum, SqlType, compare};
 use super::batch::Batch;
 use super::vector::{DIGITS_END, Values, Vector, is_integer, is_text, text_at};
 
-/// The rows of a batch for which a condition holds. Of several, each is looked at where those before it hold.
+/// Returns the rows of a batch that satisfy `condition`. Each operand of an AND is evaluated only
+/// on the rows that passed the preceding ones.
 ///
 /// # Errors
-/// That of any row.
+/// Fails if the condition fails for any row.
 pub fn select<'a>(
     condition: &Expr,
     mut batch: Batch<'a>,
@@ -34,10 +36,10 @@ pub fn select<'a>(
     Ok(batch.filter(&holds))
 }
 
-/// For each row, whether a condition holds: NULL does not.
+/// Returns whether `condition` is true for each row. NULL counts as false.
 ///
 /// # Errors
-/// That of any row.
+/// Fails if the condition fails for any row.
 pub fn condition_holds(
     condition: &Expr,
     batch: &Batch<'_>,
@@ -52,10 +54,10 @@ pub fn condition_holds(
     Ok(holds)
 }
 
-/// The value of an expression for each row.
+/// Evaluates an expression for each row of a batch.
 ///
 /// # Errors
-/// That of any row.
+/// Fails if the expression fails for any row.
 pub fn eval(expr: &Expr, batch: &Batch<'_>, context: &EvalContext<'_>) -> SqlResult<Rc<Vector>> {
     if let Some(values) = eval_whole(expr, batch, context)? {
         return Ok(values);
@@ -64,7 +66,8 @@ pub fn eval(expr: &Expr, batch: &Batch<'_>, context: &EvalContext<'_>) -> SqlRes
     Ok(Rc::new(Vector::of(expr.ty(), values.collect::<SqlResult<_>>()?)))
 }
 
-/// `None` where rows have to be gone through one by one.
+/// Evaluates an expression with a vectorized kernel. Returns `None` if it must be evaluated row by
+/// row.
 fn eval_whole(
     expr: &Expr,
     batch: &Batch<'_>,
@@ -103,7 +106,7 @@ fn eval_whole(
             let values = values.iter().map(|value| !value).collect();
             Some(Vector::new(SqlType::Bool, Values::Bools(values), input.nulls().to_vec()))
         }
-        // Operands behind the one that decides are not to be looked at, unless they cannot fail.
+        // AND and OR must short-circuit, so evaluate all operands only if none can fail.
         Expr::And(operands) | Expr::Or(operands) if operands.iter().all(cannot_fail) => {
             junction(operands, matches!(expr, Expr::Or(_)), batch, context)?
         }
@@ -112,7 +115,7 @@ fn eval_whole(
     Ok(whole.map(Rc::new))
 }
 
-/// AND (`decisive` is false) or OR (`decisive` is true).
+/// Evaluates AND (`decisive` is false) or OR (`decisive` is true) with three-valued logic.
 fn junction(
     operands: &[Expr],
     decisive: bool,
@@ -135,7 +138,7 @@ fn junction(
     Ok(Some(Vector::new(SqlType::Bool, Values::Bools(values), nulls)))
 }
 
-/// Whether it has a value for every row.
+/// Returns whether evaluating the expression can never raise an error. The test is conservative.
 pub fn cannot_fail(expr: &Expr) -> bool {
     match expr {
         Expr::Column { .. } | Expr::Constant { .. } => true,
@@ -149,7 +152,7 @@ pub fn cannot_fail(expr: &Expr) -> bool {
     }
 }
 
-/// Whether every value of one type is one of the other, and keeps its look.
+/// Returns whether a cast from `from` to `to` is lossless and needs no formatting or range check.
 fn is_widening(from: SqlType, to: SqlType) -> bool {
     use SqlType::{Float8, Int2, Int4, Int8, Numeric, Text, Varchar};
     match (from, to) {
@@ -180,7 +183,8 @@ enum Arithmetic {
     Multiply,
 }
 
-/// What a function behind an operator does, if it is one of those that are worked out here.
+/// Returns the arithmetic operation that `function` implements, or `None` if it has no vectorized
+/// kernel.
 fn arithmetic(function: &Function) -> Option<Arithmetic> {
     let [left, right] = function.args else { return None };
     let is_known = is_integer(*left) && is_integer(*right)
@@ -197,7 +201,8 @@ fn arithmetic(function: &Function) -> Option<Arithmetic> {
     }
 }
 
-/// `None` where something does not fit.
+/// Applies an arithmetic operation to two vectors. Returns `None` if a result may be out of range
+/// or the representations are unsupported.
 fn calculated(operation: Arithmetic, ty: SqlType, left: &Vector, right: &Vector) -> Option<Vector> {
     let values = match (left.values(), right.values()) {
         (Values::Integers(a), Values::Integers(b)) => {
@@ -223,7 +228,8 @@ fn calculated(operation: Arithmetic, ty: SqlType, left: &Vector, right: &Vector)
                 Arithmetic::Subtract => pairs.map(|(a, b)| a - b).collect(),
                 Arithmetic::Multiply => pairs.map(|(a, b)| a * b).collect(),
             };
-            // An overflow or underflow, or none: that is told row by row.
+            // Infinity, NaN or a zero product may mean overflow or underflow. The row-at-a-time
+            // path decides.
             let is_plain = |value: &f64| {
                 value.is_finite() && (*value != 0.0 || operation != Arithmetic::Multiply)
             };
@@ -240,12 +246,12 @@ fn calculated(operation: Arithmetic, ty: SqlType, left: &Vector, right: &Vector)
     Some(Vector::new(ty, values, either_null(left, right)))
 }
 
-/// As `Iterator::all`, for what nearly always holds: without a branch for each.
+/// Like `Iterator::all`, but branch-free, for predicates that almost always hold.
 fn all<T>(values: &[T], holds: impl Fn(&T) -> bool) -> bool {
     values.iter().fold(true, |all, value| all & holds(value))
 }
 
-/// `None` where any overflows.
+/// Applies an overflowing operation elementwise. Returns `None` if any element overflows.
 fn checked<T: Copy>(a: &[T], b: &[T], of: impl Fn(T, T) -> (T, bool)) -> Option<Vec<T>> {
     let mut any_overflows = false;
     let values = a.iter().zip(b).map(|(a, b)| {
@@ -257,18 +263,19 @@ fn checked<T: Copy>(a: &[T], b: &[T], of: impl Fn(T, T) -> (T, bool)) -> Option<
     (!any_overflows).then_some(values)
 }
 
-/// As [`Numeric`](crate::base::Numeric) has it: a sum has the larger scale, a product both.
+/// Applies decimal arithmetic with the scale rules of `Numeric`: a sum or difference has the larger
+/// scale, and a product has the sum of the scales. Returns `None` on overflow.
 fn decimal(
     operation: Arithmetic,
     (a, scale): (&[i128], u16),
     (b, other): (&[i128], u16),
 ) -> Option<Values> {
-    /// More is for the general way.
+    /// Larger scales are left to the row-at-a-time path.
     const SCALE_MAX: u16 = 1_000;
     if operation == Arithmetic::Multiply {
         let scale = scale.checked_add(other).filter(|scale| *scale <= SCALE_MAX)?;
         let digits = match are_short(a) && are_short(b) {
-            // One multiplication of the processor each.
+            // 64-bit operands need only one machine multiplication per row.
             true => {
                 let product =
                     |(a, b): (&i128, &i128)| i128::from(*a as i64) * i128::from(*b as i64);
@@ -287,12 +294,12 @@ fn decimal(
     all(&digits, fits).then_some(Values::Decimals { digits, scale })
 }
 
-/// Whether all fit 64 bits.
+/// Returns whether all values fit in 64 bits.
 fn are_short(digits: &[i128]) -> bool {
     all(digits, |digits| *digits == i128::from(*digits as i64))
 }
 
-/// The digits at a larger scale.
+/// Multiplies unscaled decimal values by `factor`. Returns `None` on overflow.
 fn scaled(digits: &[i128], factor: i128) -> Option<Cow<'_, [i128]>> {
     if factor == 1 {
         return Some(Cow::Borrowed(digits));
@@ -306,12 +313,13 @@ fn scaled(digits: &[i128], factor: i128) -> Option<Cow<'_, [i128]>> {
     Some(Cow::Owned(scaled))
 }
 
-/// Whether digits may be among [`Values::Decimals`].
+/// Returns whether an unscaled value is small enough for [`Values::Decimals`].
 fn fits(digits: &i128) -> bool {
     digits.unsigned_abs() < DIGITS_END
 }
 
-/// What brings digits of two scales to the larger one, and that scale.
+/// Returns the factors that convert values of scales `a` and `b` to the larger scale, and that
+/// scale.
 fn factors(a: u16, b: u16) -> Option<(i128, i128, u16)> {
     let scale = a.max(b);
     let factor = |own: u16| 10i128.checked_pow(u32::from(scale - own));
@@ -325,7 +333,7 @@ fn either_null(left: &Vector, right: &Vector) -> Vec<bool> {
     }
 }
 
-/// `None` where the types are not compared here.
+/// Compares two vectors elementwise. Returns `None` if their types have no vectorized comparison.
 fn compared(op: CompareOp, left: &Vector, right: &Vector) -> Option<Vector> {
     let is_comparable = left.ty() == right.ty()
         || is_integer(left.ty()) && is_integer(right.ty())
@@ -354,7 +362,7 @@ fn compared(op: CompareOp, left: &Vector, right: &Vector) -> Option<Vector> {
     Some(Vector::new(SqlType::Bool, Values::Bools(values), either_null(left, right)))
 }
 
-/// A loop for each operator, so that none is looked up for each row.
+/// Compares two slices elementwise, with one loop per operator to avoid dispatching per row.
 fn ordered<T: Ord>(op: CompareOp, a: &[T], b: &[T]) -> Vec<bool> {
     let pairs = a.iter().zip(b);
     match op {
@@ -367,7 +375,8 @@ fn ordered<T: Ord>(op: CompareOp, a: &[T], b: &[T]) -> Vec<bool> {
     }
 }
 
-/// The bytes by which texts of a type are compared.
+/// Returns the bytes by which each string is compared as type `ty`, or `None` if the values are not
+/// all strings.
 fn texts(values: &Values, ty: SqlType) -> Option<Box<dyn Iterator<Item = &[u8]> + '_>> {
     let bytes = move |text| match ty {
         SqlType::Bpchar => compare::trimmed(text).as_bytes(),

@@ -1,12 +1,14 @@
-//! Batches of stored rows, a column at a time.
+//! Vectorized execution: processes batches of stored rows one column at a time.
 //!
 //! ```text
-//!   Reader::scan ──► FoundRows ──► Batch ──select──► Batch ──eval──► Vector
-//!                    where they    all of them       those that      one value
-//!                    are stored                      a filter keeps  for each row
+//!   Reader::scan ──► ScannedRows ──► Batch ──select──► Batch ──eval──► Vector
+//!                    borrowed from   all rows          rows that       one value
+//!                    storage                           pass a filter   per row
 //! ```
-//! To go through rows one by one costs a value and a walk over the expression for each; here both are shared by a
-//! thousand rows. Whoever uses this goes back to rows where a batch fails, and finds out which row it was.
+//!
+//! Row-at-a-time execution builds a `Datum` and walks the expression tree for every row. A batch
+//! amortizes those costs over about a thousand rows. If evaluating a batch fails, the caller falls
+//! back to row-at-a-time execution to find the offending row.
 
 mod batch;
 mod eval;

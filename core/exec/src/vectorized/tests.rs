@@ -1,4 +1,4 @@
-//! What is worked out for a whole batch is what is worked out row by row.
+//! Checks that vectorized expression evaluation matches row-at-a-time evaluation.
 
 use basalt_base::SqlResult;
 use basalt_expr::budget::STEPS_MAX;
@@ -42,7 +42,7 @@ fn rows() -> impl Strategy<Value = Vec<Vec<Datum>>> {
     prop::collection::vec(TYPES.map(value).to_vec(), 1..12)
 }
 
-/// Conditions and sums over the columns of a row, some of which fail.
+/// Generates conditions and arithmetic over the test columns. Some of them raise errors.
 fn expr() -> impl Strategy<Value = Expr> {
     let column = |at: usize| Expr::column(at, TYPES[at]);
     let same = move |a: usize, b: usize, op| Expr::Compare {
@@ -111,7 +111,7 @@ proptest! {
             let batch = Batch::stored(&layout, stored.iter().map(Vec::as_slice).collect());
             let whole = eval(&expr, &batch, context);
             let whole = whole.map(|values| (0..rows.len()).map(|row| values.datum(row)).collect::<Vec<_>>());
-            // NaN is shown alike.
+            // Compare the debug output, so that NaN equals NaN.
             prop_assert_eq!(format!("{whole:?}"), format!("{one_by_one:?}"));
             if expr.ty() == SqlType::Bool {
                 let holds = |row: &&Vec<Datum>| expr.eval_condition(*row, context).unwrap();

@@ -1,4 +1,4 @@
-//! The values of a column or an expression for the rows of a batch.
+//! Column vectors: the values of one column or expression for all rows of a batch.
 
 use basalt_base::SqlResult;
 use basalt_types::{
@@ -7,46 +7,47 @@ use basalt_types::{
 
 use crate::key::group_key;
 
-/// The digits of [`Values::Decimals`] are below it: a batch of them can be added up.
+/// The exclusive bound on the magnitude of unscaled values in [`Values::Decimals`]. It ensures that
+/// the sum of a batch cannot overflow.
 pub const DIGITS_END: u128 = 1 << 100;
 
-/// In the place of a row's number: there is none, and its values are NULL.
+/// A row index that refers to no row. All its values are NULL.
 pub const NO_ROW: u32 = u32::MAX;
 
-/// Values that are kept alike. Where a value is NULL, what stands in its place means nothing.
+/// The physical representation of a vector. The slot of a NULL holds an arbitrary value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Values {
-    /// Integers of all widths, days, and microseconds.
+    /// Integers of any width, dates in days, and times and timestamps in microseconds.
     Integers(Vec<i64>),
     Floats(Vec<f64>),
-    /// Numerics that all have one scale: `digits × 10^-scale`.
+    /// Numerics with a common scale. Each value is `digits × 10^-scale`.
     Decimals {
         digits: Vec<i128>,
         scale: u16,
     },
     Bools(Vec<bool>),
-    /// Texts, one behind the other, and where each ends.
+    /// Concatenated strings, with the end offset of each.
     Texts {
         text: String,
         ends: Vec<usize>,
     },
-    /// Whatever else there is.
+    /// Values that have no specialized representation.
     Others(Vec<Datum>),
-    /// The same one for all rows.
+    /// One constant for all rows.
     Repeated(Datum),
 }
 
-/// One value of a type for each row.
+/// A column of values of one SQL type, with a null mask.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Vector {
     ty: SqlType,
     len: usize,
     values: Values,
-    /// The rows whose value is NULL; empty where there are none.
+    /// Whether each value is NULL. May be empty, which means that none is.
     nulls: Vec<bool>,
 }
 
-/// Whether values of the type are kept as [`Values::Integers`].
+/// Returns whether values of the type are represented as [`Values::Integers`].
 pub fn is_integral(ty: SqlType) -> bool {
     is_integer(ty)
         || matches!(ty, SqlType::Date | SqlType::Timestamp | SqlType::TimestampTz | SqlType::Time)
@@ -56,14 +57,14 @@ pub fn is_integer(ty: SqlType) -> bool {
     matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8)
 }
 
-/// Whether values of the type are kept as [`Values::Texts`]: those that equal bytes make equal, but for the blanks
-/// at the end of `char(n)`.
+/// Returns whether values of the type are represented as [`Values::Texts`]. These types compare
+/// bytewise, except for the trailing spaces of `char(n)`.
 pub fn is_text(ty: SqlType) -> bool {
     matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Bpchar)
 }
 
 impl Vector {
-    /// `nulls` may be empty: no value is NULL then.
+    /// Creates a vector. An empty `nulls` means that no value is NULL.
     pub fn new(ty: SqlType, values: Values, nulls: Vec<bool>) -> Vector {
         let len = match &values {
             Values::Integers(values) => values.len(),
@@ -78,7 +79,7 @@ impl Vector {
         Vector { ty, len, values, nulls }
     }
 
-    /// The same value for so many rows.
+    /// Creates a vector that repeats `value` for `len` rows.
     pub fn repeated(ty: SqlType, value: &Datum, len: usize) -> Vector {
         let values = match value {
             Datum::Float8(value) => Values::Floats(vec![*value; len]),
@@ -95,10 +96,10 @@ impl Vector {
         Vector { ty, len, values, nulls }
     }
 
-    /// A column of stored rows.
+    /// Decodes one column from encoded rows.
     ///
     /// # Errors
-    /// Those of bytes that are no row.
+    /// Fails if a row is malformed.
     pub fn decode(
         ty: SqlType,
         layout: &RowLayout,
@@ -136,7 +137,7 @@ impl Vector {
         Ok(Vector::of(ty, rows.iter().map(value).collect::<SqlResult<_>>()?))
     }
 
-    /// Values of a type, as expressions give them.
+    /// Creates a vector from datums of type `ty`, using a specialized representation if possible.
     pub fn of(ty: SqlType, values: Vec<Datum>) -> Vector {
         let nulls = values.iter().map(Datum::is_null).collect();
         let packed = match ty {
@@ -155,7 +156,7 @@ impl Vector {
         self.len
     }
 
-    /// Bytes that it takes in memory.
+    /// Returns the approximate size of the vector in bytes.
     pub fn memory_bytes(&self) -> usize {
         let values = match &self.values {
             Values::Integers(_) | Values::Floats(_) => 8 * self.len,
@@ -168,7 +169,8 @@ impl Vector {
         values + self.nulls.len()
     }
 
-    /// Bytes of the longest value, as far as values of the type have various lengths.
+    /// Returns the size in bytes of the longest variable-length value, or 0 for fixed-width and
+    /// constant vectors.
     pub fn longest_bytes(&self) -> usize {
         match &self.values {
             Values::Texts { ends, .. } => {
@@ -188,7 +190,7 @@ impl Vector {
         &self.values
     }
 
-    /// The rows whose value is NULL; empty where there are none.
+    /// Returns whether each value is NULL. An empty slice means that none is.
     pub fn nulls(&self) -> &[bool] {
         &self.nulls
     }
@@ -197,12 +199,12 @@ impl Vector {
         self.nulls.get(row).is_some_and(|null| *null)
     }
 
-    /// The same values as ones of another type that is kept alike.
+    /// Relabels the values as `ty`, which must have the same representation.
     pub fn with_type(&self, ty: SqlType) -> Vector {
         Vector { ty, ..self.clone() }
     }
 
-    /// The value for a row.
+    /// Returns the value at index `row`.
     pub fn datum(&self, row: usize) -> Datum {
         if self.is_null(row) {
             return Datum::Null;
@@ -230,11 +232,11 @@ impl Vector {
         }
     }
 
-    /// Appends bytes that are equal for values that are not distinct, as
-    /// [`group_key`](crate::exec::key::group_key).
+    /// Appends the grouping key of the value at index `row` to `out`. Values that are not distinct
+    /// have equal keys.
     ///
     /// # Errors
-    /// 42883 for a type whose values are not compared.
+    /// 42883 for a type without equality.
     pub fn group_key(&self, row: usize, out: &mut Vec<u8>) -> SqlResult<()> {
         match &self.values {
             Values::Texts { text, ends } if !self.is_null(row) => {
@@ -245,7 +247,7 @@ impl Vector {
         }
     }
 
-    /// The values of the rows that are to be kept.
+    /// Returns the values for which `keep` is true.
     pub fn filter(&self, keep: &[bool]) -> Vector {
         let values = match &self.values {
             Values::Integers(values) => Values::Integers(kept(values, keep)),
@@ -262,7 +264,7 @@ impl Vector {
         Vector::new(self.ty, values, kept(&self.nulls, &keep[..self.nulls.len()]))
     }
 
-    /// The values of these rows; NULL for [`NO_ROW`].
+    /// Returns the values at the given row indexes, with NULL for [`NO_ROW`].
     pub fn take(&self, rows: &[u32]) -> Vector {
         fn some<T: Copy + Default>(values: &[T], rows: &[u32]) -> Vec<T> {
             rows.iter().map(|row| values.get(*row as usize).copied().unwrap_or_default()).collect()
@@ -298,8 +300,8 @@ impl Vector {
         Vector { len: rows.len(), ..Vector::new(self.ty, values, nulls) }
     }
 
-    /// Adds the values of the rows that come next. Gives whether all of them have to be kept one by one from now on, as they
-    /// have no common form.
+    /// Appends the values of `next`. Returns true if the two representations were incompatible, so
+    /// that the whole vector had to be converted to [`Values::Others`].
     pub fn append(&mut self, next: &Vector) -> bool {
         if self.len == 0 || next.len == 0 {
             if self.len == 0 {
@@ -321,7 +323,7 @@ impl Vector {
                 Values::Decimals { digits, scale },
                 Values::Decimals { digits: next, scale: other },
             ) if scale == other || was_null || is_null => {
-                // NULL has any scale.
+                // An all-NULL vector is compatible with any scale.
                 *scale = if was_null { *other } else { *scale };
                 digits.extend_from_slice(next);
             }
@@ -355,9 +357,9 @@ impl Vector {
     }
 }
 
-/// The values that are to be kept.
+/// Returns the elements of `values` for which `keep` is true.
 pub fn kept<T: Copy>(values: &[T], keep: &[bool]) -> Vec<T> {
-    // Whether a value is kept can seldom be foretold: each is written, and the next one over it if it is not.
+    // Avoid an unpredictable branch: write every value, and advance only past the kept ones.
     let mut kept = Vec::with_capacity(values.len());
     let Some(first) = values.first() else { return kept };
     kept.resize(values.len(), *first);
@@ -370,21 +372,22 @@ pub fn kept<T: Copy>(values: &[T], keep: &[bool]) -> Vec<T> {
     kept
 }
 
-/// The text of a row among [`Values::Texts`].
+/// Returns the string at index `row` of a [`Values::Texts`].
 pub fn text_at<'a>(text: &'a str, ends: &[usize], row: usize) -> &'a str {
     let start = row.checked_sub(1).map_or(0, |before| ends[before]);
     &text[start..ends[row]]
 }
 
-/// Bytes of a fixed width; zeros where the value is NULL.
+/// Converts a fixed-width value to an array. The empty slice of a NULL yields zeros.
 fn fixed<const N: usize>(bytes: &[u8]) -> [u8; N] {
     bytes.try_into().unwrap_or([0; N])
 }
 
-/// A column of rows.
+/// A column to decode: the row layout, the column position and the encoded rows.
 type Source<'a> = (&'a RowLayout, usize, &'a [&'a [u8]]);
 
-/// What `read` makes of the column's bytes, `None` being NULL, and the rows where it is NULL: empty if there are none.
+/// Decodes a column by calling `read` on each value's bytes, or on `None` for NULL. Returns the
+/// values and the null mask, which is empty if there are no NULLs.
 fn read<T>(
     (layout, column, rows): Source<'_>,
     mut read: impl FnMut(Option<&[u8]>) -> T,
@@ -416,7 +419,7 @@ fn texts(source: Source<'_>) -> SqlResult<(Values, Vec<bool>)> {
         bytes.extend_from_slice(text.unwrap_or_default());
         bytes.len()
     })?;
-    // Looked at as one text, which is faster.
+    // Validate all strings as one buffer, which is faster than validating each.
     let are_texts =
         |all: &str| !all.contains('\0') && ends.iter().all(|end| all.is_char_boundary(*end));
     let text = match String::from_utf8(bytes) {
@@ -434,7 +437,8 @@ fn texts(source: Source<'_>) -> SqlResult<(Values, Vec<bool>)> {
     Ok((Values::Texts { text, ends }, nulls))
 }
 
-/// `None` unless all have the same scale, and digits that fit 64 bits.
+/// Decodes a numeric column as [`Values::Decimals`]. Returns `None` unless all values have the same
+/// scale and their digits fit in 64 bits.
 fn numerics(source: Source<'_>) -> SqlResult<Option<(Values, Vec<bool>)>> {
     let (mut common, mut are_alike) = (None, true);
     let (digits, nulls) = read(source, |bytes| {
@@ -477,7 +481,8 @@ fn bool(value: &Datum) -> Option<bool> {
     }
 }
 
-/// Numerics whose digits fit 64 bits, if all have the same scale.
+/// Packs numerics as [`Values::Decimals`]. Returns `None` unless all have the same scale and their
+/// digits fit in 64 bits.
 fn decimals(values: &[Datum]) -> Option<Values> {
     let mut common = None;
     let mut digits = Vec::with_capacity(values.len());

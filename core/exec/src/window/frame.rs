@@ -1,4 +1,4 @@
-//! Which rows of its partition belong to a row's frame.
+//! Window frames: computes the rows of a partition that are in the current row's frame.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -13,29 +13,31 @@ use basalt_types::{Datum, compare};
 use crate::ExecContext;
 use crate::operator::Row;
 
-/// The rows of one partition, in order.
+/// The rows of one window partition, in window order.
 #[derive(Default)]
 pub struct Partition {
     pub rows: Vec<Row>,
-    /// Where each group of peers begins.
+    /// The index of the first row of each peer group.
     pub groups: Vec<usize>,
 }
 
-/// A row and its group of peers, by their positions.
+/// The indexes of a row and of its peer group within a partition.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Place {
     pub row: usize,
     pub group: usize,
 }
 
-/// How many rows or groups the ends of a frame are away; 0 where they are no offsets, or by values.
+/// The evaluated start and end offsets of a frame, in rows or peer groups. An offset is 0 for RANGE
+/// frames and for bounds without one.
 pub struct Distances {
     start: usize,
     end: usize,
 }
 
 impl Distances {
-    /// Errors: 22004 for NULL, 22013 for a negative one.
+    /// Evaluates the offsets of a frame. Fails with 22004 for a NULL offset and 22013 for a
+    /// negative one.
     pub fn of(frame: &Frame, context: &ExecContext<'_>) -> SqlResult<Distances> {
         let distance = |bound: &FrameBound, which: &str| match bound {
             FrameBound::Unbounded | FrameBound::Current => Ok(0),
@@ -61,7 +63,7 @@ fn checked_distance(value: &Datum, unit: FrameUnit, which: &str) -> SqlResult<us
         Datum::Float8(value) => value.is_nan() || *value < 0.0,
         Datum::Numeric(value) => value.sign() == basalt_types::Numeric::from(-1_i64),
         Datum::Interval(value) => value.span() < 0,
-        other => return Err(SqlError::internal(format!("{other:?} as the offset of a frame"))),
+        other => return Err(SqlError::internal(format!("unexpected frame offset {other:?}"))),
     };
     let invalid = |message| Err(SqlError::new(SqlState::InvalidPrecedingOrFollowingSize, message));
     match (value, unit) {
@@ -71,11 +73,12 @@ fn checked_distance(value: &Datum, unit: FrameUnit, which: &str) -> SqlResult<us
         (_, FrameUnit::Range) => Ok(0),
         _ if is_negative => invalid(format!("frame {which} offset must not be negative")),
         (Datum::Int8(value), _) => Ok(usize::try_from(*value).unwrap_or(usize::MAX)),
-        (other, _) => Err(SqlError::internal(format!("{other:?} as a number of rows"))),
+        (other, _) => Err(SqlError::internal(format!("unexpected frame row count {other:?}"))),
     }
 }
 
-/// The rows of a frame: up to three ranges, in order.
+/// The rows of a frame, as up to three ascending index ranges. An EXCLUDE clause can split the
+/// frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FrameRows([Range<usize>; 3]);
 
@@ -84,7 +87,8 @@ impl FrameRows {
         self.0.iter().map(ExactSizeIterator::len).sum()
     }
 
-    /// The position in the partition of a row, counted from 0.
+    /// Returns the partition index of the frame's 0-based `nth` row, or `None` if the frame is
+    /// shorter.
     pub fn nth(&self, mut nth: usize) -> Option<usize> {
         for piece in &self.0 {
             if nth < piece.len() {
@@ -95,7 +99,7 @@ impl FrameRows {
         None
     }
 
-    /// The only range, unless something in it may be left out.
+    /// Returns the frame as one contiguous range, or `None` if an exclusion has split it.
     pub fn whole(&self) -> Option<Range<usize>> {
         let [whole, rest @ ..] = &self.0;
         rest.iter().all(Range::is_empty).then(|| whole.clone())
@@ -107,13 +111,13 @@ impl FrameRows {
 }
 
 impl Partition {
-    /// The rows of a group of peers.
+    /// Returns the row indexes of a peer group.
     pub fn group(&self, group: usize) -> Range<usize> {
         let bound = |group: usize| self.groups.get(group).copied().unwrap_or(self.rows.len());
         bound(group)..bound(group.saturating_add(1))
     }
 
-    /// The place of the next row.
+    /// Returns the position of the row after `position`.
     pub fn behind(&self, place: Place) -> Place {
         let row = place.row + 1;
         let is_peer = self.group(place.group).contains(&row);
@@ -151,7 +155,8 @@ impl Partition {
         Ok(self.without(start..end, frame.exclusion, place))
     }
 
-    /// The row, or group of rows, so far away; where there is none, nothing at that end of the partition.
+    /// Returns the row or peer group that is `distance` before or after `position`. If that is
+    /// outside the partition, returns an empty range at the corresponding end.
     fn moved(&self, place: Place, distance: usize, follows: bool, unit: FrameUnit) -> Range<usize> {
         let is_rows = unit == FrameUnit::Rows;
         let from = if is_rows { place.row } else { place.group };
@@ -182,7 +187,7 @@ impl Partition {
     }
 }
 
-/// A search for the ends of a frame by values.
+/// A binary search for the bounds of a RANGE frame.
 struct Search<'a> {
     partition: &'a Partition,
     order: &'a [SortKey],
@@ -191,10 +196,11 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Where the rows begin, or end, that are within the offset. For a NULL that is its peers.
+    /// Returns the index at which the frame starts, or the exclusive end if `is_end`. If the
+    /// current row's sort key is NULL, the bound is that of its peer group.
     fn limit(&self, offset: &FrameOffset, is_end: bool) -> SqlResult<usize> {
         let ([key], Some(limit)) = (self.order, &offset.limit) else {
-            return Err(SqlError::internal("a frame by values without a sort key"));
+            return Err(SqlError::internal("RANGE frame offset requires one sort key"));
         };
         let eval = &self.context.eval;
         let row = &self.partition.rows[self.place.row];
@@ -206,7 +212,7 @@ impl Search<'_> {
         let ty = compare::common_type(key.expr.ty(), limit.ty());
         let limit = match limit.eval(row, eval) {
             Ok(limit) => limit,
-            // It is beyond all values of the type.
+            // The bound overflowed, so it is beyond all values of the type.
             Err(error) if error.state == SqlState::NumericValueOutOfRange => {
                 return self.first_behind(|value| {
                     Ok(if value.is_null() { key.nulls_first } else { offset.follows })
@@ -223,7 +229,7 @@ impl Search<'_> {
         })
     }
 
-    /// The first row for whose sort key `is_before` does not hold.
+    /// Returns the index of the first row whose sort key does not satisfy `is_before`.
     fn first_behind(&self, is_before: impl Fn(&Datum) -> SqlResult<bool>) -> SqlResult<usize> {
         let (mut low, mut high) = (0, self.partition.rows.len());
         while low < high {

@@ -1,12 +1,12 @@
-//! Window functions.
+//! The window function operator.
 //!
-//! The input comes sorted into partitions. One partition is kept at a time; once it is whole, each call is computed
-//! for all of its rows, and then the rows go on with the values behind them:
+//! The input is sorted by partition and window order. The operator buffers one partition at a time,
+//! computes each call for all its rows, and emits the rows with the results appended:
 //!
 //! ```text
-//!   Taking ──next partition begins──► Computing call 0, 1, … ──► ready
-//!      ▲                                                           │
-//!      └───────────────────────────────────────────────────────────┘
+//!   buffer rows ──partition ends──► compute call 0, 1, … ──► emit
+//!      ▲                                                      │
+//!      └──────────────────────────────────────────────────────┘
 //! ```
 
 mod frame;
@@ -30,28 +30,28 @@ use crate::external_sort::Order;
 use frame::{Distances, FrameRows, Partition, Place};
 use moving_aggregate::Running;
 
-/// Adds a column for each window function.
+/// The operator that appends one column per window function call.
 pub struct Windowing<'p> {
     windows: &'p Windows,
     input: Opened<'p>,
-    /// Rows of the input that are still to be taken.
+    /// The input rows of the current batch that have not been buffered yet.
     rest: std::vec::IntoIter<Row>,
     input_is_over: bool,
     partition_keys: Keys,
     order_keys: Keys,
     partition: Partition,
-    /// Of the partition, as counted.
+    /// The bytes reserved for `partition`.
     bytes: usize,
-    /// `None` while the partition is being taken.
+    /// The progress of computing the partition, or `None` while it is being buffered.
     computing: Option<Computing>,
-    /// For each call, once it has met a row.
+    /// The frame offsets of each call, evaluated when the call sees its first row.
     distances: Vec<Distances>,
-    /// Rows with all of their values.
+    /// The finished rows that have not been returned yet.
     ready: VecDeque<Row>,
     ready_held: HeldBytes,
 }
 
-/// Sort keys of the row that was taken last.
+/// The key values of the previous row, for detecting partition and peer group boundaries.
 struct Keys {
     order: Order,
     values: Row,
@@ -63,7 +63,7 @@ impl Keys {
     }
 }
 
-/// How far the values of a partition are.
+/// The call and row at which the computation of a partition resumes.
 #[derive(Default)]
 struct Computing {
     call: usize,
@@ -91,7 +91,7 @@ impl<'p> Windowing<'p> {
         }
     }
 
-    /// Takes the rows of the next partition, up to the first row of the one behind it.
+    /// Buffers the next partition, stopping before the first row of the following one.
     fn take_partition(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
         let windows = self.windows;
         loop {
@@ -185,7 +185,7 @@ impl Operator for Windowing<'_> {
     }
 }
 
-/// A call at one row.
+/// The context for evaluating one window function call at one row.
 struct View<'a> {
     call: &'a WindowCall,
     order: &'a [SortKey],
@@ -252,7 +252,7 @@ impl View<'_> {
         })
     }
 
-    /// The integer that an argument, counted from 1, is at a row.
+    /// Evaluates the 1-based integer `argument` at `row`. Returns `None` for NULL.
     fn integer(
         &self,
         argument: usize,
@@ -262,11 +262,13 @@ impl View<'_> {
         match self.call.args[argument - 1].eval(&self.partition.rows[row], &context.eval)? {
             Datum::Null => Ok(None),
             Datum::Int4(value) => Ok(Some(value.into())),
-            other => Err(SqlError::internal(format!("{other:?} for a number of rows"))),
+            other => {
+                Err(SqlError::internal(format!("unexpected window function argument {other:?}")))
+            }
         }
     }
 
-    /// The first argument at a row; NULL for none.
+    /// Evaluates the first argument at `row`, or returns NULL if there is no row.
     fn value_at(&self, row: Option<usize>, context: &ExecContext<'_>) -> SqlResult<Datum> {
         match row {
             Some(row) => self.call.args[0].eval(&self.partition.rows[row], &context.eval),
@@ -274,7 +276,8 @@ impl View<'_> {
         }
     }
 
-    /// `lag` and `lead`: the first argument so many rows away as the second one says, or else the third one.
+    /// Evaluates `lag` (`direction` is -1) or `lead` (1). Returns the default argument, or NULL, if
+    /// the target row is outside the partition.
     fn at_distance(&self, direction: i64, context: &ExecContext<'_>) -> SqlResult<Datum> {
         let (args, row) = (&self.call.args, self.place.row);
         let distance = if args.len() > 1 { self.integer(2, row, context)? } else { Some(1) };
@@ -287,7 +290,8 @@ impl View<'_> {
     }
 }
 
-/// Which of `tiles` parts of about the same size a row is in, from 1; the first parts are the larger ones.
+/// Returns the 1-based `ntile` bucket of `row` when `count` rows are divided into `tiles` buckets.
+/// The earlier buckets get the extra rows.
 fn tile(row: usize, count: usize, tiles: usize) -> usize {
     let (size, larger) = (count / tiles, count % tiles);
     let in_larger = larger * (size + 1);

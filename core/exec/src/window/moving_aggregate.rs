@@ -1,7 +1,8 @@
-//! An aggregate over frames that move.
+//! Incremental evaluation of an aggregate over a moving window frame.
 //!
-//! From one row to the next a frame often only grows, or moves on: then the rows that come are added, and those that
-//! go are taken out where the aggregate allows it. Else the frame is aggregated anew.
+//! From one row to the next, a frame usually grows or slides forward. Rows that enter the frame are
+//! added to the accumulator, and rows that leave it are removed if the aggregate supports that.
+//! Otherwise the frame is aggregated from scratch.
 
 use std::task::{Poll, ready};
 
@@ -15,15 +16,16 @@ use super::frame::FrameRows;
 use crate::ExecContext;
 use crate::operator::{Row, evaluated};
 
+/// The accumulator of a window aggregate, with the frame that it currently covers.
 pub struct Running {
     aggregate: &'static Aggregate,
     accumulator: Accumulator,
-    /// Of the accumulator, as counted.
+    /// The bytes reserved for the accumulator.
     bytes: usize,
     frame: FrameRows,
-    /// How many rows of the frame were looked at.
+    /// The number of leading rows of the frame that have been processed.
     taken: usize,
-    /// The value of the frame, once it was asked for.
+    /// The cached result for the current frame.
     value: Option<Datum>,
 }
 
@@ -39,7 +41,8 @@ impl Running {
         }
     }
 
-    /// The value over the rows of a frame.
+    /// Returns the aggregate over the rows of `frame`, reusing the previous frame's state where
+    /// possible.
     pub fn value(
         &mut self,
         call: &WindowCall,
@@ -77,7 +80,8 @@ impl Running {
         Poll::Ready(Ok(value))
     }
 
-    /// Goes on to another frame, if what was taken so far is of use there.
+    /// Moves to a new frame by removing the rows that left it. Returns false if the state cannot be
+    /// reused or recomputing is cheaper.
     fn follow(
         &mut self,
         call: &WindowCall,
@@ -113,8 +117,9 @@ impl Running {
     }
 }
 
-/// Whether the arguments of a row are the same when it goes as when it came, and a sum without it has the scale that
-/// it would have had.
+/// Returns whether rows can be removed from the accumulator exactly. The arguments must evaluate to
+/// the same values again, and numerics must have a fixed scale so that the scale of a sum is
+/// unaffected.
 fn can_remove(call: &WindowCall) -> bool {
     call.args.iter().chain(&call.filter).all(|expr| match expr {
         Expr::Column { ty: SqlType::Numeric, typmod, .. } => *typmod >= 0,
@@ -123,7 +128,7 @@ fn can_remove(call: &WindowCall) -> bool {
     })
 }
 
-/// The arguments of a call at a row; `None` where its filter leaves the row out.
+/// Evaluates the call's arguments for a row. Returns `None` if its FILTER clause rejects the row.
 fn arguments(call: &WindowCall, row: &Row, context: &ExecContext<'_>) -> SqlResult<Option<Row>> {
     if let Some(filter) = &call.filter
         && !filter.eval_condition(row, &context.eval)?

@@ -1,22 +1,22 @@
-//! Expressions in plans.
+//! Formats expressions for EXPLAIN.
 
 use basalt_expr::Expr;
 use basalt_expr::deparse::{Deparser, Style};
 
 use crate::point::{KeySlot, SlotSource};
 
-/// The expression over columns of these names.
+/// Formats an expression, using `columns` as the names of its input columns.
 pub fn shown(expr: &Expr, columns: &[String]) -> String {
     let column = |at: usize| columns.get(at).cloned().unwrap_or_else(|| format!("#{at}"));
     Deparser { column: &column, style: Style::Plan }.text(expr)
 }
 
-/// Each expression over columns of these names.
+/// Formats each expression, using `columns` as the names of the input columns.
 pub fn shown_all(exprs: &[Expr], columns: &[String]) -> Vec<String> {
     exprs.iter().map(|e| shown(e, columns)).collect()
 }
 
-/// The value of a key column of a point plan.
+/// Formats the parameter or constant for one key column of a point plan.
 pub fn slot(slot: &KeySlot) -> String {
     match &slot.source {
         SlotSource::Param(index) => format!("${}", index + 1),

@@ -1,24 +1,26 @@
-//! What the parts of a plan gave when it ran, for `EXPLAIN ANALYZE`.
+//! Per-node execution statistics for `EXPLAIN ANALYZE`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use crate::Physical;
 
-/// What one part of a plan gave.
+/// The execution statistics of one plan node.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct RowCounts {
-    /// The rows of all its runs.
+    /// The total number of rows returned over all loops.
     pub rows: u64,
-    /// How often it was begun: the inner side of a nested loop, once for each outer row.
+    /// The number of times the node was started. The inner side of a dependent join starts once per
+    /// outer row.
     pub loops: u64,
-    /// What it has written to temporary files, at most in one run.
+    /// The maximum number of bytes written to temporary files in any one loop.
     pub disk_bytes: u64,
 }
 
-/// What the parts of the plan that runs have given so far.
+/// The statistics of all nodes of an executing plan.
 ///
-/// A part is known by its address: plans do not move while they run, and nothing depends on the order of addresses.
+/// Nodes are identified by address. This is safe because a plan does not move while it executes,
+/// and deterministic because nothing depends on the order of the addresses.
 #[derive(Debug, Default)]
 pub struct Instrumentation {
     parts: RefCell<BTreeMap<usize, RowCounts>>,
@@ -33,12 +35,12 @@ impl Instrumentation {
         self.with(part, |given| given.rows += rows as u64);
     }
 
-    /// What a part has written to temporary files so far.
+    /// Records the number of bytes that a node has written to temporary files in its current loop.
     pub fn note_disk(&self, part: &Physical, bytes: u64) {
         self.with(part, |given| given.disk_bytes = given.disk_bytes.max(bytes));
     }
 
-    /// Nothing was given by a part that was never run.
+    /// Returns the statistics of a node, which are all zero if it never ran.
     pub fn of(&self, part: &Physical) -> RowCounts {
         self.parts.borrow().get(&address(part)).copied().unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! Plans as text, in the shape of PostgreSQL's EXPLAIN without costs.
+//! EXPLAIN output, in the format of PostgreSQL's `EXPLAIN (COSTS OFF)`.
 //!
 //! ```text
 //!   Sort
@@ -8,9 +8,10 @@
 //!           Buckets: one, by (id)
 //! ```
 //!
-//! A *motion* is how rows get from the instance that has them to the one that needs them: `local` where they are there,
-//! `gather` where the client's instance is sent what it needs of each replica set. Where rows lie in several replica sets,
-//! the last lines tell which of them take part, and what is asked of them one after the other:
+//! A *motion* describes how rows reach the instance that needs them. `local` means that they are
+//! already there, and `gather` means that each replica set sends them to the client's instance. If
+//! data is distributed over several replica sets, the last lines list the participating replica
+//! sets and the sequential round trips:
 //!
 //! ```text
 //!   Finalize Aggregate
@@ -22,8 +23,9 @@
 //!   Replica Sets: default_1 (1500 buckets), default_2 (1500 buckets)
 //!   Round Trips: 2 (gather, validate)
 //! ```
-//! `EXPLAIN ANALYZE` runs the statement and tells for each part how many rows it gave, and how often it was begun. What was
-//! done beside the rows of other replica sets is not counted.
+//!
+//! `EXPLAIN ANALYZE` executes the statement and reports the rows and loops of each node. Nodes that
+//! run remotely as part of a fragment have no counts.
 
 mod expr;
 mod instrumentation;
@@ -47,14 +49,15 @@ use crate::{Analyze, Explain, Plan, PointPlan, Prepared, SubqueryKind};
 use expr::{shown, shown_all};
 use instrumentation::RowCounts;
 
-/// Where a statement is carried out, in a cluster whose rows lie in several replica sets.
+/// The replica sets and round trips that a statement needs in a cluster with several replica sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
-    /// Names of the replica sets that it needs at least, and which buckets of each, in words.
+    /// The name of each replica set that is known to be needed, with a description of its buckets.
     pub replica_sets: Vec<(String, String)>,
-    /// Each a request that is answered before the next one: to all these replica sets at once, or to one of them.
+    /// The names of the sequential round trips. Each goes to one replica set or to all of them in
+    /// parallel.
     pub round_trips: Vec<&'static str>,
-    /// What is found may ask for more of them.
+    /// Whether `round_trips` is only a lower bound, because the data may require more.
     pub is_least: bool,
 }
 
@@ -78,7 +81,7 @@ impl Placement {
     }
 }
 
-/// The lines of an EXPLAIN; without a `placement` one replica set has all rows.
+/// Returns the output lines of EXPLAIN. `placement` is `None` if one replica set holds all data.
 pub fn lines(explain: &Explain, placement: Option<&Placement>) -> Vec<String> {
     let is_spread = placement.is_some_and(|placement| placement.replica_sets.len() > 1);
     let distributed = if is_spread { explain.of.distributed() } else { None };
@@ -100,7 +103,8 @@ pub fn lines(explain: &Explain, placement: Option<&Placement>) -> Vec<String> {
     lines
 }
 
-/// The lines of an `EXPLAIN ANALYZE` of a statement that has run, and was to give so many rows.
+/// Returns the output lines of `EXPLAIN ANALYZE` for an executed statement. `rows` is the result
+/// row count, which is needed for point plans because they have no operators.
 pub fn analyzed(prepared: &Prepared, actual: &Instrumentation, rows: u64) -> Vec<String> {
     let mut root = statement(prepared);
     root.add_actual(&|part| actual.of(part));
@@ -120,28 +124,28 @@ pub fn analyzed(prepared: &Prepared, actual: &Instrumentation, rows: u64) -> Vec
     lines
 }
 
-/// Where the rows of a node come from.
+/// The origin of a node's rows, which determines whether it shows a motion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Rows {
-    /// From the nodes below.
+    /// The node's children.
     Below,
-    /// From a table: where several replica sets take part, whoever goes on with them is sent them.
+    /// A table scan, whose rows are gathered if several replica sets participate.
     Table,
-    /// From others, who were sent the nodes below.
+    /// A fragment, shown as the node's children, that the replica sets execute.
     Gathered,
 }
 
-/// A node of the printed tree.
+/// A node of the EXPLAIN tree.
 struct Node<'p> {
     title: String,
-    /// The part of the plan that it is, if it is an operator that runs here.
+    /// The corresponding plan node, if it executes on this instance.
     part: Option<&'p Physical>,
     actual: Option<RowCounts>,
     rows: Rows,
-    /// `Name: text` lines under the title.
+    /// The `Name: text` lines printed under the title.
     notes: Vec<(&'static str, String)>,
     children: Vec<Node<'p>>,
-    /// Names of its columns, for the node above.
+    /// The names of the output columns, for formatting the parent's expressions.
     columns: Vec<String>,
 }
 
@@ -152,14 +156,15 @@ impl<'p> Node<'p> {
         Node { title: title.into(), part, actual, rows: Rows::Below, notes, children, columns }
     }
 
-    /// The same of a part that others carry out.
+    /// Detaches the subtree from its plan nodes and statistics, for a fragment that executes
+    /// remotely.
     fn without_counts<'q>(self) -> Node<'q> {
         let children = self.children.into_iter().map(Node::without_counts).collect();
         let Node { title, rows, notes, columns, .. } = self;
         Node { title, part: None, actual: None, rows, notes, children, columns }
     }
 
-    /// Notes that the rows of tables are sent, but for what is done with them where they are.
+    /// Adds `Motion: gather` to every table scan that is not inside a fragment.
     fn gather_rows(&mut self) {
         match self.rows {
             Rows::Below => self.children.iter_mut().for_each(Node::gather_rows),
@@ -173,7 +178,7 @@ impl<'p> Node<'p> {
         self.children.iter_mut().for_each(|child| child.add_actual(of));
     }
 
-    /// Behind the title, as in PostgreSQL without times.
+    /// Formats the `(actual …)` suffix of the title, as PostgreSQL does with `TIMING OFF`.
     fn shown_actual(&self) -> String {
         match self.actual {
             None => String::new(),
@@ -188,7 +193,7 @@ impl<'p> Node<'p> {
         matches!(self.part, Some(Physical::Sort { .. }))
     }
 
-    /// What it has written to temporary files, if anything.
+    /// Returns the kilobytes written to temporary files, or `None` if the node did not spill.
     fn disk_kilobytes(&self) -> Option<u64> {
         let bytes = self.actual.map_or(0, |actual| actual.disk_bytes);
         (bytes > 0).then(|| bytes.div_ceil(1_024))
@@ -211,7 +216,8 @@ impl<'p> Node<'p> {
         self
     }
 
-    /// PostgreSQL indents a child by six, and what stands under an arrow by two more.
+    /// Appends the subtree as text. As in PostgreSQL, each level is indented by six spaces, and a
+    /// node's details by two more.
     fn write(&self, depth: usize, lines: &mut Vec<String>) {
         let (title, notes) = if depth == 0 {
             (String::new(), 2)
@@ -258,7 +264,7 @@ impl<'p> Node<'p> {
     }
 }
 
-/// On average, rounded.
+/// Returns the average number of rows per loop, rounded to the nearest integer.
 fn rows_a_loop(rows: u64, loops: u64) -> u64 {
     let loops = loops.max(1);
     (rows + loops / 2) / loops
@@ -447,12 +453,12 @@ fn mark_join<'p>(mark: &MarkJoin, children: Vec<Node<'p>>) -> Node<'p> {
         .over(children)
 }
 
-/// Names of the columns of both inputs of a join.
+/// Returns the column names of the left and right inputs of a join.
 fn columns_of_sides<'c>(children: &'c [Node<'_>]) -> [&'c [String]; 2] {
     [0, 1].map(|side| children.get(side).map_or(&[][..], |child| &child.columns))
 }
 
-/// Names of the columns that a join gives, and its condition as text.
+/// Returns the output column names of a join and its formatted condition.
 fn joined(
     kind: JoinKind,
     condition: Option<&Expr>,
@@ -464,7 +470,7 @@ fn joined(
     (if kind.is_left_only() { left.to_vec() } else { both }, filter)
 }
 
-/// What a subquery takes from a row.
+/// Formats the correlated parameters of a subquery or dependent join as `$n = value`.
 fn shown_arguments(arguments: &[MarkArgument], below: &[String]) -> String {
     let shown = arguments
         .iter()
@@ -483,7 +489,7 @@ fn aggregate<'p>(node: &HashAggregate, below: Vec<String>) -> Node<'p> {
         (Phase::Final, false) => "Finalize HashAggregate",
     };
     if *phase == Phase::Final {
-        // What is below has these columns already.
+        // The partial aggregate below already has the right column names.
         let key = below[..keys.len().min(below.len())].join(", ");
         return Node::new(title, below).note_some("Group Key", (!key.is_empty()).then_some(key));
     }
@@ -527,7 +533,7 @@ fn sort_keys(keys: &[SortKey], below: &[String]) -> String {
             _ => "",
         };
         let shown = shown(&key.expr, below);
-        write!(text, "{comma}{shown}{descending}{nulls}").expect("strings take any text");
+        write!(text, "{comma}{shown}{descending}{nulls}").expect("writing to a String cannot fail");
     }
     text
 }
@@ -584,7 +590,7 @@ fn scan_buckets(table: &TableDef, access: &Access) -> String {
     if table.distribution == Distribution::Global {
         return "none (global table)".to_owned();
     }
-    // The elements of an array are several keys.
+    // An array stands for an unknown number of keys.
     let has_array = |keys: &[Vec<basalt_expr::Expr>]| {
         keys.iter().flatten().any(|value| value.ty().element().is_some())
     };
@@ -612,7 +618,7 @@ fn by_distribution(table: &TableDef, count: &str) -> String {
     }
 }
 
-/// The buckets a whole statement touches, in words.
+/// Describes the buckets that a statement's scans access.
 fn buckets_of(plan: &Plan) -> String {
     if let Plan::Point(plan) = plan {
         return by_distribution(&plan.table, "one");

@@ -1,7 +1,8 @@
-//! How many rows a plan gives, roughly: enough to tell a thousand from a million.
+//! Cardinality estimation. The estimates are rough, and only meant to tell a thousand rows from a
+//! million.
 //!
-//! Known are the sizes of tables and which columns are unique; everything else is guessed, with PostgreSQL's guesses
-//! for what it has no statistics about.
+//! The only statistics are table sizes and unique keys. Everything else uses default estimates
+//! modeled on those that PostgreSQL uses without statistics.
 
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::Logical;
@@ -10,27 +11,28 @@ use basalt_plan::logical::{Join, JoinKind, Scan};
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType};
 
-/// Rows of what nobody knows anything about.
+/// The default row count of a relation of unknown size.
 const UNKNOWN: f64 = 1_000.0;
-/// Different values of a column that is not unique.
+/// The default number of distinct values of a non-unique column.
 const DISTINCT: f64 = 200.0;
-/// Different values of a column of one character.
+/// The assumed number of distinct values of a single-character column.
 const DISTINCT_CHARACTERS: f64 = 5.0;
-/// Rows of a key's first column for each of its values.
+/// The assumed number of rows per value of the first column of a composite primary key.
 const ROWS_A_PREFIX: f64 = 4.0;
 
-/// Bytes of a row that is of middling length, with its key and what an index has of it.
+/// The assumed size of a row in bytes, including its key and index entries.
 const ROW_BYTES: u64 = 100;
 
-/// Rows that are scanned in the time that one is looked up in.
+/// The cost of one local index lookup, in units of sequentially scanned rows.
 pub const ROWS_A_LOOKUP: f64 = 8.0;
-/// The same where the rows are at other instances: each look-up of an index is a message to all of them.
+/// The cost of one index lookup in a distributed cluster, where it sends a message to every replica
+/// set.
 const ROWS_A_REMOTE_LOOKUP: f64 = 1_000.0;
 
-/// What a LIMIT is taken for that is a parameter.
+/// The assumed value of a LIMIT or OFFSET that is not a constant.
 const UNKNOWN_LIMIT: f64 = 100.0;
 
-/// How many rows a LIMIT takes, with those that it passes over.
+/// Returns the estimated number of rows that a LIMIT consumes, including its OFFSET.
 pub fn wanted_rows(limit: &Expr, offset: Option<&Expr>) -> f64 {
     let count = |expr: &Expr| match expr.as_constant() {
         Some(Datum::Int8(count)) => *count as f64,
@@ -39,10 +41,10 @@ pub fn wanted_rows(limit: &Expr, offset: Option<&Expr>) -> f64 {
     count(limit) + offset.map_or(0.0, count)
 }
 
-/// A side of a join, and where a column of the joined rows is among its own.
+/// A join input, and a mapping from a column of the joined row to its position in that input.
 pub type Side<'a> = (&'a Logical, &'a dyn Fn(usize) -> Option<usize>);
 
-/// The sizes of tables at the moment.
+/// A cardinality estimator based on the current table sizes in the catalog.
 #[derive(Clone, Copy)]
 pub struct Sizes<'a>(pub &'a dyn Catalog);
 
@@ -52,12 +54,12 @@ impl Sizes<'_> {
         bytes.map_or(UNKNOWN, |bytes| (bytes / ROW_BYTES).max(1) as f64)
     }
 
-    /// Rows that are scanned in the time that one is looked up in.
+    /// Returns the cost of one index lookup, in units of sequentially scanned rows.
     pub fn rows_a_lookup(&self) -> f64 {
         if self.0.is_spread() { ROWS_A_REMOTE_LOOKUP } else { ROWS_A_LOOKUP }
     }
 
-    /// Rows of a plan, at least one.
+    /// Returns the estimated number of rows of a plan, at least 1.
     pub fn rows(&self, plan: &Logical) -> f64 {
         let rows = match plan {
             Logical::Scan(scan) => self.scan(scan),
@@ -131,10 +133,10 @@ impl Sizes<'_> {
         left * right * self.share_of_pairs(&on, &distinct, sides)
     }
 
-    /// The share of pairs of rows for which all conditions hold.
+    /// Returns the estimated fraction of row pairs that satisfy all join conditions.
     ///
-    /// Each condition counts by itself, but for equalities with all columns of a key: together these leave a row one
-    /// partner, however many values each column has.
+    /// Conditions are assumed to be independent, except for equalities that cover a primary key.
+    /// Together those match one row, regardless of the number of distinct values in each column.
     pub fn share_of_pairs(
         &self,
         on: &[&Expr],
@@ -152,7 +154,8 @@ impl Sizes<'_> {
         share(&equalities).max(keys.fold(0.0, f64::max)) * share(&others)
     }
 
-    /// The rows of a plan's table if these columns have all of its primary key.
+    /// Returns the row count of the table that `plan` scans if `columns` cover its primary key, and
+    /// `None` otherwise.
     fn rows_of_key(&self, plan: &Logical, columns: &[usize]) -> Option<f64> {
         match plan {
             Logical::Scan(Scan { relation: Relation::Table(table), columns: places, .. }) => {
@@ -167,7 +170,8 @@ impl Sizes<'_> {
         }
     }
 
-    /// The share of rows for which a condition holds. `distinct` tells how many values a column has.
+    /// Returns the estimated fraction of rows that satisfy a condition. `distinct` returns the
+    /// number of distinct values of a column.
     pub fn share(&self, condition: &Expr, distinct: &dyn Fn(usize) -> f64) -> f64 {
         let values = |expr: &Expr| match expr {
             Expr::Column { index, .. } => distinct(*index),
@@ -204,7 +208,8 @@ impl Sizes<'_> {
         }
     }
 
-    /// How many values a column of a plan has, or of the table that it comes from.
+    /// Returns the estimated number of distinct values of an output column, based on its source
+    /// table and ignoring filters.
     pub fn distinct(&self, plan: &Logical, column: usize) -> f64 {
         match plan {
             Logical::Scan(scan) => self.distinct_in(&scan.relation, scan.columns[column]),
@@ -226,7 +231,7 @@ impl Sizes<'_> {
                 None => self.distinct(&join.left, column),
                 Some(column) => self.distinct(&join.right, column),
             },
-            // The only key is unique.
+            // A single group key has the same distinct values as in the input.
             Logical::Aggregate(group) if group.keys.len() == 1 && column == 0 => {
                 self.distinct_of(&group.input, &group.keys[0])
             }
@@ -234,7 +239,8 @@ impl Sizes<'_> {
         }
     }
 
-    /// The values of a column that is a key of its table by itself; `None` for another one.
+    /// Returns the number of distinct values of a column that is a single-column unique key, or
+    /// `None` for any other column.
     pub fn key_values(&self, plan: &Logical, column: usize) -> Option<f64> {
         match plan {
             Logical::Scan(Scan { relation: Relation::Table(table), columns, .. }) => {
@@ -258,7 +264,7 @@ impl Sizes<'_> {
     }
 }
 
-/// Whether a column is a key of its table by itself.
+/// Returns whether a column alone is the primary key or a unique key of its table.
 fn is_key(table: &TableDef, column: usize) -> bool {
     let is_it = |other: ColumnIndex| usize::from(other) == column;
     let mut unique = table.indexes.iter().filter(|index| index.unique);
@@ -266,9 +272,9 @@ fn is_key(table: &TableDef, column: usize) -> bool {
         || unique.any(|index| matches!(index.columns[..], [only] if is_it(only.column)))
 }
 
-/// How many values a column may have, as far as its type tells.
+/// Returns the number of distinct values to assume for a column, based only on its type.
 fn values_of_type(column: &ColumnDef) -> f64 {
-    /// `char(1)` and `varchar(1)`.
+    /// The type modifier of `char(1)` and `varchar(1)`.
     const ONE_CHARACTER: i32 = 5;
     match column.ty {
         SqlType::Bool => 2.0,

@@ -1,4 +1,4 @@
-//! Subqueries about each row as joins, which look at all rows at once.
+//! Subquery decorrelation, which converts per-row subqueries to joins.
 //!
 //! ```text
 //!   Filter #mark                                   Semi join  b.y = a.k
@@ -9,12 +9,13 @@
 //!   Mark value, sets $1 = a.k                      Project  a's columns, avg
 //!   ├── Scan a                             ──►     └── Left join  b.y = a.k
 //!   └── Aggregate avg(x)                               ├── Scan a
-//!       └── Scan b  y = $1                             └── Aggregate avg(x), a group for each y
+//!       └── Scan b  y = $1                             └── Aggregate avg(x), grouped by y
 //!                                                          └── Scan b
 //! ```
 //!
-//! A subquery stays as it is where what it takes from the row stands anywhere but in its WHERE, and `NOT IN`, which
-//! NULLs make no join. Columns keep their places: that of the mark becomes a constant.
+//! A subquery is left alone if it references the outer row anywhere but in its WHERE clause.
+//! `NOT IN` is also left alone, because its NULL semantics differ from an anti join. Column
+//! positions are preserved: after a semi or anti join, the mark column becomes a constant.
 
 use basalt_expr::aggregate::Accumulator;
 use basalt_expr::tree::{CaseArm, Truth};
@@ -26,12 +27,12 @@ use basalt_types::{Datum, SqlType};
 use super::cardinality::{Sizes, wanted_rows};
 use super::{index_join, is_volatile};
 
-/// Makes joins of the subqueries that can be joins.
+/// Converts subqueries to joins where possible.
 pub fn unnest(plan: Logical, sizes: Sizes<'_>) -> Logical {
     unnest_for(plan, f64::INFINITY, sizes)
 }
 
-/// The same for a plan of which only the first `wanted` rows are taken.
+/// Like [`decorrelate`], for a plan of which only the first `wanted` rows are needed.
 fn unnest_for(plan: Logical, wanted: f64, sizes: Sizes<'_>) -> Logical {
     match plan {
         Logical::Limit { input, limit: Some(limit), offset } => {
@@ -60,7 +61,8 @@ fn unnest_for(plan: Logical, wanted: f64, sizes: Sizes<'_>) -> Logical {
     }
 }
 
-/// The marks that a plan begins with, under conditions of which those are dropped that joins ensure.
+/// Decorrelates the chain of mark joins at the top of `plan`, which is filtered by `conditions`.
+/// Returns the new plan and the conditions that the joins do not enforce.
 fn unnest_marks(
     mut plan: Logical,
     mut conditions: Vec<Expr>,
@@ -73,7 +75,8 @@ fn unnest_marks(
         marks.push(mark);
     }
     plan = unnest_for(plan, wanted, sizes);
-    // What was put behind a sort is for few rows, and joins need not keep their order.
+    // Subqueries that were moved above a sort run for few rows, and a join might not preserve the
+    // order.
     let is_late = wanted.is_finite() && matches!(plan, Logical::Sort { .. });
     while let Some(mut mark) = marks.pop() {
         mark.input = Box::new(plan);
@@ -90,12 +93,12 @@ fn unnest_marks(
     (plan, conditions)
 }
 
-/// A subquery's rows without what they are compared with the outer row by.
+/// A subquery separated from its correlated conditions.
 struct Apart {
     plan: Logical,
-    /// Over the plan's row; parameters stand for the outer one.
+    /// The correlated conditions, over the rows of `plan`. Parameters represent the outer row.
     conditions: Vec<Expr>,
-    /// The subquery's columns over the plan's row.
+    /// The subquery's output columns, as expressions over the rows of `plan`.
     outputs: Vec<Expr>,
 }
 
@@ -105,7 +108,8 @@ fn depends_on(expr: &Expr, arguments: &[MarkArgument]) -> bool {
     depends
 }
 
-/// Takes the conditions about the outer row out of a subquery of which only counts which rows it has.
+/// Extracts the correlated conditions from a subquery whose row order and duplicates do not matter.
+/// Returns `None` if the rest of it is correlated or volatile.
 fn apart(mut plan: Logical, arguments: &[MarkArgument]) -> Option<Apart> {
     let columns = plan.types().into_iter().enumerate();
     let mut outputs: Vec<Expr> = columns.map(|(at, ty)| Expr::column(at, ty)).collect();
@@ -148,7 +152,8 @@ fn apart(mut plan: Logical, arguments: &[MarkArgument]) -> Option<Apart> {
     (!depends).then_some(Apart { plan, conditions, outputs })
 }
 
-/// An expression over the subquery's row as one over the row of a join with it.
+/// Rewrites an expression over the subquery's row as one over the joined row, shifting columns and
+/// replacing correlated parameters.
 fn joined(mut expr: Expr, shift: usize, arguments: &[MarkArgument]) -> Expr {
     expr.rewrite(&mut |part| {
         if let Expr::Column { index, .. } = part {
@@ -160,7 +165,8 @@ fn joined(mut expr: Expr, shift: usize, arguments: &[MarkArgument]) -> Expr {
     expr
 }
 
-/// EXISTS and IN, where a condition asks for nothing else: the join, and the position of that condition.
+/// Converts an EXISTS or IN mark to a semi or anti join if one of `conditions` is just the mark or
+/// its negation. Returns the join and the position of that condition.
 fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
     let width = mark.input.width();
     let is_mark = |expr: &Expr| matches!(expr, Expr::Column { index, .. } if *index == width);
@@ -188,7 +194,8 @@ fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
         let right = Box::new(joined(found, width, &mark.arguments));
         on.push(Expr::Compare { op: CompareOp::Eq, left: Box::new(key.clone()), right });
     }
-    // Without equal keys a join would look at every pair, and the subquery ends at the first row.
+    // Without an equality the join would test every pair, whereas the subquery stops at the first
+    // match.
     if !on.iter().any(|on| matches!(on, Expr::Compare { op: CompareOp::Eq, .. })) {
         return None;
     }
@@ -196,15 +203,16 @@ fn as_semi_join(mark: &Mark, conditions: &[Expr]) -> Option<(Logical, usize)> {
     Some((with_column(join, width, Expr::bool(kind == JoinKind::Semi)), at))
 }
 
-/// The first columns of a plan, and another one.
+/// Projects the first `width` columns of a plan, followed by `column`.
 fn with_column(plan: Logical, width: usize, column: Expr) -> Logical {
     let columns = plan.types().into_iter().take(width).enumerate();
     let exprs = columns.map(|(at, ty)| Expr::column(at, ty)).chain([column]).collect();
     Logical::Project { input: Box::new(plan), exprs }
 }
 
-/// The value of an aggregate over the rows that equal something of the outer row. `None` as well where it is better
-/// computed for each of the `wanted` rows.
+/// Converts a scalar aggregate subquery that is correlated by equalities to a left join with a
+/// grouped aggregation. Returns `None` if that is impossible, or if running it for each of the
+/// `wanted` rows is cheaper.
 pub fn as_left_join(mark: &Mark, wanted: f64, sizes: Sizes<'_>) -> Option<Logical> {
     if mark.kind != MarkKind::Scalar || mark.arguments.is_empty() {
         return None;
@@ -230,7 +238,7 @@ pub fn as_left_join(mark: &Mark, wanted: f64, sizes: Sizes<'_>) -> Option<Logica
     let mut rows = (**rows).clone();
     let mut rows_depend = false;
     rows.rewrite_exprs(&mut |e| rows_depend |= depends_on(e, &mark.arguments) || is_volatile(e));
-    // Groups are made that no outer row asks for: they must not fail.
+    // The join also computes groups that no outer row needs, so their expressions must not fail.
     let computed =
         own.iter().chain(calls.iter().flat_map(|call| call.args.iter().chain(&call.filter)));
     if calls_depend || rows_depend || outer.is_empty() || computed.into_iter().any(can_fail) {
@@ -253,7 +261,7 @@ pub fn as_left_join(mark: &Mark, wanted: f64, sizes: Sizes<'_>) -> Option<Logica
         right: Box::new(Expr::column(width + at, key.ty())),
     });
     let on = on.collect();
-    // Outer rows without a group get what the aggregates give for no rows.
+    // An outer row without a group gets each aggregate's result for empty input.
     let mut results = Vec::with_capacity(calls.len());
     for (at, call) in calls.iter().enumerate() {
         let ty = call.aggregate.result;
@@ -282,8 +290,8 @@ pub fn as_left_join(mark: &Mark, wanted: f64, sizes: Sizes<'_>) -> Option<Logica
     Some(with_column(join, width, value))
 }
 
-/// Whether an expression may raise an error, as a division does by zero. Overflow does not count: aggregates over products
-/// are too common to be run row by row for its sake.
+/// Returns whether an expression may raise an error, such as division by zero. Overflow is ignored,
+/// because aggregates over products are too common to exclude from decorrelation.
 fn can_fail(expr: &Expr) -> bool {
     let itself = match expr {
         Expr::Call { function, .. } => {
@@ -305,7 +313,8 @@ fn can_fail(expr: &Expr) -> bool {
     itself || expr.children().into_iter().any(can_fail)
 }
 
-/// The sides of conditions `inner = outer`; `None` if there is another one.
+/// Splits conditions of the form `inner = outer` into the inner keys and the outer values. Returns
+/// `None` if any condition has another form.
 fn equal_keys(conditions: &[Expr], arguments: &[MarkArgument]) -> Option<(Vec<Expr>, Vec<Expr>)> {
     let (mut inner, mut outer) = (Vec::new(), Vec::new());
     for condition in conditions {

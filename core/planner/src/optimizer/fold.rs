@@ -1,4 +1,5 @@
-//! Constant folding: `1 + 1` is 2, `WHERE true` is no condition, `WHERE false` gives no rows.
+//! Constant folding: evaluates `1 + 1` to 2, drops `WHERE true`, and replaces `WHERE false` with an
+//! empty relation.
 
 use basalt_expr::Expr;
 use basalt_plan::Logical;
@@ -6,7 +7,7 @@ use basalt_types::Datum;
 
 use super::or_factoring::factored;
 
-/// Folds every expression and drops conditions that always hold.
+/// Folds every expression in the plan and simplifies constant filter conditions.
 pub fn fold(mut plan: Logical) -> Logical {
     plan.rewrite_exprs(&mut |expr| {
         let taken = std::mem::replace(expr, Expr::bool(true));

@@ -1,4 +1,5 @@
-//! Joins of few rows with a large table that has an index for them: each row looks its partners up.
+//! Index nested loop joins: when few rows join a large table on an indexed key, each row looks up
+//! its matches.
 //!
 //! ```text
 //!   Join  b.id = a.b                          Join, sets $1 = a.b
@@ -16,7 +17,8 @@ use basalt_types::SqlType;
 
 use super::cardinality::Sizes;
 
-/// Where `params` begins, parameters are free.
+/// Converts joins to index joins where that is estimated to be cheaper. `params` is the next unused
+/// parameter number.
 pub fn look_up(mut plan: Logical, sizes: Sizes<'_>, params: &Cell<usize>) -> Logical {
     for input in plan.inputs_mut() {
         let taken = std::mem::replace(input, Logical::one_row());
@@ -31,7 +33,8 @@ pub fn look_up(mut plan: Logical, sizes: Sizes<'_>, params: &Cell<usize>) -> Log
     }
 }
 
-/// A semi-join of a large table with a subquery of few rows: each different key of these looks its rows up.
+/// Rewrites a semi-join of a large table with a small subquery so that each distinct subquery key
+/// looks up its table rows. Returns `None` if that is impossible or not cheaper.
 ///
 /// ```text
 ///   Semi join  b.id = a.b                     Join, sets $1 = a.b
@@ -54,7 +57,8 @@ fn looked_up_by_subquery(join: &Join, sizes: Sizes<'_>, params: &Cell<usize>) ->
         if index >= width || key.is_volatile() || key.columns().any(|at| at < width) {
             return None;
         }
-        // Values that are different keys could find the same row: as varchar 'a' and 'a ' differ, as char(n) they do not.
+        // Otherwise distinct keys could find the same row twice: 'a' and 'a ' differ as varchar but
+        // are equal as char(n).
         if !is_hashable(ty, key.ty()) {
             return None;
         }
@@ -82,7 +86,8 @@ fn looked_up_by_subquery(join: &Join, sizes: Sizes<'_>, params: &Cell<usize>) ->
     Some(Logical::Project { input: Box::new(Logical::Join(by_lookup(join, params))), exprs })
 }
 
-/// Whether the left rows of a join should look up those of the right side.
+/// Returns whether looking up the right table once per left row is estimated to be cheaper than
+/// scanning it.
 pub fn is_worth_it(join: &Join, sizes: Sizes<'_>) -> bool {
     let Logical::Scan(scan) = &*join.right else { return false };
     let Relation::Table(table) = &scan.relation else { return false };
@@ -94,7 +99,8 @@ pub fn is_worth_it(join: &Join, sizes: Sizes<'_>) -> bool {
         && lookup_work_of(join).is_some_and(|work| looked_at * work < sizes.table(table))
 }
 
-/// The work of looking up the partners of one left row, as [`lookup_work`] tells it; `None` where that is a look at others.
+/// Returns the [`lookup_cost`] of finding the matches of one left row, or `None` if the right side
+/// has no usable key.
 pub fn lookup_work_of(join: &Join) -> Option<f64> {
     let Logical::Scan(scan) = &*join.right else { return None };
     let width = join.left.width();
@@ -102,7 +108,8 @@ pub fn lookup_work_of(join: &Join) -> Option<f64> {
     finds_in(scan, keys.map(|(column, value)| (column, value.ty())))
 }
 
-/// `left = right` where the right side is a column of the right rows: that column, and the left side.
+/// Matches an equality between a right column and an expression over the left row. Returns the
+/// column, renumbered for the right row, and the expression.
 fn equal_column(on: &Expr, width: usize) -> Option<(Expr, &Expr)> {
     let Expr::Compare { op: CompareOp::Eq, left, right } = on else { return None };
     let sides = [(left, right), (right, left)];
@@ -116,8 +123,8 @@ fn equal_column(on: &Expr, width: usize) -> Option<(Expr, &Expr)> {
     })
 }
 
-/// Whether the rows of a scan that have values of these types in these of its columns are found without looking at
-/// others: the work, as [`lookup_work`] tells it.
+/// Returns the [`lookup_cost`] of a scan with added equalities between the given columns and values
+/// of the given types, or `None` if no key is usable.
 fn finds_in(scan: &Scan, columns: impl Iterator<Item = (Expr, SqlType)>) -> Option<f64> {
     let Relation::Table(table) = &scan.relation else { return None };
     let mut conditions = scan.conditions.clone();
@@ -131,8 +138,8 @@ fn finds_in(scan: &Scan, columns: impl Iterator<Item = (Expr, SqlType)>) -> Opti
     if conditions.len() > before { lookup_work(table, &conditions) } else { None }
 }
 
-/// Whether the rows of a plan for which expressions over them have certain values are found so, too, and the work of
-/// that.
+/// Returns the [`lookup_cost`] of finding the rows of `plan` by equality on `keys`, or `None`
+/// unless it is a scan with a usable key.
 pub fn finds(plan: &Logical, keys: &[Expr]) -> Option<f64> {
     match plan {
         Logical::Filter { input, .. } => finds(input, keys),
@@ -141,7 +148,8 @@ pub fn finds(plan: &Logical, keys: &[Expr]) -> Option<f64> {
     }
 }
 
-/// The join with a right side that is looked up for each left row. Where `params` begins, parameters are free.
+/// Converts a join to an index join by moving its equalities into the right scan as correlated
+/// parameters. `params` is the next unused parameter number.
 pub fn by_lookup(join: Join, params: &Cell<usize>) -> Join {
     let width = join.left.width();
     let Join { kind, left, mut right, on, mut arguments } = join;

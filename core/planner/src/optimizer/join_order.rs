@@ -1,21 +1,22 @@
-//! The order of inner joins: those with the smallest results first.
+//! Greedy join ordering for inner joins.
 //!
 //! ```text
 //!   FROM a, b, c WHERE a.k = c.k AND b.k = c.k
 //!
 //!   Join                                   Join  b.k = c.k
-//!   ├── Join  (every a with every b)  ──►  ├── Join  a.k = c.k
+//!   ├── Join  (cross product)         ──►  ├── Join  a.k = c.k
 //!   │   ├── a                              │   ├── a
 //!   │   └── b                              │   └── c
 //!   └── c                                  └── b
 //! ```
 //!
-//! Two of the inputs are joined at a time, of all pairs the one with the fewest rows, until one plan is left. The
-//! larger side is the left one: the right one is what a hash join keeps. Few rows that [look up](super::lookup) those
-//! of a large table are on the left, too. Pairs without a condition come last.
+//! The pair of inputs with the smallest estimated result is joined repeatedly until one plan
+//! remains. Cross joins come last. The larger input goes on the left, because a hash join builds on
+//! the right. The exception is an index join, where the small outer input goes on the left.
 //!
-//! A column that is compared with a key refers to it, if only by way of others: it has as many values as the key. So
-//! customers and suppliers of one nation are many pairs, as there are few nations.
+//! A column that is equated with a unique key, directly or transitively, is assumed to reference it
+//! and to have as many distinct values. For example, joining customers and suppliers on their
+//! nation is estimated to be large, because there are few nations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,20 +27,22 @@ use basalt_plan::logical::{Join, JoinKind};
 use super::cardinality::{Side, Sizes};
 use super::index_join;
 
-/// With more inputs joins stay in the order written.
+/// The maximum number of inputs to reorder. While more remain, they are joined in the order
+/// written.
 const INPUTS_MAX: usize = 40;
 
-/// Inputs of inner joins and the conditions between them.
+/// A flattened tree of inner joins: its inputs and join conditions.
 #[derive(Default)]
 pub struct Region {
-    /// Each with where its columns are among those of all inputs.
+    /// Each input, with the positions of its columns in the concatenation of all inputs.
     pub inputs: Vec<(Logical, Vec<usize>)>,
-    /// Over the columns of all inputs.
+    /// The join conditions, over the concatenated columns of all inputs.
     pub conditions: Vec<Expr>,
 }
 
 impl Region {
-    /// The inputs under a join, left to right; `first` is the place of its first column.
+    /// Flattens the inner joins of `plan` into the graph, from left to right. `first` is the
+    /// position of the plan's first column.
     pub fn gather(&mut self, plan: Logical, first: usize) {
         match plan {
             Logical::Join(Join { kind: JoinKind::Inner, left, right, on, arguments })
@@ -64,7 +67,8 @@ impl Region {
         }
     }
 
-    /// The joins, and where each column of the inputs is in their rows.
+    /// Builds the join tree. Also returns, for each of its output columns, the position in the
+    /// concatenation of all inputs.
     pub fn join(self, sizes: Sizes<'_>) -> (Logical, Vec<usize>) {
         let values = self.values_of_references(sizes);
         let Region { mut inputs, mut conditions } = self;
@@ -88,7 +92,8 @@ impl Region {
         inputs.pop().unwrap_or((Logical::one_row(), Vec::new()))
     }
 
-    /// How many values the columns have that refer to a key.
+    /// Returns the estimated number of distinct values of each non-key column that is equated with
+    /// a unique key.
     fn values_of_references(&self, sizes: Sizes<'_>) -> BTreeMap<usize, f64> {
         let mut classes: Vec<BTreeSet<usize>> = Vec::new();
         for condition in &self.conditions {
@@ -124,12 +129,13 @@ impl Region {
     }
 }
 
-/// Whether a condition is over these columns only.
+/// Returns whether a condition reads only columns from the two lists.
 fn is_over(condition: &Expr, columns: [&[usize]; 2]) -> bool {
     condition.columns().all(|at| columns.iter().any(|known| known.contains(&at)))
 }
 
-/// The inputs to be joined next, as left and right side, and how many rows that gives. `rows` are those of the inputs.
+/// Chooses the next two inputs to join. Returns the left index, the right index and the estimated
+/// result size. `rows` holds the estimated size of each input.
 fn smallest_pair(
     inputs: &[(Logical, Vec<usize>)],
     rows: &[f64],
@@ -168,7 +174,7 @@ fn smallest_pair(
     (left, right, result)
 }
 
-/// The join of two inputs, with all conditions that it can check.
+/// Joins two inputs, removing from `conditions` all that the join can evaluate.
 fn pair(
     (left, mut columns): (Logical, Vec<usize>),
     (right, right_columns): (Logical, Vec<usize>),
@@ -183,7 +189,7 @@ fn pair(
         condition.rewrite(&mut |part| {
             if let Expr::Column { index, .. } = part {
                 let at = columns.iter().position(|known| known == index);
-                *index = at.expect("a column of one of the sides");
+                *index = at.expect("the column belongs to one of the join inputs");
             }
         });
     }
@@ -195,7 +201,7 @@ fn pair(
     (Logical::Join(join), columns)
 }
 
-/// Exchanges the sides of a join.
+/// Swaps the sides of a join and renumbers its conditions.
 fn flip(join: &mut Join, columns: &mut [usize]) {
     let (left_width, right_width) = (join.left.width(), join.right.width());
     std::mem::swap(&mut join.left, &mut join.right);
@@ -203,14 +209,14 @@ fn flip(join: &mut Join, columns: &mut [usize]) {
     renumber(&mut join.on, |at| if at < left_width { at + right_width } else { at - left_width });
 }
 
-/// Moves a semi-join below the join that its left rows come from, where there are fewer rows to look at; else it comes
-/// back as it was.
+/// Pushes a semi or anti join below the projection or join that produces its left input, if that
+/// does not increase the rows to probe. Otherwise returns the join unchanged as `Err`.
 pub fn sink(mut join: Join, sizes: Sizes<'_>) -> Result<Logical, Join> {
     let width = join.left.width();
     let columns: Vec<usize> =
         join.on.iter().flat_map(Expr::columns).filter(|column| *column < width).collect();
     match *join.left {
-        // What a subquery before it has left.
+        // Decorrelating an earlier subquery leaves such a projection.
         Logical::Project { input, exprs }
             if columns.iter().all(|at| matches!(exprs[*at], Expr::Column { .. })) =>
         {
@@ -222,7 +228,7 @@ pub fn sink(mut join: Join, sizes: Sizes<'_>) -> Result<Logical, Join> {
             join.left = input;
             Ok(Logical::Project { input: Box::new(Logical::Join(join)), exprs })
         }
-        // One of two semi-joins does not sink below the other: they would change places for ever.
+        // Never push one semi-join below another, because they would swap forever.
         Logical::Join(mut inner)
             if inner.kind != JoinKind::Full
                 && !inner.kind.is_left_only()

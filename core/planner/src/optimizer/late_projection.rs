@@ -1,4 +1,5 @@
-//! What need not be known to sort rows is computed behind the sort: in its order, and only for rows that are wanted.
+//! Late projection: computes expressions that the sort does not need after the sort, in sorted
+//! order and only for the rows that are returned.
 //!
 //! ```text
 //!   Limit 20                                        Limit 20
@@ -9,8 +10,9 @@
 //!            └─ Scan author  id = $1                            └─ Scan post
 //! ```
 //!
-//! So does PostgreSQL with subqueries under a LIMIT. Volatile functions come behind the sort with any ORDER BY, as the
-//! binder sees to: `SELECT nextval('s') … ORDER BY name` numbers the rows by their names.
+//! PostgreSQL does the same for subqueries under a LIMIT. The binder also moves volatile functions
+//! after any ORDER BY, so that `SELECT nextval('s') … ORDER BY name` numbers the rows in name
+//! order.
 
 use basalt_expr::Expr;
 use basalt_plan::Logical;
@@ -21,15 +23,18 @@ use super::cardinality::{Sizes, wanted_rows};
 use super::decorrelate::as_left_join;
 use super::mark_columns;
 
-/// The second step of a projection: over rows of the first one, whatever was done with them in between.
+/// The late half of a split projection. It is applied to the output of the early half, typically
+/// after a sort.
 pub struct LateColumns {
     marks: Vec<Mark>,
     exprs: Vec<Expr>,
 }
 
 impl LateColumns {
-    /// Divides a projection over rows of `types`. Its first step has all columns at their places, NULL for late ones, and
-    /// behind them what these are computed from. The columns of `marks` follow those of the input; only late ones read them.
+    /// Splits a projection over input columns of `types` into early expressions and a late half.
+    /// The early half keeps every output position, with NULL for the late ones, and appends the
+    /// inputs that the late half needs. The columns of `marks` follow the input columns, and only
+    /// late expressions may read them.
     pub fn divide(
         exprs: Vec<Expr>,
         is_late: &[bool],
@@ -67,7 +72,7 @@ impl LateColumns {
         (first, LateColumns { marks, exprs: second })
     }
 
-    /// The second step, over a plan with the rows of the first one.
+    /// Applies the late half to `plan`, which must output the columns of the early half.
     pub fn over(self, plan: Logical) -> Logical {
         let input = Box::new(self.marks.into_iter().fold(plan, with_mark));
         Logical::Project { input, exprs: self.exprs }
@@ -86,7 +91,7 @@ fn renumber(expr: &mut Expr, places: &[usize]) {
     });
 }
 
-/// Applies the rule to the subqueries under each LIMIT of a plan.
+/// Applies late projection to the subqueries under each LIMIT in a plan.
 pub fn postpone_subqueries(mut plan: Logical, sizes: Sizes<'_>) -> Logical {
     for input in plan.inputs_mut() {
         let taken = std::mem::replace(input, Logical::one_row());
@@ -100,7 +105,7 @@ pub fn postpone_subqueries(mut plan: Logical, sizes: Sizes<'_>) -> Logical {
     plan
 }
 
-/// A plan of which only the first `wanted` rows are taken.
+/// Applies late projection to a plan of which only the first `wanted` rows are needed.
 fn below_limit(plan: Logical, wanted: f64, sizes: Sizes<'_>) -> Logical {
     match plan {
         Logical::Project { input, exprs } => {
@@ -116,8 +121,9 @@ fn below_limit(plan: Logical, wanted: f64, sizes: Sizes<'_>) -> Logical {
     }
 }
 
-/// A sorted projection, with those of the subqueries it begins with behind the sort that no key needs. What is better a
-/// join for so few rows stays, too.
+/// Builds a sorted projection over `plan`, moving its topmost mark joins above the sort. A mark
+/// join stays below if a sort key depends on it, or if it is cheaper as a join even for `wanted`
+/// rows.
 fn behind_sort(
     mut plan: Logical,
     mut exprs: Vec<Expr>,
@@ -132,7 +138,8 @@ fn behind_sort(
     }
     marks.reverse();
     let width = plan.width();
-    // Which columns are there before the sort, those of subqueries by what was said about them.
+    // Determine which columns are computed before the sort, starting from the choice made for each
+    // mark join.
     let mut is_early = vec![true; width];
     is_early.extend(marks.iter().map(|(_, is_late)| !is_late));
     let of_keys = keys.iter().flat_map(|key| key.expr.columns());

@@ -1,4 +1,4 @@
-//! Queries that want the first rows of an order only: where a key has them in that order, few rows are read.
+//! Limit pushdown: makes a top-N query read few rows if a key already provides the sort order.
 //!
 //! ```text
 //!   Limit 20                                       Limit 20
@@ -7,7 +7,9 @@
 //!         ├─ Scan post                                   ├─ Scan post, by its index on created
 //!         └─ Scan author                                 └─ Scan author  id = $1
 //! ```
-//! The sort stays: it tells the scan what is no longer wanted. `min` and `max` are the first rows of an order, too.
+//!
+//! The sort stays in the plan, because it passes the scan a bound beyond which no rows are needed.
+//! `min` and `max` are optimized as top-1 queries.
 
 use std::cell::Cell;
 
@@ -22,7 +24,8 @@ use basalt_types::{Datum, KeyOrder, SqlType};
 use super::cardinality::{ROWS_A_LOOKUP, Sizes, wanted_rows};
 use super::index_join::{by_lookup, lookup_work_of};
 
-/// Applies the rule to each top-N, `min` and `max` of a plan. `params` is the next free parameter.
+/// Applies limit pushdown to each top-N, `min` and `max` in a plan. `params` is the next unused
+/// parameter number.
 pub fn read_first_rows(mut plan: Logical, sizes: Sizes<'_>, params: &Cell<usize>) -> Logical {
     for input in plan.inputs_mut() {
         let taken = std::mem::replace(input, Logical::one_row());
@@ -44,7 +47,8 @@ pub fn read_first_rows(mut plan: Logical, sizes: Sizes<'_>, params: &Cell<usize>
     }
 }
 
-/// What is sorted to have the rows of a plan in their order, and its keys.
+/// Returns the input and keys of the sort that determines the plan's row order, looking through
+/// projections and mark joins.
 fn sorted(plan: &mut Logical) -> Option<(&mut Logical, &[SortKey])> {
     match plan {
         Logical::Sort { input, keys } => Some((&mut **input, keys.as_slice())),
@@ -54,7 +58,7 @@ fn sorted(plan: &mut Logical) -> Option<(&mut Logical, &[SortKey])> {
     }
 }
 
-/// A column, and how rows are ordered by it.
+/// A column position and its sort order.
 type OrderedColumn = (usize, KeyOrder);
 
 fn column_of(key: &SortKey) -> Option<OrderedColumn> {
@@ -64,7 +68,7 @@ fn column_of(key: &SortKey) -> Option<OrderedColumn> {
     }
 }
 
-/// A top-N over a plan.
+/// The estimates for pushing one top-N down into its input.
 struct FirstRows<'a> {
     wanted: f64,
     /// `wanted` as a fraction of the plan's estimated rows.
@@ -77,8 +81,9 @@ impl<'a> FirstRows<'a> {
         FirstRows { wanted, share: (wanted / sizes.rows(plan)).min(1.0), sizes }
     }
 
-    /// Has the plan read its table in the order of `column`, if a key has that order. Returns the estimated number of rows
-    /// read; `None` if there is no such key, and the plan is unchanged.
+    /// Makes the plan read its table in the order of `column`, if a key provides that order.
+    /// Returns the estimated number of rows read, or `None`, leaving the plan unchanged, if there
+    /// is no such key.
     fn read(&self, plan: &mut Logical, column: OrderedColumn, params: &Cell<usize>) -> Option<f64> {
         match plan {
             Logical::Scan(scan) => self.read_scan(scan, column),
@@ -132,7 +137,8 @@ impl<'a> FirstRows<'a> {
         if equal == 0 && (path != Access::Full || looked_at * ROWS_A_LOOKUP >= rows) {
             return None;
         }
-        // One that finds as few rows as the path that was chosen, and has them in order.
+        // Look for an index that provides the order and has at least as long an equality prefix as
+        // the chosen path.
         let in_order = |index: &usize| {
             let def = &table.indexes[*index];
             if !def.is_tree() || def.predicate().is_some() {
@@ -148,7 +154,8 @@ impl<'a> FirstRows<'a> {
     }
 }
 
-/// Computes `min` and `max` from one row each, where keys have the orders of all their columns.
+/// Rewrites an aggregation of only `min` and `max` calls to read one row per call, if keys provide
+/// all the orders.
 fn extremes(group: Group, sizes: Sizes<'_>, params: &Cell<usize>) -> Logical {
     if !group.keys.is_empty() || group.sets.is_some() {
         return Logical::Aggregate(group);
@@ -160,7 +167,8 @@ fn extremes(group: Group, sizes: Sizes<'_>, params: &Cell<usize>) -> Logical {
     joined.unwrap_or(Logical::Aggregate(group))
 }
 
-/// `SELECT min(a) FROM (… WHERE a IS NOT NULL ORDER BY a LIMIT 1)`; `None` if it is another call, or no key has the order.
+/// Rewrites one call as `SELECT min(a) FROM (… WHERE a IS NOT NULL ORDER BY a LIMIT
+/// 1)`. Returns `None` if the call is not a plain `min` or `max`, or no key provides the order.
 fn extreme(
     input: &Logical,
     call: &AggregateCall,
@@ -189,7 +197,7 @@ fn extreme(
     Some(Logical::Aggregate(Group { input, keys: Vec::new(), calls, sets: None }))
 }
 
-/// Drops the rows of a [plan that was read](FirstRows::read) in which a column is NULL.
+/// Adds `IS NOT NULL` for `column` to the scan of a plan that [`TopNPushdown::push`] has accepted.
 fn leave_out_nulls(plan: &mut Logical, column: usize) {
     match plan {
         Logical::Scan(scan) => {

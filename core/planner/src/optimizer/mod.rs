@@ -1,9 +1,15 @@
-//! Rewriting of logical plans into cheaper ones with the same rows.
+//! The optimizer, which rewrites a logical plan into a cheaper, equivalent one.
 //!
-//! In this order: [`fold`] evaluates what is constant, [`postpone`] puts subqueries behind sorts, [`unnest`] makes joins of
-//! others, [`pushdown`] moves conditions towards the tables, [`prune`] drops columns nobody reads and [orders](order) joins,
-//! [`first_rows`] reads few rows where few are wanted, and [`lookup`] lets few rows look their partners up. Each rule is a
-//! function from plan to plan.
+//! Each rule is a function from plan to plan. They run in this order:
+//!
+//! 1. Constant folding and OR factoring.
+//! 2. Late projection, which moves subqueries above a top-N sort.
+//! 3. Decorrelation, which converts other subqueries to joins.
+//! 4. Predicate pushdown.
+//! 5. Column pruning and join ordering.
+//! 6. Limit pushdown.
+//! 7. Index join selection.
+//! 8. OR expansion.
 
 mod cardinality;
 mod decorrelate;
@@ -25,24 +31,24 @@ use basalt_expr::Expr;
 use basalt_plan::Logical;
 use basalt_plan::catalog::Catalog;
 
-/// Applies every rule. The columns of the result are those of `plan`. `params` is the first parameter that is free; it
-/// goes on to the next one for each that the plan takes.
+/// Applies all rules, preserving the plan's output columns. `params` is the next unused parameter
+/// number, and is advanced for each parameter that the rules introduce.
 pub fn rewrite(plan: Logical, catalog: &dyn Catalog, params: &Cell<usize>) -> Logical {
     let (width, sizes) = (plan.width(), cardinality::Sizes(catalog));
     let plan = late_projection::postpone_subqueries(fold::fold(plan), sizes);
     let plan = pushdown::pushdown(decorrelate::unnest(plan, sizes));
     let plan = limit_pushdown::read_first_rows(prune::prune(plan, sizes), sizes, params);
     let plan = or_expansion::split_scans(index_join::look_up(plan, sizes, params));
-    assert_eq!(plan.width(), width, "rules changed the number of columns");
+    assert_eq!(plan.width(), width, "optimizer changed the number of columns");
     plan
 }
 
-/// Whether evaluating the expression more or fewer times could be noticed.
+/// Returns whether evaluating the expression more or fewer times could be observable.
 pub fn is_volatile(expr: &Expr) -> bool {
     expr.is_volatile()
 }
 
-/// Marks the columns an expression reads.
+/// Sets `needed[i]` for every column `i` that the expression reads.
 fn mark_columns(expr: &Expr, needed: &mut [bool]) {
     expr.walk(&mut |e| {
         if let Expr::Column { index, .. } = e {

@@ -1,4 +1,4 @@
-//! `a = 1 OR b = 2` where each side finds its rows by a key: a look-up for each.
+//! OR expansion: rewrites `a = 1 OR b = 2` as a union of key lookups if every branch can use a key.
 //!
 //! ```text
 //!   Scan t  a = 1 OR b = 2         ──►        Union all
@@ -13,10 +13,10 @@ use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{Scan, SetKind};
 use basalt_plan::{Logical, lookup_work};
 
-/// Most operands of an OR that are looked up each.
+/// The maximum number of OR branches to expand.
 const BRANCHES_MAX: usize = 8;
 
-/// Splits the scans of a plan that are worth it.
+/// Applies OR expansion to every scan in the plan that benefits from it.
 pub fn split_scans(mut plan: Logical) -> Logical {
     for input in plan.inputs_mut() {
         let taken = std::mem::replace(input, Logical::one_row());
@@ -50,7 +50,7 @@ fn split(scan: &Scan) -> Option<Logical> {
         if !finds(&conditions) {
             return None;
         }
-        // No row comes twice.
+        // Exclude rows that match an earlier branch, so that no row is returned twice.
         conditions.extend(earlier.iter().cloned());
         let input = Box::new(branch.clone());
         earlier.push(Expr::IsTruth { input, truth: Truth::True, negated: true });

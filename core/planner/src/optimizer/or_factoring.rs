@@ -1,11 +1,13 @@
-//! What all branches of an OR have in common: a condition of its own, which may join or find rows.
+//! OR factoring: extracts the conjuncts common to all branches of an OR, so that they can serve as
+//! join keys or index conditions.
 //!
 //! ```text
 //!   (a.k = b.k AND a.x = 1) OR (a.k = b.k AND b.y = 2)
 //!   a.k = b.k AND (a.x = 1 OR b.y = 2)
 //! ```
 //!
-//! And what the branches say about one side of a join, each for itself, can be checked there first:
+//! If every branch restricts the same side of a join, the OR of those restrictions can also be
+//! pushed down to that side:
 //!
 //! ```text
 //!   (a.x = 1 AND b.y = 2) OR (a.x = 3 AND b.y = 4)         a.x = 1 OR a.x = 3
@@ -15,7 +17,8 @@ use basalt_expr::Expr;
 
 use super::is_volatile;
 
-/// The condition as conditions that all must hold.
+/// Factors the common conjuncts out of an OR. Returns conditions whose conjunction is equivalent to
+/// `condition`.
 pub fn factored(condition: Expr) -> Vec<Expr> {
     let Expr::Or(branches) = condition else { return vec![condition] };
     if branches.iter().any(is_volatile) {
@@ -32,14 +35,15 @@ pub fn factored(condition: Expr) -> Vec<Expr> {
     for branch in &mut branches {
         branch.retain(|part| !has(&common, part));
     }
-    // A branch without anything else holds where the common part does.
+    // If a branch consists only of the common conjuncts, they imply the whole OR.
     if branches.iter().all(|branch| !branch.is_empty()) {
         common.push(Expr::or(branches.into_iter().map(Expr::and)));
     }
     common
 }
 
-/// What a condition implies about the rows that `is_here` tells the expressions of; `None` for nothing.
+/// Returns a weaker condition that an OR implies, built only from conjuncts that satisfy
+/// `is_local`. Returns `None` if `condition` is not an OR or some branch has no such conjunct.
 pub fn implied(condition: &Expr, is_here: impl Fn(&Expr) -> bool) -> Option<Expr> {
     let Expr::Or(branches) = condition else { return None };
     let here = branches.iter().map(|branch| {

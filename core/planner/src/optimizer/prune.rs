@@ -1,7 +1,8 @@
-//! Column pruning: a scan gives only the columns that something above it reads.
+//! Column pruning, which makes each scan output only the columns that its ancestors read.
 //!
-//! Going down, each node is told which of its columns are needed; coming up, it says where they
-//! went. Inner joins are [ordered](super::order) on the way, which moves columns, too.
+//! On the way down, each node receives the set of its columns that are needed. On the way up, it
+//! returns their new positions. Inner joins are reordered in the same pass, because that also moves
+//! columns.
 
 use basalt_expr::Expr;
 use basalt_plan::logical::{Expand, Group, Join, JoinKind, Mark, MarkKind};
@@ -13,10 +14,11 @@ use super::cardinality::Sizes;
 use super::join_order::{Region, sink};
 use super::{is_volatile, mark_columns};
 
-/// Where each old column is now; `None` for a dropped one.
+/// The new position of each old column, or `None` if the column was dropped.
 type Moves = Vec<Option<usize>>;
 
-/// Drops the columns that are not needed for the plan's result, which stays as it is.
+/// Drops unused columns throughout the plan and orders its inner joins. The output columns are
+/// unchanged.
 pub fn prune(plan: Logical, sizes: Sizes<'_>) -> Logical {
     let types = plan.types();
     let (plan, moves) = Pruning { sizes }.prune_to(plan, &vec![true; types.len()]);
@@ -24,7 +26,7 @@ pub fn prune(plan: Logical, sizes: Sizes<'_>) -> Logical {
         return plan;
     }
     let column = |(to, ty): (&Option<usize>, SqlType)| {
-        Expr::column(to.expect("a column that is needed was kept"), ty)
+        Expr::column(to.expect("output columns are not pruned"), ty)
     };
     let exprs = moves.iter().zip(types).map(column).collect();
     Logical::Project { input: Box::new(plan), exprs }
@@ -44,7 +46,7 @@ impl Pruning<'_> {
                 (Logical::Scan(scan), moves)
             }
             Logical::Project { input, mut exprs } => {
-                // A call of `nextval` is there for what it does as well.
+                // Keep volatile expressions such as `nextval` for their side effects.
                 let is_kept = exprs.iter().zip(needed).map(|(e, needed)| *needed || is_volatile(e));
                 let is_kept: Vec<bool> = is_kept.collect();
                 let moves = compact(&is_kept);
@@ -55,7 +57,7 @@ impl Pruning<'_> {
                 let (input, moved) = self.prune_to(*input, &below);
                 exprs.iter_mut().for_each(|e| relocate(e, &moved));
                 match (input, plain_columns(&exprs)) {
-                    // So that joins see the table.
+                    // Fold the projection into the scan, so that the join rules see the table.
                     (Logical::Scan(mut scan), Some(columns)) if !columns.is_empty() => {
                         scan.columns = columns.into_iter().map(|at| scan.columns[at]).collect();
                         (Logical::Scan(scan), moves)
@@ -82,7 +84,7 @@ impl Pruning<'_> {
                 tables.iter().flat_map(|table| &table.key).for_each(|column| below[*column] = true);
                 let (input, moves) = self.prune_to(*input, &below);
                 for column in tables.iter_mut().flat_map(|table| &mut table.key) {
-                    *column = moves[*column].expect("the column of a key was kept");
+                    *column = moves[*column].expect("lock key columns are not pruned");
                 }
                 (Logical::LockRows { input: Box::new(input), tables }, moves)
             }
@@ -107,7 +109,7 @@ impl Pruning<'_> {
                 columns.iter().for_each(|column| below[*column] = true);
                 let (input, moves) = self.prune_to(*input, &below);
                 for column in &mut columns {
-                    *column = moves[*column].expect("a column that is compared was kept");
+                    *column = moves[*column].expect("DISTINCT columns are not pruned");
                 }
                 (Logical::Distinct { input: Box::new(input), columns }, moves)
             }
@@ -148,7 +150,7 @@ impl Pruning<'_> {
         (Logical::Join(Join { kind, left, right, on, arguments }), moves)
     }
 
-    /// Inner joins, in the order that looks best.
+    /// Prunes the inputs of a tree of inner joins and then reorders the joins.
     fn prune_region(&self, join: Join, needed: &[bool]) -> (Logical, Moves) {
         let mut region = Region::default();
         region.gather(Logical::Join(join), 0);
@@ -169,7 +171,7 @@ impl Pruning<'_> {
         (plan, (0..needed.len()).map(place).collect())
     }
 
-    /// A subquery about which nobody asks goes, unless it does something.
+    /// Prunes a mark join, removing it if its column is unused and its subquery is not volatile.
     fn prune_mark(&self, mut mark: Mark, needed: &[bool]) -> (Logical, Moves) {
         let column = mark.input.width();
         let mut below = needed[..column].to_vec();
@@ -228,7 +230,7 @@ impl Pruning<'_> {
         (Logical::Aggregate(Group { input: Box::new(input), keys, calls, sets }), moves)
     }
 
-    /// Without calls that are needed, the node goes.
+    /// Prunes a window node, removing it if none of its calls are needed.
     fn prune_windows(
         &self,
         input: Logical,
@@ -272,7 +274,7 @@ fn unmoved(width: usize) -> Moves {
 fn relocate(expr: &mut Expr, moves: &Moves) {
     expr.rewrite(&mut |e| {
         if let Expr::Column { index, .. } = e {
-            *index = moves[*index].expect("a column that is read was kept");
+            *index = moves[*index].expect("referenced columns are not pruned");
         }
     });
 }

@@ -1,4 +1,4 @@
-//! Predicate pushdown: a condition is checked as close to the table as its columns allow.
+//! Predicate pushdown, which evaluates each condition as close to the scans as its columns allow.
 //!
 //! ```text
 //!   Filter a.x = 1 AND a.id = b.id          Join on a.id = b.id
@@ -7,8 +7,8 @@
 //!       └── Scan b
 //! ```
 //!
-//! Not pushed: volatile conditions, anything below a LIMIT, and conditions on the side of an outer
-//! join that may be filled with NULLs.
+//! Volatile conditions are not pushed through joins, projections or aggregations. No condition is
+//! pushed below a LIMIT or from above an outer join into its nullable side.
 
 use basalt_expr::Expr;
 use basalt_plan::Logical;
@@ -18,12 +18,12 @@ use basalt_plan::window::Windows;
 use super::or_factoring::implied;
 use super::{is_volatile, mark_columns};
 
-/// Moves every condition of the tree as far down as it goes.
+/// Pushes every condition in the plan as far down as possible.
 pub fn pushdown(plan: Logical) -> Logical {
     push(plan, Vec::new())
 }
 
-/// The plan with `conditions` over its rows, and its own conditions, pushed down.
+/// Returns `plan` filtered by `conditions`, with those and the plan's own conditions pushed down.
 fn push(plan: Logical, conditions: Vec<Expr>) -> Logical {
     match plan {
         Logical::Filter { input, conditions: own } => {
@@ -59,7 +59,8 @@ fn push(plan: Logical, conditions: Vec<Expr>) -> Logical {
         }
         Logical::Aggregate(group) => push_group(group, conditions),
         Logical::Window { input, windows } => {
-            // Whole partitions may go, and nothing less.
+            // Only conditions on partition keys can be pushed, because they remove whole
+            // partitions.
             let (below, above) = split(conditions, |condition| {
                 let mut columns = condition.columns();
                 !is_volatile(condition) && columns.all(|index| is_partition_key(&windows, index))
@@ -92,7 +93,7 @@ fn push(plan: Logical, conditions: Vec<Expr>) -> Logical {
             let input = Box::new(pushdown(*input));
             filter(Logical::Limit { input, limit, offset }, conditions)
         }
-        // Rows that are not wanted may lead to others that are.
+        // Keep the conditions above, because rows that fail them can still produce rows that pass.
         Logical::Recursion(mut recursion) => {
             recursion.first = Box::new(pushdown(*recursion.first));
             recursion.next = Box::new(pushdown(*recursion.next));
@@ -163,8 +164,8 @@ fn push_mark(mark: Mark, conditions: Vec<Expr>) -> Logical {
     filter(Logical::Mark(Mark { input, subquery, kind, arguments, guard, ty }), above)
 }
 
-/// A condition on group keys holds for a group exactly if it holds for each of its rows. With several sets they must
-/// be keys of all of them.
+/// Pushes conditions on group keys below an aggregation. Such a condition holds for a group exactly
+/// if it holds for each of its rows. With grouping sets, the keys must be in every set.
 fn push_group(group: Group, conditions: Vec<Expr>) -> Logical {
     let Group { input, keys, calls, sets } = group;
     let is_key = |at: usize| {
@@ -216,7 +217,7 @@ fn can_substitute(condition: &Expr, exprs: &[Expr]) -> bool {
     !volatile
 }
 
-/// The condition over the input of a projection instead of over its output.
+/// Rewrites a condition over a projection's output as one over its input.
 fn substitute(mut condition: Expr, exprs: &[Expr]) -> Expr {
     condition.rewrite(&mut |e| {
         if let Expr::Column { index, .. } = e {

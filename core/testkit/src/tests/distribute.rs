@@ -13,7 +13,8 @@ fn parts(plan: &Physical, found: &mut Vec<Part>) {
     plan.inputs().into_iter().for_each(|input| parts(input, found));
 }
 
-/// The steps of the parts that a query has.
+/// Returns the number of steps in each fragment of a query, and checks that the fragments
+/// survive serialization.
 fn steps_of(sql: &str) -> Vec<usize> {
     let mut db = TestDb::new();
     db.run("create table items (id int primary key, item text, price numeric)");

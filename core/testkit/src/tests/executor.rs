@@ -7,8 +7,8 @@ use basalt_types::Datum;
 
 use crate::database::{TestDb, shown_error};
 
-/// Runs a script over one database, each statement with temporary files as well. `\bind a, b` behind a statement gives its
-/// parameters.
+/// Runs a golden script against one database, repeating each statement with spilling enabled.
+/// `\bind a, b` after a statement supplies its parameters.
 fn check(name: &str, script: &str) {
     let mut db = TestDb::new();
     db.spill_from = Some(300);
@@ -114,11 +114,13 @@ fn explain_script() {
 
 #[test]
 fn error_script() {
-    // What is sorted is looked at to its end, also where a LIMIT would end before the row that fails.
+    // Run without spilling, because a spilled operator reads its whole input and would hit errors
+    // that a LIMIT otherwise avoids.
     check_in(TestDb::new(), "errors.txt", include_str!("../../golden/errors.txt"));
 }
 
-/// Each needs more memory than it has: without temporary files it fails, and with them it gives the same as with plenty.
+/// Each query exceeds the memory limit. It must fail without temporary files, and with them return
+/// the same result as with enough memory.
 #[test]
 fn what_does_not_fit_in_memory_goes_to_the_disk() {
     let mut db = TestDb::new();
@@ -154,7 +156,7 @@ fn what_does_not_fit_in_memory_goes_to_the_disk() {
         let prepared = db.prepare(query).unwrap();
         let plenty = db.execute(&prepared, &[]);
         assert!(plenty.is_ok(), "{query}: {plenty:?}");
-        // Windows keep a batch of rows.
+        // The window operator buffers a whole output batch, so it needs a higher limit.
         db.memory_limit = if query.contains("over (") { 400_000 } else { 100_000 };
         let refused = db.execute(&prepared, &[]).unwrap_err();
         assert_eq!(refused.state, SqlState::OutOfMemory, "{query}");
@@ -164,7 +166,7 @@ fn what_does_not_fit_in_memory_goes_to_the_disk() {
     }
 }
 
-/// One group, and the right rows of one key, have to fit all the same.
+/// Some state cannot spill, such as a single group or the build rows of a single join key.
 #[test]
 fn what_has_to_fit_in_memory_fails_with_temporary_files_too() {
     let mut db = TestDb::new();
@@ -206,7 +208,7 @@ fn memory_is_bounded() {
     }
     let top = "select g from generate_series(1, 100000) g order by g desc limit 2";
     assert_eq!(db.run(top), "g\n100000\n99999\nSELECT 2");
-    // What is dropped or replaced is not counted again and again.
+    // Memory for discarded or replaced values must not accumulate.
     let top = "select length(s) from (select repeat('x', g) s from generate_series(1, 3000) g) t \
                order by s desc limit 1";
     assert_eq!(db.run(top), "length\n3000\nSELECT 1");
@@ -214,7 +216,7 @@ fn memory_is_bounded() {
     assert_eq!(db.run(longest), "length\n10000\nSELECT 1");
 }
 
-/// Whatever a statement is busy with, it stops where its slice is spent.
+/// Every kind of operator yields when its slice runs out.
 #[test]
 fn a_long_statement_lets_others_have_their_turn() {
     let mut db = TestDb::new();
@@ -236,7 +238,7 @@ fn a_long_statement_lets_others_have_their_turn() {
         let taken = db.slices(query, 100);
         assert!((slices / 2..=slices * 2).contains(&taken), "{query}: {taken} slices");
     }
-    // Rows that were kept count where they are given, though none gets to the top.
+    // Buffered rows are charged when they are emitted, even if none reaches the root operator.
     let rows = "generate_series(1, 20000) g";
     for kept in [
         format!("select count(*) from (select g from {rows} order by g offset 1) s where g < 0"),
@@ -244,7 +246,7 @@ fn a_long_statement_lets_others_have_their_turn() {
     ] {
         assert_eq!(db.slices(&kept, 10_000), 4, "{kept}");
     }
-    // Left rows without candidates count as well.
+    // Left rows without join candidates are charged too.
     let none = "join (values (0)) v(x) on g = x";
     for (join, slices) in [
         (format!("select count(*) from {rows} {none}"), 4),
@@ -260,7 +262,7 @@ fn a_long_statement_lets_others_have_their_turn() {
     }
 }
 
-/// A key that is another one each time it is evaluated is evaluated once a row, however the work is cut.
+/// A volatile join key is evaluated once per row, regardless of where the slices end.
 #[test]
 fn a_volatile_key_of_a_join_is_evaluated_once() {
     let mut db = TestDb::new();
@@ -270,8 +272,8 @@ fn a_volatile_key_of_a_join_is_evaluated_once() {
     assert!(result.ends_with("SELECT 40"), "{result}");
 }
 
-/// A row that takes long ends its slice, whatever the operator above it asks for; what was done for the rows
-/// before it stays done.
+/// An expensive row ends the slice in every operator, and the work done for earlier rows is not
+/// repeated.
 #[test]
 fn rows_of_long_expressions_let_others_have_their_turn() {
     let mut db = TestDb::new();
@@ -319,12 +321,13 @@ fn rows_of_long_expressions_let_others_have_their_turn() {
         let taken = db.slices(&query, 1_000);
         assert!((9..=20).contains(&taken), "{query}: {taken} slices");
     }
-    // Together they take more than a row may.
+    // The total number of steps exceeds the limit for a single row.
     let sum = "select sum(length(repeat('a', 5000000))) from generate_series(1, 100)";
     assert!((100..=105).contains(&db.slices(sum, 1_000)));
 }
 
-/// Patterns and values that would take minutes or gigabytes, with the bounds next to them.
+/// Expressions that would take minutes or gigabytes either run efficiently or fail at a limit. Each
+/// limit is tested from both sides.
 #[test]
 fn one_expression_does_not_stop_an_instance() {
     let mut db = TestDb::new();
@@ -370,13 +373,13 @@ fn a_statement_of_many_rows_is_atomic() {
     );
     let clash =
         "insert into t select g, 'y' from generate_series(10001, 20000) g union all select 5, 'z'";
-    assert!(db.run(clash).starts_with("ERROR 23505"), "one row of 10,001 is in the way");
+    assert!(db.run(clash).starts_with("ERROR 23505"), "one row of 10,001 conflicts");
     assert_eq!(db.run("select count(*) from t"), "count\n10000\nSELECT 1");
     assert_eq!(db.run("update t set id = id + 1"), "UPDATE 10000");
     assert_eq!(db.run("select min(id), max(id) from t"), "min | max\n2 | 10001\nSELECT 1");
 }
 
-/// Types and type modifiers as PostgreSQL reports them.
+/// The expected types and type modifiers are those that PostgreSQL reports.
 #[test]
 fn one_of_several_values_keeps_what_they_have_in_common() {
     use basalt_types::SqlType::{Numeric, Text, Varchar};
@@ -419,7 +422,8 @@ fn the_point_path_gives_what_the_general_one_gives() {
     assert!(nothing.0.is_empty());
 }
 
-/// Conditions on keys and the same ones hidden from the planner find the same rows.
+/// A condition on a key returns the same rows as an equivalent one that the planner cannot use for
+/// an index.
 #[test]
 fn access_paths_find_what_full_scans_find() {
     let mut db = TestDb::new();
@@ -537,7 +541,8 @@ mod random {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(5000))]
 
-        /// Whatever the words: an answer or an error of the user's, never a panic or one of ours.
+        /// Any token sequence produces a result or a user error, never a panic or an internal
+        /// error.
         #[test]
         fn no_statement_breaks_us(words in prop::collection::vec(prop::sample::select(WORDS), 1..14)) {
             let mut db = TestDb::new();
@@ -577,8 +582,8 @@ mod random {
     }
 }
 
-/// Long values end a batch early, so that not a thousand of them are in memory at once; they count for
-/// the slice like the rows they are made instead of.
+/// Large values end a batch early, so that a thousand of them are never in memory at once. Such a
+/// batch is charged to the slice as a full one.
 #[test]
 fn batches_of_long_values_are_short() {
     let db = TestDb::new();

@@ -1,16 +1,16 @@
-//! What comes as columns is what comes row by row.
+//! Checks that vectorized aggregation and joins return the same results as row-at-a-time execution.
 
 use proptest::prelude::*;
 
 use crate::database::TestDb;
 
-/// With it nothing is worked out for a whole batch: it could be another value for each row.
+/// A no-op clause that disables vectorization, because it contains a volatile function.
 const BY_ROWS: &str = "having count(*) filter (where random() < 0) = 0";
 
 const COLUMNS: &str =
     "id int primary key, i int, b bigint, n numeric, f float8, s text, c char(3), k bool, d date";
 
-/// Literals for the columns behind the first.
+/// Generates SQL literals for all columns after `id`.
 fn row() -> impl Strategy<Value = String> {
     let one_of = |values: &'static [&'static str]| prop::sample::select(values);
     (
@@ -54,13 +54,14 @@ fn database(t: &[String], u: &[String]) -> TestDb {
     db
 }
 
-/// The result of a query that ends with its GROUP BY.
+/// Asserts that a query has the same result with and without vectorization. The query must be able
+/// to take a trailing HAVING clause.
 fn check(db: &mut TestDb, query: &str) {
     let by_rows = db.run(&format!("{query} {BY_ROWS}"));
     assert_eq!(db.run(query), by_rows, "{query}");
 }
 
-/// A scan that looks at nothing gives not even an empty batch.
+/// A scan of an empty key range produces no batch at all, not even an empty one.
 #[test]
 fn a_side_without_rows() {
     let mut db = database(&["1, 1, 1, 1, 'a', 'a', true, null".into()], &[]);
@@ -141,7 +142,7 @@ proptest! {
         let mut db = database(&t, &u);
         let (aggregates, keys) = (aggregates.join(", "), keys.join(", "));
         let from = format!("from t {kind} u on {on}");
-        // In the order of the pairs.
+        // The `string_agg` also checks the order of the joined rows.
         check(&mut db, &format!("select string_agg(t.id || '-' || u.id, ' '), {aggregates} {from}"));
         check(&mut db, &format!("select {keys}, {aggregates}, max(u.s), sum(u.n) {from} group by {keys}"));
         check(&mut db, &format!("select v.i, count(*) {from} join t v on v.id = u.i group by v.i"));
