@@ -1,5 +1,6 @@
-//! Collects the names of all `sometimes!` marks and `buggify!` sites in `core`, so that a sweep can list
-//! those it never reached: a branch that never runs cannot report itself.
+//! Collects the names of all `sometimes!` marks and `buggify!` sites in `core`, so that a sweep can
+//! report the ones that it never reached. The list must come from the source, because a branch that
+//! never runs cannot register itself.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -13,14 +14,14 @@ fn main() {
     marks.sort();
     marks.dedup();
     let mut out = String::from(
-        "/// Every mark and every site of `buggify!` in `core`.\npub const MARKS: &[&str] = &[\n",
+        "/// The names of all `sometimes!` marks and `buggify!` sites.\npub const MARKS: &[&str] = &[\n",
     );
     for mark in &marks {
         let _ = writeln!(out, "    {mark:?},");
     }
     out.push_str("];\n");
     let dir = PathBuf::from(std::env::var("OUT_DIR").expect("set by cargo"));
-    std::fs::write(dir.join("marks.rs"), out).expect("the build directory can be written");
+    std::fs::write(dir.join("marks.rs"), out).expect("the build directory is writable");
 }
 
 fn collect(dir: &Path, marks: &mut Vec<String>) {

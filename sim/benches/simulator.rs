@@ -1,9 +1,9 @@
-//! How many events a second a core simulates, beside what madsim does with nodes that do nothing.
+//! Measures simulated events per second on one CPU core, with madsim as a baseline.
 //!
-//! One round after the other in one run, so that both see the same machine. An event, here and there, is what
-//! crosses the line between a node and its world: a timer asked for or fired, a message sent or received.
-//! Ours are the whole database with all checks on, the plans of scenario `net`; madsim's nodes count what
-//! they hear and throw it away.
+//! The two simulators alternate within one run, so that both see the same machine load. An event is
+//! anything that crosses the boundary between a node and the simulator: a timer set or fired, or a
+//! message sent or received. `basalt-sim` runs the whole database with all checks enabled, on plans
+//! from the `net` scenario. The madsim nodes only count and discard the messages that they receive.
 //!
 //! ```text
 //! cargo bench -p basalt-sim
@@ -19,22 +19,22 @@ use basalt_sim::scenario::{Scenario, plan};
 use madsim::net::Endpoint;
 use madsim::runtime::Runtime;
 
-/// As in `basalt-sim`; for both sides.
+/// The allocator of the `basalt-sim` binary, used here for both simulators.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const ROUNDS: u64 = 5;
-/// Plans a round.
+/// The number of plans that `basalt-sim` runs per round.
 const PLANS: u64 = 40;
-/// What madsim simulates a round.
+/// The simulated time that madsim covers per round.
 const SIMULATED: Duration = Duration::from_secs(600);
 const NODES: u8 = 3;
-/// Between two messages of a node to each other one.
+/// The interval at which each madsim node sends a message to every other node.
 const PERIOD: Duration = Duration::from_millis(10);
 
 fn main() {
     let (mut ours, mut theirs, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
-    println!("events a second on one core       basalt-sim    empty madsim     ratio");
+    println!("events per second on one core     basalt-sim    empty madsim     ratio");
     for round in 0..ROUNDS {
         let own = a_second(|| database(round * PLANS));
         let other = a_second(|| empty_madsim(round));
@@ -49,7 +49,7 @@ fn main() {
     }
 }
 
-/// The least, the median and the greatest of an odd number of figures.
+/// Returns the minimum, median and maximum of an odd number of samples.
 fn spread(mut all: Vec<f64>) -> [f64; 3] {
     all.sort_by(f64::total_cmp);
     [all[0], all[all.len() / 2], all[all.len() - 1]]
@@ -61,8 +61,9 @@ fn a_second(events: impl FnOnce() -> u64) -> f64 {
     events as f64 / began.elapsed().as_secs_f64()
 }
 
+/// Runs `PLANS` consecutive seeds, starting at `first`, and returns the total event count.
 fn database(first: u64) -> u64 {
-    let net = Scenario::by_name("net").expect("there is such a scenario");
+    let net = Scenario::by_name("net").expect("the scenario exists");
     let events = (first..first + PLANS).map(|seed| {
         let verdict = run(&plan(net, seed, SUBJECTS[0]));
         assert!(verdict.failure.is_none(), "seed {seed}: {:?}", verdict.failure);
@@ -81,7 +82,7 @@ fn empty_madsim(seed: u64) -> u64 {
         let node = runtime.create_node().ip(own.ip()).build();
         node.spawn(speak_and_hear(*own, others, events.clone()));
     }
-    // Only within it may anything sleep.
+    // madsim allows sleeping only inside its runtime.
     runtime.block_on(async {
         madsim::time::sleep(SIMULATED).await;
     });
@@ -101,7 +102,7 @@ async fn speak_and_hear(own: SocketAddr, others: Vec<SocketAddr>, events: Arc<At
         madsim::time::sleep(PERIOD).await;
         events.fetch_add(2, Ordering::Relaxed);
         for other in &others {
-            // Before the other one listens nobody takes it.
+            // The send fails if the peer is not listening yet, and is then not counted.
             let sent = endpoint.send_to(*other, 0, &[7; 48]).await;
             events.fetch_add(u64::from(sent.is_ok()), Ordering::Relaxed);
         }

@@ -1,4 +1,4 @@
-//! The database itself as the system under test.
+//! The adapter that runs a Basalt instance as the system under test.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -18,16 +18,16 @@ use crate::node::{
 };
 use crate::workload::{NoWire, PgWire, Wire};
 
-/// One instance of Basalt, and how its clients speak.
+/// A Basalt instance in the simulator. `W` is the protocol that its clients use.
 pub struct Basalt<W> {
     instance: Instance,
     replication_factor: usize,
-    /// What may be left of the log after a rest.
+    /// The maximum WAL size, in bytes, that may remain once the cluster is idle.
     log_bytes_max: u64,
     wire: PhantomData<W>,
 }
 
-/// Encodes a message of somebody who is no member.
+/// Encodes a message from an operator, which carries no cluster tag.
 fn of_operator(body: Body) -> Bytes {
     let mut bytes = Vec::new();
     Msg { cluster: 0, body }.encode(&mut bytes);
@@ -35,7 +35,7 @@ fn of_operator(body: Body) -> Bytes {
 }
 
 impl<W> Basalt<W> {
-    /// A request of a member, encoded.
+    /// Encodes a request to this instance as if another member of the cluster had sent it.
     fn request(&self, id: u64, what: RequestKind) -> Bytes {
         let body = Body::Request(Request { id, boot: Some(self.instance.boot_id()), what });
         let mut bytes = Vec::new();
@@ -44,7 +44,7 @@ impl<W> Basalt<W> {
     }
 }
 
-/// The subject of a way to speak.
+/// A client protocol that determines the subject name under which [`Basalt`] appears in plans.
 pub trait Spoken: Wire {
     const SUBJECT: &'static str;
 }
@@ -53,7 +53,7 @@ impl Spoken for PgWire {
     const SUBJECT: &'static str = "basalt";
 }
 
-/// Elections, membership and recovery alone.
+/// Runs without client traffic, to test only elections, membership and recovery.
 impl Spoken for NoWire {
     const SUBJECT: &'static str = "basalt-idle";
 }
@@ -62,10 +62,10 @@ impl<W: Spoken> Node for Basalt<W> {
     type Msg = Msg;
     type Wire = W;
     const SUBJECT: &'static str = W::SUBJECT;
-    /// The log's present segment, and its next.
+    /// The current WAL segment and the next one.
     const OPEN_FILES: u64 = 2;
     const LOG_DIR: &str = WAL_DIR;
-    const USED_BY_OTHERS: &[&str] = &["questions of others being worked on", SNAPSHOTS_READ];
+    const USED_BY_OTHERS: &[&str] = &["inbound requests in progress", SNAPSHOTS_READ];
 
     fn boot(identity: &Identity, seed: [u8; 32]) -> Basalt<W> {
         let config = config(identity);
@@ -73,8 +73,9 @@ impl<W: Spoken> Node for Basalt<W> {
         Basalt {
             instance: Instance::new(config, seed),
             replication_factor: usize::from(identity.replication_factor),
-            // Two snapshots' worth of log and two segments, beyond which another one is due; with one
-            // more each, the older is given up. Whole segments only are cut.
+            // A new snapshot is due once the WAL exceeds two snapshot intervals plus two segments,
+            // and the older snapshot is dropped at one more of each. The bound allows further
+            // segments because only whole segments are deleted.
             log_bytes_max: 3 * log_before_snapshot + 5 * wal_segment,
             wire: PhantomData,
         }
@@ -207,33 +208,34 @@ impl<W> Inspectable for Basalt<W> {
 
     fn resources(&self, out: &mut Vec<(&'static str, u64, u64)>) {
         let kept = self.instance.kept();
-        // Who is not heard goes on asking how far the ring is, and telling it where this instance is now.
+        // An instance that cannot reach the ring keeps two requests open: one for the ring's
+        // progress and one that announces its current address.
         let asks = if self.instance.is_caught_up() { 0 } else { 2 };
         out.extend([
             ("client sessions", kept.sessions, 0),
-            ("tasks that wait for somebody", kept.tasks, asks),
-            ("replies that wait for a commit", kept.gates, 0),
-            ("tasks that wait for the ring", kept.ring_waiters, 0),
-            ("requests without an answer", kept.requests, asks),
-            ("questions of others being worked on", kept.serving, 0),
-            ("steps of the governor under way", kept.steps, 0),
-            ("statements that make others wait", kept.alone, 0),
+            ("blocked tasks", kept.tasks, asks),
+            ("responses waiting for a commit", kept.gates, 0),
+            ("tasks waiting for the ring", kept.ring_waiters, 0),
+            ("pending outbound requests", kept.requests, asks),
+            ("inbound requests in progress", kept.serving, 0),
+            ("governor steps in progress", kept.steps, 0),
+            ("statements holding exclusive locks", kept.alone, 0),
             ("open transactions", kept.transactions, 0),
             (PREPARED, kept.prepared, 0),
             (BUCKETS_LEAVING, kept.buckets_leaving, 0),
             ("locked rows", kept.locked_rows, 0),
-            ("bytes that statements keep", kept.statement_bytes, 0),
-            ("bytes of writes not committed", kept.uncommitted_bytes, 0),
-            ("holds on old versions", kept.holds, 0),
+            ("statement memory bytes", kept.statement_bytes, 0),
+            ("uncommitted write bytes", kept.uncommitted_bytes, 0),
+            ("MVCC garbage collection pins", kept.holds, 0),
             ("superseded rows", kept.superseded, 0),
             ("dropped tables and indexes not freed", kept.doomed, 0),
             (SURPLUS, self.instance.surplus_bytes(), 0),
             (SCHEMA_BEHIND, kept.schema_behind, asks),
-            ("indexes under way", kept.indexes_under_way, 0),
-            ("snapshots under way", kept.snapshots_under_way, 0),
-            ("fetched snapshots not taken over", kept.snapshots_staged, 0),
+            ("index builds in progress", kept.indexes_under_way, 0),
+            ("snapshots in progress", kept.snapshots_under_way, 0),
+            ("fetched snapshots not installed", kept.snapshots_staged, 0),
             (SNAPSHOTS_READ, kept.snapshot_readers, 0),
-            ("bytes of log", kept.log_bytes, self.log_bytes_max),
+            ("WAL bytes", kept.log_bytes, self.log_bytes_max),
         ]);
     }
 
@@ -246,7 +248,7 @@ impl<W> Inspectable for Basalt<W> {
         self.instance.members(Now::default(), &mut |member| {
             let is_complete = match member.group {
                 GroupId::RING => member.voters == voter_count(instances),
-                // All replica sets are full but the last, which has the rest.
+                // Every replica set is full except the last, which holds the remaining instances.
                 _ => {
                     let full = instances.min(self.replication_factor);
                     let rest = instances % full;
@@ -275,7 +277,7 @@ impl<W> Inspectable for Basalt<W> {
     }
 }
 
-/// The configuration an operator would give the instance, with the plan's limits.
+/// Builds an instance's configuration as an operator would, applying the plan's limits.
 pub(crate) fn config(identity: &Identity) -> Config {
     let address = identity.address.0.to_string();
     let others = identity.peers.iter().filter(|peer| **peer != identity.address);
@@ -284,8 +286,8 @@ pub(crate) fn config(identity: &Identity) -> Config {
     } else {
         others.map(|peer| peer.0.to_string()).collect()
     };
-    // No two members of a replica set share a domain, so data centres are named only where each
-    // holds one member.
+    // Members of a replica set must be in distinct failure domains, so the data center is the
+    // domain only if each data center holds exactly one member.
     let domain = if identity.one_in_each_dc {
         ("DC".to_owned(), format!("DC{}", identity.dc + 1))
     } else {
@@ -310,10 +312,10 @@ pub(crate) fn config(identity: &Identity) -> Config {
 fn limits(identity: &Identity) -> Limits {
     let usual = Limits::default();
     let limit = |name: &str, usual: u64| identity.limits.get(name).copied().unwrap_or(usual);
-    // The log counts in pages.
+    // The segment size must be a multiple of the page size.
     let segment = limit("wal_segment_bytes", usual.wal_segment).next_multiple_of(4_096);
     let size = |name: &str, usual: usize| {
-        usize::try_from(limit(name, usual as u64)).expect("no limit is larger than memory")
+        usize::try_from(limit(name, usual as u64)).expect("the limit fits in usize")
     };
     let statement_memory = size("statement_bytes", usual.statement_memory);
     Limits {
@@ -323,12 +325,12 @@ fn limits(identity: &Identity) -> Limits {
         statement_memory,
         spill_from: statement_memory / 4 * 3,
         temporary: usual.temporary,
-        // Two large ones at a time, as usual.
+        // As in the default configuration, two maximal statements fit at a time.
         statements_memory: 2 * statement_memory,
         wal_segment: segment,
         log_before_snapshot: limit("log_before_snapshot_bytes", usual.log_before_snapshot),
         snapshot_chunk: size("snapshot_chunk_bytes", usual.snapshot_chunk),
-        // How slow a password is to guess is nothing a cluster can get wrong.
+        // Keep logins cheap, because the password hashing cost does not affect correctness.
         scram_iterations: 8,
         connections: size("connections", usual.connections),
         slice_rows: size("slice_rows", usual.slice_rows),

@@ -1,21 +1,21 @@
-//! What one machine's clocks show at a moment of true time.
+//! Simulated monotonic and wall clocks for one machine.
 //!
-//! Two clocks: monotonic and wall. Each is a line through an anchor: `shown = anchor_shown +
-//! (true − anchor_true) · (1 + rate)`. A change of rate or a step re-anchors the line at the moment
-//! of the change, so the past stays as it was. The monotonic clock can run fast or slow and stand
-//! still, and never goes back; the wall clock can do anything.
+//! *True time* is the simulator's global time. Each clock is a linear function of it: `shown =
+//! anchor_shown + (true − anchor_true) · (1 + rate)`. A rate change or a step moves the anchor to
+//! the time of the change, so that earlier readings are unaffected. The monotonic clock can run
+//! fast or slow or stop, but never goes backward. The wall clock has no such restriction.
 
 use basalt_core::runtime::{Mono, Now, Wall};
 
-/// 2026-01-01 00:00:00 UTC, in microseconds since the Unix epoch: wall time at true time 0.
+/// The wall time at true time 0 (2026-01-01 00:00:00 UTC), in microseconds since the Unix epoch.
 pub const EPOCH_US: u64 = 1_767_225_600_000_000;
 
-/// A straight line of shown nanoseconds over true nanoseconds.
+/// A linear mapping from true time to a clock reading, both in nanoseconds.
 #[derive(Clone, Copy, Debug)]
 struct Line {
     anchor_true_ns: u64,
     anchor_shown_ns: u64,
-    /// Deviation of the rate from 1, in parts per million; −1,000,000 stands still.
+    /// The drift in parts per million. At −1,000,000 the clock is stopped.
     rate_ppm: i64,
 }
 
@@ -29,15 +29,16 @@ impl Line {
         }
         let passed = i128::from(passed_ns);
         let shown = passed + passed * i128::from(self.rate_ppm) / 1_000_000;
-        self.anchor_shown_ns + u64::try_from(shown).expect("a clock's rate is never below zero")
+        self.anchor_shown_ns + u64::try_from(shown).expect("a clock never runs backward")
     }
 
     fn bend(&mut self, true_ns: u64, rate_ppm: i64) {
-        assert!(rate_ppm >= STANDS_STILL_PPM, "a rate of {rate_ppm} ppm runs backwards");
+        assert!(rate_ppm >= STANDS_STILL_PPM, "a rate of {rate_ppm} ppm runs backward");
         *self = Line { anchor_true_ns: true_ns, anchor_shown_ns: self.at(true_ns), rate_ppm };
     }
 
-    /// The first true time at which `shown_ns` is shown; `None` while the clock stands still.
+    /// Returns the earliest true time at which the clock reads `shown_ns`, or `None` if the clock
+    /// is stopped before that reading.
     fn when(&self, shown_ns: u64) -> Option<u64> {
         if shown_ns <= self.anchor_shown_ns {
             return Some(self.anchor_true_ns);
@@ -49,10 +50,11 @@ impl Line {
             return Some(self.anchor_true_ns.saturating_add(shown_ns - self.anchor_shown_ns));
         }
         let ahead = u128::from(shown_ns - self.anchor_shown_ns);
-        let rate = u128::try_from(1_000_000 + self.rate_ppm).expect("the clock runs");
+        let rate = u128::try_from(1_000_000 + self.rate_ppm).expect("the clock is running");
         let passed = u64::try_from(ahead * 1_000_000 / rate).unwrap_or(u64::MAX);
         let mut when = self.anchor_true_ns.saturating_add(passed);
-        // Rounding is a nanosecond or two off; the alarm rings neither early nor late.
+        // Correct the rounding error of a nanosecond or two, so that timers fire neither early nor
+        // late.
         while when < u64::MAX && self.at(when) < shown_ns {
             when += 1;
         }
@@ -63,14 +65,14 @@ impl Line {
     }
 }
 
-/// A wall clock that jumps to and fro.
+/// A fault that makes the wall clock jump forward and back periodically.
 #[derive(Clone, Copy, Debug)]
 struct Strobe {
     amplitude_us: u64,
     period_ns: u64,
 }
 
-/// Both clocks of one machine.
+/// The monotonic and wall clocks of one machine.
 #[derive(Clone, Debug)]
 pub struct Clock {
     mono: Line,
@@ -79,7 +81,8 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// `mono_start_ns` differs from machine to machine, as uptime does.
+    /// Creates the clocks at true time 0. `mono_start_ns` models the machine's uptime, and
+    /// `wall_offset_us` is the initial error of its wall clock.
     pub fn new(mono_start_ns: u64, wall_offset_us: i64) -> Clock {
         let wall_us = EPOCH_US.saturating_add_signed(wall_offset_us);
         Clock {
@@ -105,30 +108,32 @@ impl Clock {
         Wall(shown_us + amplitude)
     }
 
-    /// When the monotonic clock will show `mono`; `None` while it stands still before that.
+    /// Returns the true time, in nanoseconds, at which the monotonic clock reaches `mono`, or
+    /// `None` if the clock is stopped before then.
     pub fn when(&self, mono: Mono) -> Option<u64> {
         self.mono.when(mono.0)
     }
 
-    /// Both clocks run at this rate from now on, as one crystal makes them.
+    /// Sets the drift of both clocks from `true_ns` on, as if they shared one oscillator.
     pub fn set_rate(&mut self, true_ns: u64, rate_ppm: i64) {
         self.mono.bend(true_ns, rate_ppm);
         self.wall.bend(true_ns, rate_ppm);
     }
 
-    /// Only the wall clock's rate: a leap second smeared out.
+    /// Sets the drift of the wall clock only, as a leap second smear does.
     pub fn set_wall_rate(&mut self, true_ns: u64, rate_ppm: i64) {
         self.wall.bend(true_ns, rate_ppm);
     }
 
-    /// The wall clock jumps.
+    /// Steps the wall clock forward, or backward if `by_us` is negative.
     pub fn step_wall(&mut self, true_ns: u64, by_us: i64) {
         self.wall.bend(true_ns, self.wall.rate_ppm);
         self.wall.anchor_shown_ns =
             self.wall.anchor_shown_ns.saturating_add_signed(by_us.saturating_mul(1_000));
     }
 
-    /// The monotonic clock jumps ahead: no machine may, so only beyond-budget runs do this.
+    /// Steps the monotonic clock forward. This violates the fault model, so only beyond-budget runs
+    /// do it.
     pub fn step_mono(&mut self, true_ns: u64, by_us: u64) {
         self.mono.bend(true_ns, self.mono.rate_ppm);
         self.mono.anchor_shown_ns += by_us * 1_000;
@@ -138,11 +143,13 @@ impl Clock {
         self.set_wall_rate(true_ns, STANDS_STILL_PPM);
     }
 
+    /// Makes the wall clock alternate between its normal reading and one `amplitude_us` ahead,
+    /// switching every `period_ns`. An amplitude of 0 turns this off.
     pub fn set_strobe(&mut self, amplitude_us: u64, period_ns: u64) {
         self.strobe = (amplitude_us > 0).then_some(Strobe { amplitude_us, period_ns });
     }
 
-    /// The wall clock is set right, as NTP does; both run at the true rate.
+    /// Resets the wall clock to true time, as NTP would, and removes the drift of both clocks.
     pub fn heal(&mut self, true_ns: u64) {
         self.strobe = None;
         self.mono.bend(true_ns, 0);

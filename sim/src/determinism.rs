@@ -1,8 +1,8 @@
-//! Running a plan again in another process, and finding where two runs part.
+//! The determinism check: reruns a plan in another process and finds where the two runs diverge.
 //!
-//! The other process has another address space layout and another environment. It gets the plan on
-//! its standard input and prints the trace hash with its checkpoints. Where they differ, both runs
-//! are made once more, listing the events between the last equal checkpoint and the first unequal one.
+//! The child process has a different address space layout and environment. It reads the plan from
+//! standard input and prints the trace hash and its checkpoints. If they differ, both runs are
+//! repeated to list the events after the last matching checkpoint.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -13,27 +13,28 @@ use crate::plan::Plan;
 use crate::run::{Verdict, run, run_recorded};
 use crate::world::CHECKPOINT_EVERY;
 
-/// What the other process prints.
+/// The digest of a run, which the child process prints as JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Echo {
     pub hash: u64,
     pub failure: Option<String>,
     pub checkpoints: Vec<u64>,
-    /// Lines of the events asked for.
+    /// One line for each event in the requested window.
     pub lines: Vec<String>,
 }
 
-/// Which events to list, counted from the start of the run.
+/// The half-open range of events to list, counted from the start of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Window {
     pub from: u64,
     pub to: u64,
 }
 
-/// How the other process is started: the command line that reads a plan and prints an [`Echo`].
+/// A function that builds the command for the child process, which must read a plan and print a
+/// [`RunDigest`].
 pub type Other<'a> = &'a (dyn Fn(Option<Window>) -> Command + Sync);
 
-/// Runs a plan here and gives what the other process prints.
+/// Runs `plan` in this process and returns its digest, listing the events in `window`.
 pub fn echo(plan: &Plan, window: Option<Window>) -> Echo {
     let mut lines = Vec::new();
     let verdict = match window {
@@ -57,7 +58,11 @@ pub fn echo(plan: &Plan, window: Option<Window>) -> Echo {
     }
 }
 
-/// Runs the plan in another process and compares. `Err` tells the first difference.
+/// Reruns `plan` in a child process and compares the result with `verdict`.
+///
+/// # Errors
+///
+/// Describes the first divergent event, or why the child process could not be run.
 pub fn compare(plan: &Plan, verdict: &Verdict, other: Other<'_>) -> Result<(), String> {
     let there = run_there(plan, other(None))?;
     let failure = verdict.failure.as_ref().map(|f| format!("{}: {}", f.check.name(), f.message));
@@ -67,7 +72,7 @@ pub fn compare(plan: &Plan, verdict: &Verdict, other: Other<'_>) -> Result<(), S
     let equal =
         verdict.checkpoints.iter().zip(&there.checkpoints).take_while(|(a, b)| a == b).count();
     let from = equal as u64 * CHECKPOINT_EVERY;
-    // A turn may run past a checkpoint before it is taken.
+    // The window spans two intervals, because a checkpoint is taken only at the end of a turn.
     let window = Some(Window { from, to: from + 2 * CHECKPOINT_EVERY });
     let here = echo(plan, window);
     let there_again = run_there(plan, other(window))?;
@@ -79,7 +84,7 @@ pub fn compare(plan: &Plan, verdict: &Verdict, other: Other<'_>) -> Result<(), S
             here.lines[k],
             there_again.lines[k]
         ),
-        None => "the runs agree when listed, so the difference comes and goes".to_owned(),
+        None => "the repeated runs agree, so the divergence is intermittent".to_owned(),
     };
     Err(format!(
         "hash {:016x} here, {:016x} in another process; checkpoint {equal} is the first to differ; \
@@ -93,18 +98,18 @@ fn run_there(plan: &Plan, mut command: Command) -> Result<Echo, String> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .map_err(|error| format!("cannot start another process: {error}"))?;
+        .map_err(|error| format!("could not start the child process: {error}"))?;
     let mut stdin = child.stdin.take().expect("stdin was piped");
-    // The child reads all of it before it writes anything.
+    // This cannot deadlock, because the child reads all of its input before it writes.
     let sent = stdin.write_all(plan.to_json().as_bytes());
     drop(stdin);
     let output = child.wait_with_output().map_err(|error| error.to_string())?;
-    sent.map_err(|error| format!("the other process took no plan: {error}"))?;
+    sent.map_err(|error| format!("could not send the plan to the child process: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let line = text.lines().find_map(|line| line.strip_prefix(ECHO_PREFIX));
-    let line = line.ok_or_else(|| format!("the other process said: {text}"))?;
-    serde_json::from_str(line).map_err(|error| format!("not an echo: {error}"))
+    let line = line.ok_or_else(|| format!("unexpected output from the child process: {text}"))?;
+    serde_json::from_str(line).map_err(|error| format!("invalid run digest: {error}"))
 }
 
-/// Begins the line that holds an [`Echo`].
+/// The prefix of the output line that holds a [`RunDigest`].
 pub const ECHO_PREFIX: &str = "echo ";

@@ -1,17 +1,18 @@
-//! The simulated world Basalt is tested in.
+//! A deterministic simulator for testing whole Basalt clusters.
 //!
-//! The life of a seed:
-//! 1. [`scenario`] draws a plan: topology, limits, clients' operations, faults ([`faults`]).
-//! 2. [`world`] carries it out: machines with a [`disk`] and a [`clock`], a [`network`] between them,
-//!    clients ([`workload`]) that speak real protocol bytes, all under one clock of true time.
-//! 3. [`check`] watches the run and reads its history.
-//! 4. [`run`] puts it together: a verdict and a trace hash, the same on any machine.
-//! 5. [`sweep`] does many seeds on many threads; [`shrink`] makes a failing plan smaller;
-//!    [`mutants`] plants bugs to see that the checks find them; [`report`] leaves a bundle.
+//! A seed goes through these stages:
 //!
-//! [`replay`] is not of a seed: it gives an instance what a real one was given.
+//! 1. [`scenario`] generates a plan: the topology, limits, client operations and [`faults`].
+//! 2. [`world`] executes the plan in simulated time. Each machine has a [`disk`] and a [`clock`], a
+//!    [`network`] connects the machines, and the clients ([`workload`]) use the real wire protocol.
+//! 3. [`check`] monitors the run and then verifies its history.
+//! 4. [`run`] combines these into a verdict and a trace hash, which are the same on any machine.
+//! 5. [`sweep`] runs many seeds in parallel, [`shrink`] minimizes a failing plan, [`mutants`]
+//!    plants bugs to verify that the checks detect them, and [`report`] writes a failure bundle.
 //!
-//! Nothing here reads a clock, a file or a random number while a world runs.
+//! [`replay`] needs no seed: it replays the recorded inputs of a real instance.
+//!
+//! A running simulation never reads a real clock, a file or unseeded randomness.
 
 pub mod basalt;
 pub mod check;

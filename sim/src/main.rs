@@ -1,4 +1,5 @@
-//! `basalt-sim`: one seed, a sweep, a replay, a shrink, the mutants.
+//! The `basalt-sim` command: runs, sweeps, replays and shrinks simulations, and runs mutation
+//! tests.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -20,7 +21,7 @@ use basalt_sim::sweep::{Summary, sweep};
 use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// Runs whole Basalt clusters in a simulated world.
+/// Runs whole Basalt clusters in a deterministic simulator.
 #[derive(Parser)]
 #[command(name = "basalt-sim", version)]
 struct Cli {
@@ -34,29 +35,29 @@ enum What {
     Run {
         #[command(flatten)]
         which: Which,
-        /// Writes every event and effect, one JSON object a line.
+        /// Write every event and effect to this file, as one JSON object per line.
         #[arg(long)]
         trace: Option<PathBuf>,
-        /// Writes a space-time diagram.
+        /// Write an HTML space-time diagram to this file.
         #[arg(long)]
         report: Option<PathBuf>,
         #[command(flatten)]
         leaves: Leaves,
     },
-    /// Runs many seeds.
+    /// Runs a range of seeds in parallel.
     Sweep {
-        /// First and last seed: A..B, B not included.
+        /// Range of seeds, as A..B with B excluded.
         #[arg(long, value_parser = seed_range)]
         seeds: (u64, u64),
-        /// A scenario, or `all`.
+        /// Scenario name, or `all`.
         #[arg(long, default_value = "all")]
         scenario: String,
         #[arg(long)]
         jobs: Option<usize>,
-        /// Writes the results as JSON.
+        /// Write the results to this file as JSON.
         #[arg(long)]
         json: Option<PathBuf>,
-        /// Fails, too, when a mark was never reached or a kind of fault never did anything.
+        /// Also fail if a coverage mark was never reached or a kind of fault never took effect.
         #[arg(long)]
         thorough: bool,
         #[command(flatten)]
@@ -64,22 +65,22 @@ enum What {
         #[command(flatten)]
         leaves: Leaves,
     },
-    /// Finds a smaller plan with the same failure.
+    /// Finds a smaller plan that fails the same check.
     Shrink {
         #[command(flatten)]
         which: Which,
-        /// Runs at most.
+        /// Maximum number of runs.
         #[arg(long, default_value_t = 600)]
         runs: u32,
         #[command(flatten)]
         leaves: Leaves,
     },
-    /// Plants each known bug and reports in how many seeds it was caught.
+    /// Plants each known bug and reports how many seeds it takes to detect it.
     Mutants {
-        /// Seeds of the scenario in which the bug shows soonest; then as many of all others together.
+        /// Number of seeds to try in the bug's best scenario, and then across all other scenarios.
         #[arg(long, default_value_t = 100)]
         seeds: u64,
-        /// Only this bug.
+        /// Plant only the bug with this name.
         #[arg(long)]
         only: Option<String>,
         #[arg(long)]
@@ -87,19 +88,19 @@ enum What {
         #[command(flatten)]
         subject: Subject,
     },
-    /// Prints the plan of a seed, as the corpus keeps it.
+    /// Prints the plan of a seed as JSON.
     Plan {
         #[command(flatten)]
         which: Which,
     },
-    /// Runs what a directory holds: the plan of a bundle, or recordings of `basalt run --record`.
+    /// Replays a failure bundle, or recordings made by `basalt run --record`.
     Replay {
-        /// The directory, or one recording.
+        /// Bundle directory, directory of recordings, or single recording.
         dir: PathBuf,
     },
     /// Lists scenarios, faults, workloads, checks, subjects and bugs that can be planted.
     List,
-    /// Reads a plan and prints what its run came to; how runs are repeated in another process.
+    /// Runs a plan from standard input and prints its trace digest, for the determinism check.
     #[command(hide = true)]
     Echo {
         #[arg(long)]
@@ -111,19 +112,18 @@ enum What {
 
 #[derive(Args)]
 struct Subject {
-    /// The system under test.
+    /// System under test.
     #[arg(long, default_value = SUBJECTS[0].subject)]
     subject: String,
 }
 
-/// What a failing run leaves behind.
+/// Options for the bundles that failing runs write.
 #[derive(Args)]
 struct Leaves {
-    /// Where failing runs leave their bundles.
+    /// Directory for failure bundles.
     #[arg(long, default_value = "target/sim-failures")]
     bundles: PathBuf,
-    /// A failing plan is made smaller for so many seconds at most; `shrink` itself takes its time
-    /// unless told.
+    /// Time limit for shrinking a failing plan. The `shrink` command has no limit by default.
     #[arg(long)]
     shrink_seconds: Option<u64>,
 }
@@ -134,17 +134,17 @@ struct Which {
     seed: Option<u64>,
     #[arg(long, default_value = "everything")]
     scenario: String,
-    /// A plan from a file instead of a seed.
+    /// Read the plan from this file instead of generating it from a seed.
     #[arg(long)]
     plan: Option<PathBuf>,
-    /// Plants a bug.
+    /// Plant the bug with this name. May be repeated.
     #[arg(long)]
     canary: Vec<String>,
     #[command(flatten)]
     subject: Subject,
 }
 
-/// Prints a line; a reader that went away is no reason to fail.
+/// Prints a line to standard output, ignoring errors such as a closed pipe.
 macro_rules! say {
     ($($part:tt)*) => {{
         use std::io::Write as _;
@@ -152,16 +152,18 @@ macro_rules! say {
     }};
 }
 
-/// A failing plan of `run` and `sweep` is made smaller with at most so many runs, in so many seconds.
-/// Of a sweep only the first few are: what fails often mostly fails for one reason.
+/// The maximum number of runs that `run` and `sweep` spend on shrinking a failing plan, within
+/// `SHRINK_SECONDS`. A sweep shrinks only its first `SHRUNK_PER_SWEEP` failures, because frequent
+/// failures usually have a common cause.
 const SHRINK_RUNS: u32 = 300;
 const SHRINK_SECONDS: u64 = 20;
 const SHRUNK_PER_SWEEP: u64 = 8;
 
-/// Exit status of a wrong command line.
+/// The exit status for a usage error.
 const USAGE: u8 = 64;
 
-/// Worlds are made of small objects: a faster allocator is a tenth more seeds.
+/// The global allocator. Simulations allocate many small objects, so mimalloc increases throughput
+/// by about 10%.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -206,16 +208,16 @@ fn main() -> ExitCode {
 }
 
 fn seed_range(text: &str) -> Result<(u64, u64), String> {
-    let (from, to) = text.split_once("..").ok_or("a range like 0..1000")?;
-    let from: u64 = from.parse().map_err(|_| format!("not a seed: {from}"))?;
-    let to: u64 = to.parse().map_err(|_| format!("not a seed: {to}"))?;
+    let (from, to) = text.split_once("..").ok_or("expected a range like 0..1000")?;
+    let from: u64 = from.parse().map_err(|_| format!("invalid seed: {from}"))?;
+    let to: u64 = to.parse().map_err(|_| format!("invalid seed: {to}"))?;
     if from < to { Ok((from, to)) } else { Err(format!("{from}..{to} is empty")) }
 }
 
 fn make_plan(subject_name: &str, seed: u64, scenario: &str) -> Result<Plan, String> {
-    let abilities = subject(subject_name).ok_or(format!("no subject is called {subject_name}"))?;
+    let abilities = subject(subject_name).ok_or(format!("unknown subject {subject_name}"))?;
     let scenario = Scenario::by_name(scenario)
-        .ok_or(format!("no scenario is called {scenario}; see basalt-sim list"))?;
+        .ok_or(format!("unknown scenario {scenario}; see basalt-sim list"))?;
     Ok(plan(scenario, seed, abilities))
 }
 
@@ -223,7 +225,7 @@ fn chosen_plan(which: &Which) -> Result<Plan, String> {
     let mut plan = match (&which.plan, which.seed) {
         (Some(path), _) => read_plan(path)?,
         (None, Some(seed)) => make_plan(&which.subject.subject, seed, &which.scenario)?,
-        (None, None) => return Err("a seed or a plan is needed".to_owned()),
+        (None, None) => return Err("either --seed or --plan is required".to_owned()),
     };
     plan.canaries.extend(which.canary.iter().cloned());
     Ok(plan)
@@ -238,9 +240,10 @@ fn write(path: &Path, text: &str) -> Result<(), String> {
     std::fs::write(path, text).map_err(|e| format!("{}: {e}", path.display()))
 }
 
-/// This program again, in another environment, reading a plan.
+/// Builds the command that reruns a plan for the determinism check: this executable's `echo`
+/// subcommand, in a different environment.
 fn other(window: Option<Window>) -> Command {
-    let mut command = Command::new(std::env::current_exe().expect("this program has a path"));
+    let mut command = Command::new(std::env::current_exe().expect("the executable has a path"));
     command.arg("echo").env_clear().env("PADDING", "x".repeat(777));
     if let Some(window) = window {
         command.args(["--from", &window.from.to_string(), "--to", &window.to.to_string()]);
@@ -296,7 +299,7 @@ fn finish_one(plan: &Plan, verdict: &Verdict, leaves: &Leaves) -> u8 {
     let dir = report::bundle_dir(&leaves.bundles, plan);
     say!("{}", report::describe(plan, verdict, &report::plan_file(&dir)).trim_end());
     say!(
-        "simulated {:.1} s, events {}, operations confirmed {}",
+        "simulated {:.1} s, events {}, operations acknowledged {}",
         verdict.simulated_ns as f64 / 1e9,
         verdict.events,
         verdict.confirmed
@@ -310,12 +313,12 @@ fn finish_one(plan: &Plan, verdict: &Verdict, leaves: &Leaves) -> u8 {
     failure.check.exit_status()
 }
 
-/// The verdict stands all the same.
+/// Reports that a failure bundle could not be written. This does not affect the exit status.
 fn no_bundle(leaves: &Leaves, error: &std::io::Error) {
-    eprintln!("basalt-sim: no bundle could be left in {}: {error}", leaves.bundles.display());
+    eprintln!("basalt-sim: could not write a bundle to {}: {error}", leaves.bundles.display());
 }
 
-/// What a failing plan of `run` and `sweep` may cost besides.
+/// Returns the limits for shrinking a failing plan in `run` and `sweep`.
 fn bounds(leaves: &Leaves) -> Bounds {
     let seconds = leaves.shrink_seconds.unwrap_or(SHRINK_SECONDS);
     Bounds { runs: SHRINK_RUNS, until: Some(Instant::now() + Duration::from_secs(seconds)) }
@@ -340,7 +343,7 @@ fn replay(dir: &Path) -> Result<u8, String> {
     }
     let found = recordings(dir)?;
     if found.is_empty() {
-        return Err(format!("{} holds neither a plan.json nor a recording", dir.display()));
+        return Err(format!("{} contains neither a plan.json nor a recording", dir.display()));
     }
     let mut worst = 0;
     for path in found {
@@ -378,8 +381,8 @@ fn replay_bundle(dir: &Path) -> Result<u8, String> {
 }
 
 fn bar(length: u64) -> ProgressBar {
-    let style = "{bar:40} {pos}/{len} {elapsed} (left {eta}) {msg}";
-    let style = ProgressStyle::with_template(style).expect("a fixed template");
+    let style = "{bar:40} {pos}/{len} {elapsed} (ETA {eta}) {msg}";
+    let style = ProgressStyle::with_template(style).expect("the template is valid");
     ProgressBar::new(length).with_style(style)
 }
 
@@ -387,7 +390,7 @@ fn jobs_or_all(jobs: Option<usize>) -> usize {
     jobs.or_else(|| std::thread::available_parallelism().ok().map(usize::from)).unwrap_or(1)
 }
 
-/// What is made of a sweep's results.
+/// The output options of a sweep.
 #[derive(Clone, Copy)]
 struct SweepOut<'a> {
     json: Option<&'a Path>,
@@ -406,7 +409,7 @@ fn run_sweep(
         "all" => SCENARIOS.iter().map(|s| s.name).collect(),
         one => vec![one],
     };
-    // Complains now rather than on a worker.
+    // Validate the names now, so that a worker thread does not panic on them.
     for name in &names {
         make_plan(&which.subject, from, name)?;
     }
@@ -415,7 +418,7 @@ fn run_sweep(
     let progress = bar(plans.len() as u64);
     let failed = Mutex::new(0u64);
     let make = |seed: u64, name: &str| {
-        make_plan(&which.subject, seed, name).expect("subject and scenario were looked up before")
+        make_plan(&which.subject, seed, name).expect("subject and scenario were validated")
     };
     let leaves = out.leaves;
     let each = |plan: &Plan, verdict: &Verdict| {
@@ -452,11 +455,12 @@ fn run_sweep(
     Ok(if status == 0 { u8::from(out.thorough && !gaps.is_empty()) } else { status })
 }
 
-/// What a sweep did not show.
+/// Returns a line for each coverage gap of a sweep: marks that were never reached and faults that
+/// never took effect.
 fn gaps(summary: &Summary) -> Vec<String> {
     let unreached = MARKS.iter().filter(|mark| !summary.marks.contains_key(*mark));
     let idle = summary.idle();
-    let idle = idle.iter().map(|kind| format!("planned and never did anything: {}", kind.name()));
+    let idle = idle.iter().map(|kind| format!("fault never took effect: {}", kind.name()));
     unreached.map(|mark| format!("never reached: {mark}")).chain(idle).collect()
 }
 
@@ -516,7 +520,7 @@ fn summary_json(summary: &Summary) -> String {
         "marks": summary.marks,
         "faults": faults,
     });
-    serde_json::to_string_pretty(&all).expect("plain data")
+    serde_json::to_string_pretty(&all).expect("the summary is serializable")
 }
 
 fn run_shrink(which: &Which, runs: u32, leaves: &Leaves) -> Result<u8, String> {
@@ -586,7 +590,7 @@ fn run_mutants(
                     let next = queue.lock().expect("no worker panics").next();
                     let Some(mutant) = next else { return };
                     let make = |seed: u64, name: &str| {
-                        make_plan(&which.subject, seed, name).expect("looked up before")
+                        make_plan(&which.subject, seed, name).expect("the subject was validated")
                     };
                     let caught = hunt(mutant, seeds, &make);
                     results.lock().expect("no worker panics").push(caught);
@@ -604,11 +608,12 @@ fn run_mutants(
     for result in &results {
         print_caught(result);
     }
-    say!("mutants {}, caught {caught}, by a fitting check {fitting}", results.len());
+    say!("mutants {}, caught {caught}, by an expected check {fitting}", results.len());
     Ok(u8::from(fitting < results.len()))
 }
 
-/// A line for the fitting check, and one before it where another check failed first.
+/// Prints the result for one mutant: the failure of an expected check, preceded by any earlier
+/// failure of another check.
 fn print_caught(caught: &Caught) {
     let Mutant { name, fitting, .. } = caught.mutant;
     let line = |catch: &Catch, note: &str| {
@@ -617,7 +622,7 @@ fn print_caught(caught: &Caught) {
         say!("{name:<20} seeds {seeds:>6}  by {check:<16} {note} {fitting:<36} {message}");
     };
     if let Some(catch) = &caught.before {
-        line(catch, "not of");
+        line(catch, "not in");
     }
     match &caught.by_fitting {
         Some(catch) => line(catch, "one of"),
@@ -634,7 +639,7 @@ fn list() {
     for kind in Kind::ALL {
         let damage = match kind.damage() {
             faults::Damage::None => "",
-            faults::Damage::OneCopy => " (costs a copy)",
+            faults::Damage::OneCopy => " (damages one replica)",
             faults::Damage::BeyondBudget => " (beyond budget only)",
         };
         say!("  {:>2} {:<24} {}{damage}", kind.id(), kind.name(), kind.what());
@@ -655,25 +660,19 @@ fn list() {
 }
 
 const WORKLOADS: &[(&str, &str)] = &[
-    ("registers", "writes of unique values and reads, one row a statement"),
-    ("inserts", "rows added once, read all together"),
-    ("pairs", "two rows written by one statement, read by one"),
-    ("bank", "transfers between accounts, the total read"),
-    ("own rows", "arithmetic on rows of one client, against a model"),
-    ("items", "rows with a unique and an indexed column and texts, added, changed and deleted"),
-    ("batches", "thousands of rows by one statement, counted by another"),
-    (
-        "bulk",
-        "thousands of rows added, changed and deleted by one statement each, or changed by several",
-    ),
-    ("visitors", "numbers of a sequence, parents and children, transactions that only read"),
-    (
-        "transactions",
-        "appends to lists and reads of them, several statements each, some rolled back",
-    ),
-    ("messages", "several statements in one text or before one Sync, one of which fails"),
+    ("registers", "single-row reads and writes of unique values"),
+    ("inserts", "insert-only rows, read by full scans"),
+    ("pairs", "pairs of rows written and read atomically"),
+    ("bank", "transfers between accounts, and reads of all balances"),
+    ("own rows", "arithmetic on one client's rows, checked against a model"),
+    ("items", "inserts, updates and deletes with unique, indexed and text columns"),
+    ("batches", "thousands of rows inserted by one statement and counted by another"),
+    ("bulk", "statements and transactions that insert, update or delete thousands of rows"),
+    ("visitors", "sequences, foreign keys and read-only transactions"),
+    ("transactions", "multi-statement list-append transactions, some rolled back"),
+    ("messages", "several statements in one query or before one Sync, one of which fails"),
     ("settings", "SET and SET LOCAL across commits, rollbacks and savepoints"),
-    ("cancels", "statements cancelled and sessions ended by another client; timeouts"),
-    ("schema", "a table and indexes come and go while others use them"),
-    ("followers", "reads right behind another client's write, on the same instance"),
+    ("cancels", "query cancellation, session termination and timeouts"),
+    ("schema", "tables and indexes created and dropped under concurrent use"),
+    ("followers", "reads just after another client's write, on the same instance"),
 ];

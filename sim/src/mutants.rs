@@ -1,4 +1,5 @@
-//! Planting each known bug, to see in how many seeds and by which check it is caught.
+//! Mutation testing: plants each known bug and measures how many seeds it takes to detect it, and
+//! with which check.
 
 use basalt_core::runtime::probe::Canary;
 
@@ -7,16 +8,17 @@ use crate::run::run;
 use crate::scenario::SCENARIOS;
 use crate::toy;
 
-/// A bug that can be planted in a subject, the scenario in which it shows soonest, and the checks that
-/// may find it, separated by spaces.
+/// A bug that can be planted in a subject.
 #[derive(Clone, Copy, Debug)]
 pub struct Mutant {
     pub name: &'static str,
+    /// The scenario that exposes the bug soonest.
     pub home: &'static str,
+    /// The names of the checks that are expected to detect the bug, separated by spaces.
     pub fitting: &'static str,
 }
 
-/// Where each bug shows soonest; those not named are at home in `everything`.
+/// The scenario that exposes each bug soonest. Bugs that are not listed use `everything`.
 const HOMES: &[(&str, &[&str])] = &[
     (
         "disk",
@@ -70,37 +72,37 @@ const HOMES: &[(&str, &[&str])] = &[
     ),
     ("bulk", &["CommitInOneTurn"]),
     ("storm", &["ReadUncommitted"]),
-    // These take statements over many rows.
+    // These bugs need statements that touch many rows.
     ("calm-big", &["SliceWritesBlindly", "LockNothing"]),
 ];
 
 impl Mutant {
-    /// Whether it is this check's business to find the bug.
+    /// Returns whether `check` is one of the checks that are expected to detect this bug.
     pub fn fits(&self, check: &str) -> bool {
         self.fitting.split(' ').any(|name| name == check)
     }
 }
 
-/// A seed that failed.
+/// A failure caused by a planted bug.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Catch {
-    /// Seeds run until then, this one included.
+    /// The number of seeds that were run, including the failing one.
     pub seeds: u64,
     pub check: &'static str,
     pub message: String,
 }
 
-/// How a mutant fared.
+/// The result of testing one mutant.
 #[derive(Clone, Debug)]
 pub struct Caught {
     pub mutant: Mutant,
-    /// The first failure, where a check found it whose business it is not: a crash, say.
+    /// The first failure of an unexpected check, such as a crash, if one came first.
     pub before: Option<Catch>,
-    /// The first failure by a fitting check.
+    /// The first failure of an expected check, or `None` if the bug was missed.
     pub by_fitting: Option<Catch>,
 }
 
-/// The bugs of a subject.
+/// Returns the bugs that can be planted in `subject`.
 pub fn mutants(subject: &str) -> Vec<Mutant> {
     let of = |name: &'static str, fitting: &'static str| {
         let home = HOMES.iter().find(|(_, names)| names.contains(&name));
@@ -112,8 +114,8 @@ pub fn mutants(subject: &str) -> Vec<Mutant> {
     Canary::ALL.iter().map(|(canary, fitting)| of(canary.name(), fitting)).collect()
 }
 
-/// Runs `seeds` seeds of the mutant's home, then as many of all other scenarios together, each in turn,
-/// until a fitting check catches it.
+/// Runs plans with the mutant planted until an expected check fails. It tries `seeds` seeds of the
+/// mutant's best scenario, then `seeds` more that cycle through the other scenarios.
 pub fn hunt(mutant: Mutant, seeds: u64, make: &dyn Fn(u64, &str) -> Plan) -> Caught {
     let mut caught = Caught { mutant, before: None, by_fitting: None };
     let others = SCENARIOS.iter().map(|s| s.name).filter(|name| *name != mutant.home);
@@ -147,7 +149,7 @@ mod tests {
         for (scenario, names) in HOMES {
             assert!(Scenario::by_name(scenario).is_some(), "{scenario}");
             let unknown = names.iter().find(|name| !all.iter().any(|mutant| mutant.name == **name));
-            assert_eq!(unknown, None, "no bug has this name");
+            assert_eq!(unknown, None, "unknown bug name");
         }
     }
 }

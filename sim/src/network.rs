@@ -1,12 +1,12 @@
-//! The network between instances: directed links with latency, loss and everything worse.
+//! The simulated network between instances: directed links with latency, loss and other faults.
 //!
-//! A link goes from one instance to another and stands for the connection the first one dials. It is
-//! down, being dialled, or up; a message sent while it is dialled waits, one sent while it is down is
-//! lost. Each link has two lanes and keeps order within a lane, unless a reorder fault says otherwise.
-//! Frames carry a checksum, so a damaged frame never reaches the state machine: the link drops.
+//! A link models the connection that one instance dials to another. It is idle, dialing or up.
+//! Messages sent before it is up are queued, and are dropped if the dial fails. Each link has two
+//! lanes and preserves order within a lane, unless a reordering fault is active. Frames carry a
+//! checksum, so a corrupted frame resets the link and never reaches the state machine.
 //!
 //! ```text
-//!   send ── cut? ── drop? ── clogged? ── bandwidth ── latency + jitter ── order of the lane ──► deliver
+//!   send ── cut? ── drop? ── clogged? ── bandwidth ── latency + jitter ── lane order ──► deliver
 //! ```
 
 use basalt_core::runtime::{Lane, Rng};
@@ -17,28 +17,29 @@ use crate::plan::{Fault, Topology};
 use crate::queue::Queue;
 use crate::world::Happening;
 
-/// After so long without a way, a connection counts as dead.
+/// How long a link can be partitioned before its connection is considered dead, in nanoseconds.
 pub const CUT_TIMEOUT_NS: u64 = 1_500_000_000;
-/// A machine without power answers no dial.
+/// How long a dial takes to fail when it gets no response, in nanoseconds.
 const DIAL_TIMEOUT_NS: u64 = 1_000_000_000;
 const REDIAL_NS: u64 = 50_000_000;
-/// Messages that wait for a dial or a clog at most; more are lost.
+/// The maximum number of messages queued on a dialing or clogged link. Further messages are
+/// dropped.
 const WAITING_MAX: usize = 4_096;
-/// Bytes a second of a quiet link.
+/// The bandwidth of a healthy link, in bytes per second.
 const BANDWIDTH: u64 = 1_000_000_000;
-/// What has waited so long for a slow wire goes out at once: a link is behind for no longer than this when
-/// its bandwidth is back.
+/// The maximum queuing delay on a bandwidth-limited link, in nanoseconds. It bounds the backlog
+/// that remains when the limit is lifted.
 const WIRE_WAIT_NS_MAX: u64 = 2_000_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
-    /// Nobody dialled yet, or the dialler is off.
+    /// The link has not been dialed yet, or the sending process is down.
     Idle,
     Dialling,
     Up,
 }
 
-/// What the active faults do to one link.
+/// The combined effect of the active faults on one link.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Rules {
     cut: Option<Kind>,
@@ -56,7 +57,8 @@ struct Rules {
 
 struct Link {
     state: State,
-    /// Grows with every connection made or lost; what was sent on an older one never arrives.
+    /// A counter that increases whenever a connection is established or lost. Events from an
+    /// earlier epoch are discarded.
     epoch: u32,
     waiting: Vec<(Lane, Bytes)>,
     clogged: Vec<(Lane, Bytes)>,
@@ -66,14 +68,14 @@ struct Link {
     rng: Rng,
 }
 
-/// What a frame suffers on its way.
+/// The corruption that a frame suffers in transit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Damage {
     FlippedBit,
     CutShort,
 }
 
-/// A message on its way, or what else can happen on a link.
+/// A scheduled event on a link.
 #[derive(Debug)]
 pub enum LinkEvent {
     Deliver {
@@ -83,12 +85,12 @@ pub enum LinkEvent {
     },
     DialDone,
     Redial,
-    /// The peer's operating system said that the connection is gone.
+    /// The peer's operating system reset the connection.
     Reset,
     CutTimeout,
 }
 
-/// What the world has to do after a link event.
+/// The result of a link event, which the simulator passes on to the affected instance.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LinkOutcome {
     Nothing,
@@ -98,25 +100,25 @@ pub enum LinkOutcome {
     },
     Up,
     Down,
-    /// The receiver found a bad checksum: these are the bytes it saw.
+    /// The receiver detected a checksum mismatch. `bytes` is the corrupted frame.
     Damaged {
         bytes: Bytes,
     },
 }
 
-/// All links of a cluster.
+/// All links between the instances of a cluster.
 pub struct Network {
     nodes: usize,
     links: Vec<Link>,
     dc_of: Vec<u8>,
     latency_us: Vec<Vec<u64>>,
     latency_jump_ns: u64,
-    /// No fault touches the links among these.
+    /// The instances whose links to each other are exempt from faults.
     healed: Vec<u16>,
     pub messages: u64,
-    /// When the last late replay arrives.
+    /// The arrival time of the last message duplicated by a `net.late-replay` fault.
     pub last_replay_ns: u64,
-    /// How often a fault of each kind did something.
+    /// The number of times that each kind of network fault took effect.
     pub struck: Struck,
 }
 
@@ -146,12 +148,13 @@ impl Network {
         }
     }
 
+    /// Returns the source and destination nodes of `link`.
     pub fn ends(&self, link: u32) -> (u16, u16) {
         let link = link as usize;
         ((link / self.nodes) as u16, (link % self.nodes) as u16)
     }
 
-    /// One-way latency between two data centres at present, without jitter.
+    /// Returns the current one-way latency between two data centers in nanoseconds, without jitter.
     pub fn latency_ns(&self, from_dc: u8, to_dc: u8) -> u64 {
         let jump = if from_dc == to_dc { 0 } else { self.latency_jump_ns };
         self.latency_us[usize::from(from_dc)][usize::from(to_dc)] * 1_000 + jump
@@ -161,6 +164,7 @@ impl Network {
         self.links[self.index(from, to)].rules.cut.is_some()
     }
 
+    /// Sends a message. If the link is not up, queues the message and dials the link if necessary.
     pub fn send(
         &mut self,
         now_ns: u64,
@@ -186,7 +190,8 @@ impl Network {
         }
     }
 
-    /// Something came due on a link. `receiver_alive`: its process runs.
+    /// Handles an event that is due on `link`, ignoring it if `epoch` is stale. `receiver_alive` is
+    /// whether the destination's process is running.
     pub fn happen(
         &mut self,
         now_ns: u64,
@@ -217,8 +222,8 @@ impl Network {
         }
     }
 
-    /// The process of `node` ended. What it sent is gone with it; its peers learn of it at once if
-    /// the operating system lives to say so, else when a timeout passes.
+    /// Handles the exit of the process on `node` and drops the messages that it had in flight. Its
+    /// peers see a reset after one network delay or, if the machine lost `power`, after a timeout.
     pub fn process_ended(
         &mut self,
         now_ns: u64,
@@ -241,7 +246,8 @@ impl Network {
         }
     }
 
-    /// A peer that comes back after a power failure answers old connections with a reset.
+    /// Handles the start of a process on `node` by resetting the connections that its peers still
+    /// hold from before a power failure.
     pub fn process_began(&mut self, now_ns: u64, node: u16, queue: &mut Queue<Happening>) {
         for other in 0..self.nodes as u16 {
             let towards = self.index(other, node);
@@ -252,7 +258,8 @@ impl Network {
         }
     }
 
-    /// Nobody is at the address any more that others had for `node`. Gives those whose links to it were up.
+    /// Closes all links to `node` because its address changed. Returns the peers whose links were
+    /// up.
     pub fn forget_links_to(&mut self, node: u16) -> Vec<u16> {
         let mut linked = Vec::new();
         for other in (0..self.nodes as u16).filter(|other| *other != node) {
@@ -269,7 +276,8 @@ impl Network {
         linked
     }
 
-    /// Works out anew what the active faults do. `leader` is whom `isolate-leader` means.
+    /// Recomputes the fault effects on every link. Each active fault is paired with the leader that
+    /// `net.isolate-leader` targets.
     pub fn apply(
         &mut self,
         now_ns: u64,
@@ -299,12 +307,12 @@ impl Network {
         }
     }
 
-    /// From the next `apply` on, no fault touches the links among these instances.
+    /// Exempts the links among `nodes` from all faults, starting with the next call to `apply`.
     pub fn heal_between(&mut self, nodes: &[u16]) {
         self.healed = nodes.to_vec();
     }
 
-    /// Whether a fault does something to a link with one of these instances.
+    /// Returns whether `fault` affects any link to or from one of `nodes`.
     pub fn touches(&self, fault: &Fault, leader: Option<u16>, nodes: &[u16]) -> bool {
         (0..self.links.len()).map(|k| self.ends(k as u32)).any(|(from, to)| {
             let mut rules = Rules::default();
@@ -341,7 +349,7 @@ impl Network {
         let cut = self.links[k].rules.cut.or(self.links[back].rules.cut).is_some();
         self.links[k].epoch += 1;
         if cut || !receiver_alive {
-            // Dialling goes on as long as the dialler lives; nothing more is sent meanwhile.
+            // Drop the queued messages, and keep redialing for as long as the sender is running.
             self.links[k].waiting.clear();
             let after_ns = REDIAL_NS + self.links[k].rng.below(REDIAL_NS);
             self.later(k, now_ns + after_ns, LinkEvent::Redial, queue);
@@ -486,7 +494,7 @@ impl Network {
     }
 }
 
-/// A frame with a bit flipped or its end cut off.
+/// Returns a copy of a frame with one bit flipped or its end truncated.
 fn damaged(bytes: &Bytes, damage: Damage, rng: &mut Rng) -> Bytes {
     let mut copy = bytes.to_vec();
     if !copy.is_empty() {
@@ -525,7 +533,7 @@ fn add_rule(rules: &mut Rules, fault: &Fault, leader: Option<u16>, from: u16, to
     }
 }
 
-/// Whether a partition of this fault separates two instances, in this direction.
+/// Returns whether `fault` is a partition that blocks messages from `from` to `to`.
 fn cuts(fault: &Fault, leader: Option<u16>, from: u16, to: u16, nodes: u16) -> bool {
     let place = |node: u16| fault.nodes.iter().position(|n| *n == node);
     match fault.kind {
@@ -545,7 +553,8 @@ fn cuts(fault: &Fault, leader: Option<u16>, from: u16, to: u16, nodes: u16) -> b
         Kind::NetRing => {
             let (Some(a), Some(b)) = (place(from), place(to)) else { return false };
             let apart = a.abs_diff(b);
-            // Each sees a bare majority, itself included: its nearest on both sides.
+            // Each node reaches its nearest neighbors on both sides, which with itself form a
+            // minimal majority.
             let reach = usize::from(nodes / 2).div_ceil(2);
             apart.min(usize::from(nodes) - apart) > reach
         }
@@ -569,7 +578,7 @@ mod tests {
         }
     }
 
-    /// Who hears whom, one row a sender.
+    /// Renders the connectivity matrix with one row per sender, where `x` means reachable.
     fn picture(fault: &Fault, leader: Option<u16>, nodes: u16) -> String {
         let row = |from: u16| -> String {
             (0..nodes)
@@ -613,7 +622,8 @@ mod tests {
         }
     }
 
-    /// Sends `count` messages from 0 to 1 under a fault and gives the order of arrival.
+    /// Sends `count` messages from node 0 to node 1 under `fault`, and returns them in arrival
+    /// order.
     fn arrivals(fault: Option<Fault>, count: u8) -> Vec<u8> {
         let mut queue = Queue::default();
         let mut network = Network::new(&topology(2), &Rng::from_u64(9));
@@ -667,7 +677,7 @@ mod tests {
         assert!(with(Kind::NetDuplicate, 500_000).len() > 130);
         assert!(with(Kind::NetOneWay, 1).is_empty());
         let slow = with(Kind::NetBandwidth, 1);
-        assert_eq!(slow.len(), 100, "a byte a second, and yet a hundred of them within a minute");
+        assert_eq!(slow.len(), 100, "the queuing delay is bounded even at one byte per second");
         assert!(with(Kind::NetClog, 1).is_empty(), "nothing passes before the clog clears");
         for kind in [Kind::NetCorrupt, Kind::NetTruncate] {
             assert!(with(kind, 500_000).len() < 90, "a damaged frame takes the link down");

@@ -1,4 +1,5 @@
-//! What the world runs: a state machine behind the seam, and what the checks may ask it.
+//! The interfaces between the simulator and a system under test: [`Node`] drives the state machine,
+//! and [`Inspectable`] exposes its state to the checks.
 
 use std::collections::BTreeMap;
 
@@ -9,84 +10,92 @@ use bytes::Bytes;
 
 use crate::workload::Wire;
 
-/// Who an instance is: what its command line and configuration file would say.
+/// The configuration of an instance, equivalent to its command line and configuration file.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// Position in the plan's topology, from 0; `n1` is 0.
+    /// The zero-based index of the instance in the plan's topology. Instance `n1` has index 0.
     pub node: u16,
     pub name: String,
     pub address: PeerAddr,
-    /// Every instance of the plan, this one included, in order.
+    /// The addresses of all instances in the plan, including this one, in index order.
     pub peers: Vec<PeerAddr>,
     pub dc: u8,
     pub replication_factor: u8,
-    /// Whether every data centre holds exactly one instance.
+    /// Whether every replica set has exactly one member in each data center.
     pub one_in_each_dc: bool,
-    /// Whether it is told no peer but itself: an only instance, and the first one until the cluster is set
-    /// up, or, in part of the plans, until its disk is wiped. Without data it founds a cluster.
+    /// Whether the instance is configured with itself as its only peer, so that it bootstraps a new
+    /// cluster if it has no data.
+    ///
+    /// This is always true in a single-instance cluster. Otherwise it is true for the first
+    /// instance until the cluster is set up or, in some plans, until its disk is wiped.
     pub may_bootstrap: bool,
     pub limits: BTreeMap<String, u64>,
     pub canaries: Vec<String>,
 }
 
-/// The name of what a host's disk has open, among the resources.
+/// The name of the resource that counts a host's open files.
 pub const FILES: &str = "open files";
 
-/// The name of the snapshots that others read from it; each is an open file.
+/// The name of the resource that counts snapshots being read by followers. Each holds a file open.
 pub const SNAPSHOTS_READ: &str = "snapshots open for followers";
-/// The resource that counts where the rows' schema is not the one of the ring.
-pub const SCHEMA_BEHIND: &str = "changes of the schema that rows do not have";
-/// The resource that counts prepared transactions; a member that is cut off never hears of their end.
+/// The name of the resource that is nonzero while a replica's schema lags the ring's catalog.
+pub const SCHEMA_BEHIND: &str = "unapplied schema changes";
+/// The name of the resource that counts prepared transactions. A partitioned member never learns
+/// their outcome.
 pub const PREPARED: &str = "prepared transactions";
-/// The resource that counts buckets between two owners; a member that is cut off never hears of their arrival.
-pub const BUCKETS_LEAVING: &str = "buckets on their way";
-/// The resource that counts intents, among others; a member that is cut off never hears of their decision.
+/// The name of the resource that counts outgoing bucket migrations. A partitioned member never
+/// learns that they finished.
+pub const BUCKETS_LEAVING: &str = "outgoing bucket migrations";
+/// The name of the resource that counts bytes not used by the newest row versions, including write
+/// intents. A partitioned member never learns the outcome of its intents.
 pub const SURPLUS: &str = "bytes beyond the newest rows";
 
 /// A state machine under test.
 pub trait Node: Inspectable + Sized {
     type Msg: Traced + std::fmt::Debug;
-    /// How its clients speak.
+    /// The protocol that clients use to talk to this system.
     type Wire: Wire;
 
-    /// The name a plan knows it by.
+    /// The name that identifies this system in a plan.
     const SUBJECT: &'static str;
-    /// Files it has open after a rest, at most.
+    /// The maximum number of files that an idle node may have open.
     const OPEN_FILES: u64;
-    /// Directory of its log.
+    /// The directory that holds the node's WAL.
     const LOG_DIR: &str = "";
-    /// Resources that others use, one in each group they share.
+    /// The names of resources that a peer can hold on this node, at most one per shared Raft group.
     const USED_BY_OTHERS: &[&str] = &[];
 
-    /// A new process; the world sends `Event::Boot` first.
+    /// Creates the state machine for a new process. Its first event is `Event::Boot`.
     fn boot(identity: &Identity, seed: [u8; 32]) -> Self;
     fn step(&mut self, now: Now, event: Event<Self::Msg>, effects: &mut Effects<Self::Msg>);
-    /// After the events of a turn.
+    /// Finishes a turn, after all of its events have been passed to `step`.
     fn end_turn(&mut self, now: Now, effects: &mut Effects<Self::Msg>);
-    /// What was done since the last call, which takes its time.
+    /// Returns the work done since the last call, which determines the simulated duration of the
+    /// turn.
     fn take_work(&mut self) -> TurnWork {
         TurnWork::default()
     }
 
-    /// The message with which an operator has this instance expelled, encoded; `None` where nobody
-    /// can be.
+    /// Returns the encoded operator message that expels this instance, or `None` if it cannot be
+    /// expelled.
     fn expulsion(&self) -> Option<Bytes> {
         None
     }
 
-    /// The same for the whole replica set of this instance.
+    /// Returns the encoded operator message that expels this instance's whole replica set, or
+    /// `None` if there is none.
     fn replicaset_expulsion(&self) -> Option<Bytes> {
         None
     }
 
-    /// The request, encoded, that has this instance hand the lead of `group` to member `to`; `None` where nobody can
-    /// ask for it. `id` is the request's own.
+    /// Returns an encoded request for this instance to transfer leadership of `group` to member
+    /// `to`, or `None` if the system does not support that. `id` is the request ID.
     fn hand_over(&self, _id: u64, _group: GroupId, _to: InstanceId) -> Option<Bytes> {
         None
     }
 
-    /// The request, encoded, that has this instance, as the leader of `from`, give buckets to another replica set; `None`
-    /// where there are none.
+    /// Returns an encoded request for this instance, as the leader of `from`, to migrate `buckets`
+    /// to the replica set `to`. Returns `None` if the system has no buckets.
     fn give_buckets(
         &self,
         _id: u64,
@@ -97,7 +106,8 @@ pub trait Node: Inspectable + Sized {
         None
     }
 
-    /// Whether the message is a step of a commit in several replica sets, or of buckets from one to another.
+    /// Returns whether the message is a step of a distributed commit or a bucket migration, and can
+    /// therefore trigger a crash point.
     fn is_step(_msg: &Self::Msg) -> bool {
         false
     }
@@ -106,39 +116,41 @@ pub trait Node: Inspectable + Sized {
     fn decode(bytes: Bytes) -> CodecResult<Self::Msg>;
 }
 
-/// One member of one group, as the Raft checks see it.
+/// The state of one member of a Raft group, as exposed to the checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GroupView {
     pub group: GroupId,
-    /// The name it goes by in the group, which it gives up with its data.
+    /// The member's ID in the group. An instance that loses its data gets a new ID.
     pub member: InstanceId,
     pub term: Term,
     pub is_leader: bool,
-    /// The last entry of the log.
+    /// The index of the last log entry.
     pub last: LogIndex,
     pub commit: LogIndex,
-    /// How far the state is.
+    /// The index of the last entry applied to the state machine.
     pub applied: LogIndex,
-    /// While set, reads are served without asking anyone, up to this time of its own clock.
+    /// The expiry of the member's leader lease on its own monotonic clock, or `None` if it has no
+    /// lease. A leaseholder serves reads without contacting a quorum.
     pub lease_until: Option<Mono>,
-    /// Who got its vote in this term.
+    /// The candidate that the member voted for in this term, if any.
     pub vote: Option<InstanceId>,
     pub votes: Votes,
 }
 
-/// Who votes in a group, as far as a member knows.
+/// A summary of a group's voter configuration, as known to one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Votes {
     pub voters: usize,
-    /// Whether the member is one of them.
+    /// Whether this member is a voter.
     pub is_voter: bool,
-    /// Whether the old voters of an unfinished change are still asked.
+    /// Whether a membership change is in progress, so that the old voters still count toward
+    /// quorums.
     pub is_changing: bool,
 }
 
 impl std::fmt::Display for GroupView {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let role = if self.is_leader { "leads" } else { "follows" };
+        let role = if self.is_leader { "leader" } else { "follower" };
         write!(
             f,
             "group {} {role} in term {}, {} of {} committed, {} applied",
@@ -147,37 +159,41 @@ impl std::fmt::Display for GroupView {
     }
 }
 
-/// The buckets that a replica set serves as of an applied index.
+/// The buckets that a replica set owns as of an applied index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ownership {
     pub group: GroupId,
     pub applied: LogIndex,
-    /// In ascending order.
+    /// The owned buckets, in ascending order.
     pub buckets: Vec<BucketId>,
 }
 
-/// What the checks may ask. A machine without groups answers nothing and is checked from outside.
+/// Read-only access to a node's state for the checks. The default methods report nothing, so a
+/// system without Raft groups is checked only through its client history.
 pub trait Inspectable {
-    /// Adds a view of each group it is a member of.
+    /// Appends a view of each Raft group that this node belongs to.
     fn groups(&self, _now: Now, _out: &mut Vec<GroupView>) {}
 
-    /// Adds each set of voters of which a group of its needs a majority, as far as it knows.
+    /// Appends, for each of this node's groups, every set of voters in which a majority is
+    /// required.
     fn electorates(&self, _out: &mut Vec<(GroupId, Vec<InstanceId>)>) {}
 
-    /// Whether a cluster cannot do without a group: `false` where it knows that the group owns no buckets.
+    /// Returns whether the cluster needs `group` to be available. This is `false` only if the node
+    /// knows that the group owns no buckets.
     fn keeps_state(&self, _group: GroupId) -> bool {
         true
     }
 
-    /// Term and digest of an entry in its log; `None` where it is compacted away or not there.
+    /// Returns the term and digest of a log entry, or `None` if it is absent or has been compacted.
     fn entry(&self, _group: GroupId, _index: LogIndex) -> Option<(Term, u64)> {
         None
     }
 
-    /// Where it leads the group, hands each member and how far it acknowledged the log to `see`.
+    /// If this node leads `group`, calls the visitor with each member and the last index that it
+    /// acknowledged.
     fn acknowledged(&self, _group: GroupId, _see: &mut dyn FnMut(InstanceId, LogIndex)) {}
 
-    /// Adds the index each group's applied state is at, where `wanted`, and the digest of the state.
+    /// Appends (group, applied index, state digest) for each group that `wanted` accepts.
     fn states(
         &self,
         _wanted: &dyn Fn(GroupId, LogIndex) -> bool,
@@ -185,48 +201,53 @@ pub trait Inspectable {
     ) {
     }
 
-    /// A number that changes whenever its [`Inspectable::ownership`] does; `None` where it knows of no buckets.
+    /// Returns a number that changes whenever [`Inspectable::ownership`] does, or `None` if the
+    /// node knows of no buckets.
     fn ownership_version(&self) -> Option<u64> {
         None
     }
 
-    /// The buckets of its replica set.
+    /// Returns the buckets owned by this node's replica set, or `None` if it knows of none.
     fn ownership(&self) -> Option<Ownership> {
         None
     }
 
-    /// Whether its rows, their indexes and its count of bytes fit together. Looks at every row.
+    /// Checks that the node's rows, indexes and memory accounting are consistent. Scans every row.
     ///
     /// # Errors
-    /// What does not fit.
+    ///
+    /// Returns a description of the inconsistency.
     fn check_stores(&self) -> Result<(), String> {
         Ok(())
     }
 
-    /// Queue lengths and sizes that must come back to their bounds: name, value, bound.
+    /// Appends (name, value, bound) for each queue length or size that must return to its bound
+    /// once the cluster is idle.
     fn resources(&self, _out: &mut Vec<(&'static str, u64, u64)>) {}
 
-    /// What it is busy with, for whoever looks into a resource that is out of its bound.
+    /// Describes the node's work in progress, to help diagnose a resource that exceeds its bound.
     fn business(&self) -> String {
         String::new()
     }
 
-    /// Whether a cluster of so many instances is complete, as far as it knows.
+    /// Returns whether, in this node's view, a cluster with the given number of instances has fully
+    /// formed.
     fn is_formed(&self, _instances: usize) -> bool {
         self.is_ready()
     }
 
-    /// Whether all that its log was given is on disk.
+    /// Returns whether everything appended to the node's WAL has been synced.
     fn is_log_durable(&self) -> bool {
         true
     }
 
-    /// Whether it runs: it is through with its recovery.
+    /// Returns whether the node has finished recovery.
     fn is_ready(&self) -> bool {
         true
     }
 
-    /// Whether it says of itself that it serves clients, and takes part in every group it should.
+    /// Returns whether the node reports that it can serve clients and is a full member of its
+    /// groups.
     fn is_healthy(&self) -> bool {
         self.is_ready()
     }

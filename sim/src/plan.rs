@@ -1,9 +1,11 @@
-//! A run as data: the cluster, its clients' operations and every fault, with times.
+//! A plan: the complete description of a run, including the cluster, the client operations and
+//! every fault with its timing.
 //!
-//! A seed and a scenario make a plan; only the plan is carried out. Shrinking edits it, a bundle
-//! holds it as JSON, and a change of the code that draws plans leaves old plans as they were.
-//! What the world still draws while it runs (latencies, the fate of a write) comes from streams
-//! named after their place, so that leaving out one fault does not shift the rest.
+//! A plan is generated from a seed and a scenario, and the simulator executes only the plan.
+//! Shrinking edits plans and failure bundles store them as JSON, so a saved plan is unaffected by
+//! changes to the generator. Random choices made during the run, such as latencies and the fate of
+//! unsynced writes, come from separate streams named after their component. Removing one fault
+//! therefore does not shift the other choices.
 
 use std::collections::BTreeMap;
 
@@ -12,72 +14,81 @@ use serde::{Deserialize, Serialize};
 use crate::faults::Kind;
 use crate::workload::{Extra, Manner, Op, Tight};
 
-/// Version of the JSON form.
+/// The version of the plan's JSON format.
 pub const FORMAT: u32 = 1;
 
-/// Limits at which an instance refuses what it has no room for; a plan names one of them at most.
+/// The resource limits that a plan may set low enough for instances to reject requests. A plan sets
+/// at most one of them.
 pub const TIGHT_LIMITS: [&str; 4] =
     ["memory_bytes", "uncommitted_bytes", "message_bytes", "statement_bytes"];
 
-/// The limit that has buckets move to replica sets with too few; it is an operator's word, not an instance's.
+/// The [`Plan::limits`] key that makes the governor rebalance more often. It is applied with
+/// `ALTER SYSTEM`, not through the instance configuration.
 pub const MOVES_BUCKETS: &str = "moves_buckets";
 
-/// The limit on clients' statements, on their waits for locks and on their pauses within a transaction.
+/// The [`Plan::limits`] key for the clients' statement, lock and idle-in-transaction timeouts.
 pub const TIMEOUT_MS: &str = "timeout_ms";
 
-/// The limit that has the table of rows that are added once have no primary key.
+/// The [`Plan::limits`] key that creates the insert-only table without a primary key.
 pub const KEYLESS: &str = "keyless";
 
-/// The limit that has the table with a unique column keep its rows in all replica sets, as others do.
+/// The [`Plan::limits`] key that shards the `items` table across all replica sets, instead of
+/// keeping it in one.
 pub const SPREADS_ITEMS: &str = "spreads_items";
 
-/// The limit that says how many times slower all machines are than those the costs of work were measured on.
+/// The [`Plan::limits`] key for the factor by which all CPUs are slower than the machine on which
+/// work costs were measured.
 pub const TIMES_SLOWER: &str = "times_slower";
 
-/// Everything a run follows from.
+/// All the inputs that determine a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     pub format: u32,
     pub seed: u64,
     pub scenario: String,
-    /// Which system is under test: `basalt`, or one of the toys.
+    /// The system under test: `basalt` or one of the toy systems.
     pub subject: String,
-    /// How long faults rage once the cluster is set up.
+    /// The duration of the fault phase, which starts once the cluster is set up.
     pub chaos_ms: u64,
-    /// How long all clients may take to finish once everything is healed.
+    /// The time that clients have to finish after the faults are healed.
     pub heal_ms: u64,
     pub topology: Topology,
-    /// Sizes and times of the instances, by name; what is not named is as in production.
+    /// Overrides for the instances' size limits and timeouts, by name. Omitted ones keep their
+    /// production defaults. The map also holds workload options.
     pub limits: BTreeMap<String, u64>,
     pub clients: Vec<ClientPlan>,
     pub faults: Vec<Fault>,
-    /// Whether legal but unlikely ways are taken in the code.
+    /// Whether `buggify!` sites are enabled, which makes the code take valid but rare paths.
     pub buggify: bool,
-    /// Whether clients come over the network and log in with a password.
+    /// Whether clients connect over TCP and authenticate with a password, instead of using the
+    /// admin socket.
     #[serde(default)]
     pub passwords: bool,
-    /// Whether the first instance is told no peer but itself, as the README has it, until its disk is
-    /// wiped; else it is given its peers once the cluster is set up.
+    /// Whether the first instance keeps itself as its only configured peer until its disk is wiped,
+    /// as in the README. Otherwise it is given the full peer list once the cluster is set up.
     #[serde(default)]
     pub founder_is_told_of_nobody: bool,
-    /// Where not empty, only a core heals when faults are over: the first of these instances that hold a
-    /// quorum of every group.
+    /// If not empty, only a subset of the instances (the *core*) is healed after the fault phase:
+    /// the shortest prefix of this list that holds a quorum of every group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub core: Vec<u16>,
-    /// Bugs planted, by name.
+    /// The names of the planted bugs.
     pub canaries: Vec<String>,
-    /// More is taken than a cluster can survive: it may stop, it must not lie, unless disks or clocks
-    /// lie to it in ways nobody can notice.
+    /// Whether the faults may exceed what the cluster can tolerate. The cluster may then become
+    /// unavailable, but must not return wrong results unless a disk or clock fault is undetectable.
     pub beyond_budget: bool,
 }
 
+/// The instances of a cluster, their data centers and the latencies between them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Topology {
-    /// For each instance, its data centre.
+    /// The data center of each instance.
     pub nodes: Vec<u8>,
-    /// Instances beyond it form more replica sets, which take their share of the rows.
+    /// The number of members in a full replica set. Additional instances form further replica sets,
+    /// which own their share of the buckets.
     pub replication_factor: u8,
-    /// One-way latency in µs between data centres; the diagonal is within one.
+    /// The one-way latency between each pair of data centers, in microseconds. The diagonal is the
+    /// latency within a data center.
     pub latency_us: Vec<Vec<u64>>,
 }
 
@@ -90,24 +101,26 @@ impl Topology {
         self.latency_us.len() as u8
     }
 
-    /// Whether each replica set has a member in each data centre, and never two in one.
+    /// Returns whether every replica set can have exactly one member in each data center.
     pub fn has_one_in_each_dc(&self) -> bool {
         let dcs = usize::from(self.dcs());
         dcs == self.copies() && self.nodes.len().is_multiple_of(dcs)
     }
 
-    /// Whether rows are in more than one replica set.
+    /// Returns whether the cluster has more than one replica set.
     pub fn has_several_sets(&self) -> bool {
         self.nodes.len() > self.copies()
     }
 
-    /// Members of a replica set that is full.
+    /// Returns the number of members in a full replica set.
     pub fn copies(&self) -> usize {
         usize::from(self.replication_factor).min(self.nodes.len()).max(1)
     }
 
-    /// Instances that may be lost, whichever they are: a group of 2·f + 1 or 2·f + 2 copies survives the loss
-    /// of f. The last replica set has what is left, and who is in it depends on who came when.
+    /// Returns the number of arbitrary instances that can be lost without losing any quorum.
+    ///
+    /// A group of 2f + 1 or 2f + 2 members tolerates f failures. The smallest replica set
+    /// determines the result, because any instance may end up in it, depending on the join order.
     pub fn survives(&self) -> usize {
         let rest = self.nodes.len() % self.copies();
         let least = if rest == 0 { self.copies() } else { rest };
@@ -115,22 +128,25 @@ impl Topology {
     }
 }
 
+/// One client's data center, operations and pacing.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClientPlan {
     pub dc: u8,
-    /// Average pause between operations while faults rage.
+    /// The average think time between operations during the fault phase.
     pub think_us: u64,
     pub ops: Vec<Op>,
-    /// So many others read what it writes, right behind it and on the same instance.
+    /// The number of follower clients, which read each of this client's writes just after it is
+    /// sent, on the same instance.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub followers: u8,
-    /// The only instance that it connects to.
+    /// The only instance that the client connects to, or `None` for any instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stays_on: Option<u16>,
 }
 
 impl ClientPlan {
-    /// Whether it is added after the other clients, so that their numbers do not depend on it.
+    /// Returns whether this client is started after all others, so that it does not shift their
+    /// IDs.
     pub fn comes_last(&self) -> bool {
         self.ops.iter().any(|op| matches!(op, Op::Transaction(_)) || op.is_of_visitor())
     }
@@ -140,13 +156,14 @@ fn is_zero(count: &u8) -> bool {
     *count == 0
 }
 
-/// One occurrence of a fault. What `nodes`, `peers` and `amount` mean depends on the kind.
+/// One occurrence of a fault. The meaning of `nodes`, `peers` and `amount` depends on the kind.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Fault {
     pub kind: Kind,
-    /// After the cluster was set up.
+    /// The start time, relative to the start of the fault phase.
     pub at_ms: u64,
-    /// How long it lasts, a power failure from when it strikes. `None`: it never heals.
+    /// The duration, or `None` for a permanent fault. For a power failure it is measured from the
+    /// moment when power is lost.
     pub for_ms: Option<u64>,
     pub nodes: Vec<u16>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -155,8 +172,8 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// Instances that are lost to the cluster as long as it lasts: the smaller side of what is cut
-    /// apart, and nobody where a way round is left.
+    /// Returns the instances that are unavailable while the fault lasts. For a one-way partition
+    /// this is the smaller side, and it is empty if an indirect route remains.
     pub fn outcasts(&self) -> &[u16] {
         match self.kind {
             Kind::NetBridge | Kind::NetRing => &[],
@@ -165,7 +182,7 @@ impl Fault {
         }
     }
 
-    /// One line of a story.
+    /// Describes the fault in one line for the event log.
     pub fn describe(&self) -> String {
         let names =
             |list: &[u16]| list.iter().map(|n| format!("n{}", n + 1)).collect::<Vec<_>>().join(",");
@@ -175,7 +192,7 @@ impl Fault {
         }
         match self.for_ms {
             Some(ms) => text += &format!(", {ms} ms, amount {}", self.amount),
-            None => text += &format!(", for good, amount {}", self.amount),
+            None => text += &format!(", permanent, amount {}", self.amount),
         }
         text
     }
@@ -183,18 +200,18 @@ impl Fault {
 
 impl Plan {
     pub fn to_json(&self) -> String {
-        serde_json::to_string_pretty(self).expect("a plan is plain data")
+        serde_json::to_string_pretty(self).expect("a plan is serializable")
     }
 
     pub fn from_json(text: &str) -> Result<Plan, String> {
-        let plan: Plan = serde_json::from_str(text).map_err(|e| format!("not a plan: {e}"))?;
+        let plan: Plan = serde_json::from_str(text).map_err(|e| format!("invalid plan: {e}"))?;
         if plan.format != FORMAT {
-            return Err(format!("a plan of format {}, this build reads {FORMAT}", plan.format));
+            return Err(format!("unsupported plan format {}, expected {FORMAT}", plan.format));
         }
         Ok(plan)
     }
 
-    /// What an instance may have no room for.
+    /// Returns the resource limit that this plan sets low on purpose, if any.
     pub fn tight(&self) -> Option<Tight> {
         let name = TIGHT_LIMITS.into_iter().find(|name| self.limits.contains_key(*name))?;
         let bytes = self.limits[name];
@@ -206,7 +223,7 @@ impl Plan {
         })
     }
 
-    /// What its clients need besides the usual tables.
+    /// Returns the optional tables and settings that this plan needs during setup.
     pub fn extras(&self) -> Vec<Extra> {
         let all = [
             (Extra::Bulk, self.has(|op| op.is_bulk())),
@@ -219,7 +236,7 @@ impl Plan {
         all.into_iter().filter(|(_, needed)| *needed).map(|(extra, _)| extra).collect()
     }
 
-    /// How its clients come in.
+    /// Returns the session options for this plan's clients.
     pub fn manner(&self) -> Manner {
         Manner {
             has_password: self.passwords,
@@ -229,18 +246,19 @@ impl Plan {
         }
     }
 
-    /// Whether any client carries out such an operation.
+    /// Returns whether any client has an operation that satisfies the predicate.
     fn has(&self, is_such: fn(&Op) -> bool) -> bool {
         self.clients.iter().flat_map(|client| &client.ops).any(is_such)
     }
 
-    /// Whether an instance starts for the first time while faults rage.
+    /// Returns whether `node` first starts during the fault phase.
     pub fn joins_late(&self, node: u16) -> bool {
         let joins = |fault: &&Fault| fault.kind == Kind::LateJoin;
         self.faults.iter().filter(joins).any(|fault| fault.nodes.contains(&node))
     }
 
-    /// Instances that are lost for good, which neither liveness nor the last reads count on.
+    /// Returns the instances that permanent faults make unavailable, in ascending order. The
+    /// liveness check and the final reads do not rely on them.
     pub fn lost_for_good(&self) -> Vec<u16> {
         let mut lost: Vec<u16> = self
             .faults

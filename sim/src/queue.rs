@@ -1,17 +1,17 @@
-//! Timed events, earliest first; events of one time come out in the order they went in.
+//! A priority queue of timed events. Events with the same time are returned in insertion order.
 //!
-//! A binary heap of small keys; what they stand for lies still beside it until its time comes. No
-//! allocation per event once both have grown.
+//! The binary heap holds only small keys, and the events stay in a slab until they are due. Once
+//! both have grown, adding an event does not allocate.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// From the highest bits down: when an event is due, in nanoseconds of true time; how many were added before
-/// it; the slot in which it lies. So one comparison tells which of two is earlier.
+/// A heap key that packs, from the most significant bits down, the due time in nanoseconds, the
+/// insertion sequence number and the slot index. A single comparison therefore orders two events.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Key(u128);
 
-/// Bits of a key that say where its event lies.
+/// The number of key bits that hold the slot index.
 const SLOT_BITS: u32 = 24;
 const SLOTS_MAX: u64 = 1 << SLOT_BITS;
 const SEQUENCE_MAX: u64 = u64::MAX >> SLOT_BITS;
@@ -31,11 +31,11 @@ impl Key {
     }
 }
 
-/// The events to come. Time of what comes out never goes back.
+/// A queue of future events. The times returned by [`Queue::pop`] never decrease.
 pub struct Queue<T> {
     heap: BinaryHeap<Reverse<Key>>,
     slots: Vec<Option<T>>,
-    /// Slots without an event.
+    /// The indexes of the empty slots.
     free: Vec<u32>,
     next_sequence: u64,
     last_ns: u64,
@@ -54,7 +54,7 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// Adds an event; one due in the past comes out now.
+    /// Adds an event that is due at `at_ns`. A time in the past is treated as the current time.
     pub fn push(&mut self, at_ns: u64, item: T) {
         let at_ns = at_ns.max(self.last_ns);
         let slot = match self.free.pop() {
@@ -71,14 +71,14 @@ impl<T> Queue<T> {
         self.next_sequence += 1;
     }
 
-    /// The earliest event and its time.
+    /// Removes the earliest event and returns it with its time in nanoseconds.
     pub fn pop(&mut self) -> Option<(u64, T)> {
         let Reverse(key) = self.heap.pop()?;
         let (at_ns, slot) = (key.at_ns(), key.slot());
         assert!(at_ns >= self.last_ns, "time went back: {at_ns} < {}", self.last_ns);
         self.last_ns = at_ns;
         self.free.push(slot as u32);
-        let item = self.slots[slot].take().expect("a key stands for an event");
+        let item = self.slots[slot].take().expect("every key has an occupied slot");
         Some((at_ns, item))
     }
 

@@ -1,13 +1,13 @@
-//! What a failing run leaves behind: a directory with everything to understand and repeat it.
+//! Failure bundles: directories with everything needed to understand and reproduce a failed run.
 //!
-//! | file | holds |
+//! | file | contents |
 //! |---|---|
-//! | `plan.json` | the plan; `basalt-sim run --plan` runs it, `basalt-sim replay` the directory |
-//! | `minimal.json` | the shrunk plan, where shrinking found a smaller one |
-//! | `verdict.txt` | the check, its message, the trace hash |
-//! | `story.txt` | what happened, the last 200 lines |
-//! | `history.edn` | every operation, as Jepsen writes it |
-//! | `space-time.html` | the smallest plan's run: its story, and a column an instance, a row an event |
+//! | `plan.json` | The plan. Run it with `basalt-sim run --plan`, or the directory with `basalt-sim replay`. |
+//! | `minimal.json` | The shrunk plan, if shrinking found a smaller one. |
+//! | `verdict.txt` | The failed check, its message and the trace hash. |
+//! | `story.txt` | The last 200 lines of the event log. |
+//! | `history.edn` | Every client operation, in Jepsen's format. |
+//! | `space-time.html` | The smallest plan's event log, and a diagram with one column per instance and one row per event. |
 
 use std::fmt::Write;
 use std::fs;
@@ -19,21 +19,21 @@ use crate::run::{Verdict, run_recorded, subject};
 use crate::scenario::{Scenario, plan as plan_of_seed};
 use crate::shrink::{Bounds, Shrunk, shrink};
 
-/// Lines of a story that are kept.
+/// The number of event log lines that a bundle keeps.
 pub const STORY_LINES: usize = 200;
-/// Events shown in a space-time diagram.
+/// The maximum number of events in a space-time diagram.
 const DIAGRAM_EVENTS: usize = 1_500;
 
-/// A bundle of a failed run.
+/// A failure bundle that has been written to disk.
 #[derive(Debug)]
 pub struct Bundle {
     pub dir: PathBuf,
-    /// A smaller plan with the same failure, as `minimal.json` has it.
+    /// The smaller plan in `minimal.json`, if one was found.
     pub shrunk: Option<Shrunk>,
 }
 
-/// Where the bundle of a run is, below `root`. An edited plan has a place of its own, so that running a
-/// `minimal.json` leaves the bundle it came from as it is.
+/// Returns the bundle directory for `plan` under `root`. An edited plan gets a checksum suffix, so
+/// that running a `minimal.json` does not overwrite the bundle that it came from.
 pub fn bundle_dir(root: &Path, plan: &Plan) -> PathBuf {
     let name = format!("{}-{}", plan.scenario, plan.seed);
     if is_of_its_seed(plan) {
@@ -42,16 +42,17 @@ pub fn bundle_dir(root: &Path, plan: &Plan) -> PathBuf {
     root.join(format!("{name}-{:08x}", crc32fast::hash(plan.to_json().as_bytes())))
 }
 
-/// Where a bundle has its plan.
+/// Returns the path of the plan file in the bundle directory `dir`.
 pub fn plan_file(dir: &Path) -> PathBuf {
     dir.join("plan.json")
 }
 
-/// Writes the bundle of a failed run below `root`. The plan is shrunk within `bounds`, and `progress`
-/// hears of each run that takes.
+/// Writes the bundle of a failed run under `root`. Shrinks the plan within `bounds`, calling
+/// `progress` after each attempt.
 ///
 /// # Errors
-/// A file cannot be written.
+///
+/// Fails if a file cannot be written.
 pub fn write_bundle(
     root: &Path,
     plan: &Plan,
@@ -69,7 +70,7 @@ pub fn write_bundle(
     let shrunk = shrink(plan, verdict, bounds, progress).filter(|shrunk| shrunk.plan != *plan);
     match &shrunk {
         Some(shrunk) => fs::write(&minimal, shrunk.plan.to_json())?,
-        // One of an earlier run may be there.
+        // Remove the stale file from an earlier run.
         None if minimal.exists() => fs::remove_file(&minimal)?,
         None => {}
     }
@@ -78,8 +79,8 @@ pub fn write_bundle(
     Ok(Bundle { dir, shrunk })
 }
 
-/// What is printed of a run: seed, and if it failed the check, the end of the story and how to repeat
-/// it, by `file` where the seed is not enough.
+/// Formats the result of a run. For a failure, this includes the check, the end of the event log
+/// and a command to reproduce it, which names `file` if the seed is not sufficient.
 pub fn describe(plan: &Plan, verdict: &Verdict, file: &Path) -> String {
     let mut out = String::new();
     match &verdict.failure {
@@ -103,13 +104,14 @@ pub fn describe(plan: &Plan, verdict: &Verdict, file: &Path) -> String {
     out
 }
 
-/// The command that runs exactly this again: by its seed where this build draws this plan from it, else
-/// by the `file` that holds it.
+/// Returns the command that reproduces `plan`: by seed if this build generates the same plan from
+/// it, and otherwise from `file`.
 pub fn replay_command(plan: &Plan, file: &Path) -> String {
     seed_command(plan).unwrap_or_else(|| format!("basalt-sim run --plan {}", file.display()))
 }
 
-/// The command that runs this again by its seed, where this build draws this plan from it.
+/// Returns the command that reproduces `plan` by seed, or `None` if this build generates a
+/// different plan from that seed.
 pub fn seed_command(plan: &Plan) -> Option<String> {
     if !is_of_its_seed(plan) {
         return None;
@@ -122,14 +124,14 @@ pub fn seed_command(plan: &Plan) -> Option<String> {
     Some(command)
 }
 
-/// Whether seed and scenario make this plan, but for the bugs planted.
+/// Returns whether the plan's seed and scenario generate this plan, ignoring planted bugs.
 fn is_of_its_seed(plan: &Plan) -> bool {
     let (scenario, abilities) = (Scenario::by_name(&plan.scenario), subject(&plan.subject));
     let drawn = scenario.zip(abilities).map(|(s, abilities)| plan_of_seed(s, plan.seed, abilities));
     drawn.is_some_and(|drawn| Plan { canaries: plan.canaries.clone(), ..drawn } == *plan)
 }
 
-/// The last lines of what happened.
+/// Returns the last `lines` lines of the run's event log.
 pub fn story(verdict: &Verdict, lines: usize) -> String {
     let skip = verdict.story.len().saturating_sub(lines);
     let mut out = String::new();
@@ -139,7 +141,8 @@ pub fn story(verdict: &Verdict, lines: usize) -> String {
     out
 }
 
-/// Runs the plan once more and draws the last moments: a column an instance, a row an event.
+/// Reruns `plan` and renders its final events as an HTML table, with one column per instance and
+/// one row per event.
 pub fn space_time(plan: &Plan) -> String {
     let mut rows = std::collections::VecDeque::new();
     let mut record = |at_ns: u64, node: u16, text: String| {
@@ -235,7 +238,7 @@ mod tests {
         assert_eq!(run(&minimal).failure.map(|f| f.check), Some(Check::Linearizability));
         let html = read("space-time.html");
         assert!(html.contains("linearizability") && html.contains("class=\"event\""));
-        // Nothing smaller is looked for now, so the older one must not stay.
+        // With shrinking disabled, the earlier `minimal.json` must be removed.
         let none = Bounds { runs: 0, until: None };
         write_bundle(&root, &plan, &verdict, none, &mut |_, _| {}).unwrap();
         assert!(!bundle.dir.join("minimal.json").exists());

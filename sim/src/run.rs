@@ -1,4 +1,4 @@
-//! Running one plan to its verdict.
+//! Runs a single plan and returns its verdict.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,24 +18,26 @@ use crate::world::{Recorder, World};
 
 include!(concat!(env!("OUT_DIR"), "/marks.rs"));
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Verdict {
     pub failure: Option<Failure>,
     pub trace_hash: u64,
-    /// Digest of the trace every so many events, to find where two runs part.
+    /// The trace digest at regular intervals, used to locate where two runs diverge.
     pub checkpoints: Vec<u64>,
-    /// Events and effects that crossed the seam.
+    /// The number of events and effects that crossed the runtime interface.
     pub events: u64,
+    /// The number of simulator events that were processed.
     pub happenings: u64,
     pub simulated_ns: u64,
-    /// Operations confirmed.
+    /// The number of client operations that succeeded.
     pub confirmed: u64,
-    /// How often a fault of each kind did something.
+    /// The number of times that each kind of fault took effect.
     pub struck: Struck,
     pub history: History,
+    /// The event log: timestamped lines that describe faults, phases and failures.
     pub story: Vec<String>,
-    /// Rare branches reached, and how often.
+    /// The hit count of each coverage mark that was reached.
     pub marks: std::collections::BTreeMap<&'static str, u64>,
 }
 
@@ -67,24 +69,24 @@ pub const SUBJECTS: &[Abilities] = &[
     },
 ];
 
-/// The abilities of a subject by name.
+/// Returns the capabilities of the subject called `name`, or `None` if there is no such subject.
 pub fn subject(name: &str) -> Option<Abilities> {
     SUBJECTS.iter().copied().find(|abilities| abilities.subject == name)
 }
 
-/// Runs a plan. A panic in the system under test is a verdict like any other.
+/// Runs a plan. A panic in the system under test is reported as a failure of the `crash` check.
 pub fn run(plan: &Plan) -> Verdict {
     run_recorded(plan, None)
 }
 
-/// Runs a plan and hands every event and effect to `recorder`.
+/// Runs a plan and passes every event and effect to `recorder`.
 pub fn run_recorded<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verdict {
     match plan.subject.as_str() {
         <PgWire as Spoken>::SUBJECT => run_node::<Basalt<PgWire>>(plan, recorder),
         <NoWire as Spoken>::SUBJECT => run_node::<Basalt<NoWire>>(plan, recorder),
         Quorum::SUBJECT => run_node::<Quorum>(plan, recorder),
         Clockwork::SUBJECT => run_node::<Clockwork>(plan, recorder),
-        other => panic!("no subject is called {other}"),
+        other => panic!("unknown subject {other}"),
     }
 }
 
@@ -93,18 +95,18 @@ fn run_node<'a, N: Node>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verd
     let buggify = plan.buggify.then(|| Rng::from_u64(plan.seed).fork("buggify"));
     probe::begin_run(planted, buggify);
     quiet_panics();
-    // Only asked for where a panic ends the process.
+    // The replay command is needed only if a panic aborts the process.
     if cfg!(panic = "abort") {
         let of_seed = crate::report::seed_command(plan);
         RUNNING
-            .set(of_seed.unwrap_or_else(|| "the same command: this plan is no seed's".to_owned()));
+            .set(of_seed.unwrap_or_else(|| "the same command (this plan has no seed)".to_owned()));
     }
     let world = World::<N>::new(plan, recorder);
     let finished = world.run(&last_panic);
     IN_RUN.set(false);
     let marks = probe::marks_reached();
     probe::begin_run(Vec::new(), None);
-    // The toys may refuse at any time.
+    // The fault-free check applies only to Basalt, because the toy systems may reject any request.
     let is_calm = plan.faults.is_empty() && plan.subject == <PgWire as Spoken>::SUBJECT;
     let calm = is_calm.then(|| Calm::of(plan, finished.buckets_at_rest_ns));
     let judge = || judge_history(&finished.history, &Excuses::of(plan), calm);
@@ -123,7 +125,8 @@ fn run_node<'a, N: Node>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verd
     }
 }
 
-/// Does what may panic, and gives what the panic said. `repeat` is the command that does it again.
+/// Calls a closure and returns the panic message as an error if it panics. `repeat` is the command
+/// that reproduces the call, which is printed if the panic aborts the process.
 pub(crate) fn guarded<T>(repeat: String, what: impl FnOnce() -> T) -> Result<T, String> {
     quiet_panics();
     RUNNING.set(repeat);
@@ -133,11 +136,11 @@ pub(crate) fn guarded<T>(repeat: String, what: impl FnOnce() -> T) -> Result<T, 
 }
 
 thread_local! {
-    /// Where the last panic of this thread was, and what it said.
+    /// The location and message of this thread's last panic.
     static LAST_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
-    /// The command that repeats the run of this thread.
+    /// The command that reproduces this thread's current run.
     static RUNNING: RefCell<String> = const { RefCell::new(String::new()) };
-    /// Whether this thread runs a world, whose panics are verdicts.
+    /// Whether this thread is running a simulation, so that a panic becomes a check failure.
     static IN_RUN: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -145,7 +148,8 @@ fn last_panic() -> String {
     LAST_PANIC.with_borrow_mut(Option::take).unwrap_or_default()
 }
 
-/// Keeps the text of a panic for the verdict instead of printing it.
+/// Marks this thread as running a simulation, and installs a panic hook that saves panic messages
+/// instead of printing them.
 fn quiet_panics() {
     IN_RUN.set(true);
     static ONCE: std::sync::Once = std::sync::Once::new();
@@ -154,7 +158,7 @@ fn quiet_panics() {
         std::panic::set_hook(Box::new(move |info| {
             if IN_RUN.get() {
                 LAST_PANIC.with_borrow_mut(|last| *last = Some(info.to_string()));
-                // Where a panic ends the process there is no verdict: say what can be said.
+                // No verdict can be returned if panics abort, so report the failure now.
                 if cfg!(panic = "abort") {
                     let run = RUNNING.with_borrow(String::clone);
                     eprintln!("check crash failed: {info}\nreplay: {run}");

@@ -1,27 +1,32 @@
-//! Scenarios: how a seed becomes a plan.
+//! Scenarios, which generate a plan from a seed.
 //!
-//! | name | faults | what it is after |
+//! | name | faults | focus |
 //! |---|---|---|
-//! | `calm-big` | none | size boundaries, which frequent faults would hide |
-//! | `bulk` | none | statements over thousands of rows beside short ones: no turn is long, no leader is lost |
-//! | `storm` | the leader is cut off every half second | few rows, clients without pauses |
+//! | `calm-big` | none | size boundaries, which frequent faults would mask |
+//! | `bulk` | none | large statements alongside short ones: turns stay short and leaders stay stable |
+//! | `storm` | the leader is isolated every half second | few rows, clients without think time |
 //! | `net` | network, client connections, kills | ordering, leases, retries |
 //! | `disk` | disk, files, kills | durability and recovery |
-//! | `clock` | clocks, pauses, cuts | leases and timeouts |
-//! | `dc3` | three data centres, topology faults | elections across distance |
-//! | `everything` | all that is survivable | combinations |
-//! | `forever` | a minority lost, cut off or on bad disks, or nobody hears all, for good | what never heals |
-//! | `beyond-budget` | more than a cluster survives | stop or refuse, never lie |
-//! | `rebalance` | network, clients, kills | buckets that move between two to eight replica sets |
-//! | `txn` | instances stop at the steps of commits, leaders are cut off | busy transactions over several replica sets |
-//! | `membership` | kills, stops, cuts | whole replica sets that join and leave |
+//! | `clock` | clocks, pauses, partitions | leases and timeouts |
+//! | `dc3` | topology faults in three data centers | elections with high latency |
+//! | `everything` | all survivable faults | combinations |
+//! | `forever` | a minority is lost, partitioned or has bad disks, or a partial partition | permanent faults |
+//! | `beyond-budget` | more than the cluster tolerates | may become unavailable, but stays correct |
+//! | `rebalance` | network, clients, kills | bucket migration between two to eight replica sets |
+//! | `txn` | crashes at commit steps, isolated leaders | contended distributed transactions |
+//! | `membership` | kills, shutdowns, partitions | whole replica sets that join and leave |
 //!
-//! Work takes time, in every fourth seed several times as much. In part of the seeds of each there are more
-//! instances than one replica set takes, and in part of them instances have too little room for what clients ask. In
-//! every other one the founder is told of nobody, as an operator leaves it. A few clients of each run transactions of
-//! several statements, but where a table grows to a million rows. In part of those of `net`, `disk`, `clock`, `dc3`
-//! and `everything` only a core of the cluster heals, and the rest stays as broken as it is. Where rows are in several
-//! replica sets and anything fails, buckets move to and fro, and instances stop at the steps of commits.
+//! The seed also varies these properties:
+//!
+//! - Work takes simulated time, and in a quarter of the seeds all CPUs are several times slower.
+//! - Some seeds have several replica sets. If such a run has faults, they include bucket migrations
+//!   and crashes at commit steps.
+//! - Some seeds set a resource limit lower than the clients need.
+//! - In half of the seeds, the bootstrap instance is never given a peer list, as operators often
+//!   leave it.
+//! - A few clients run multi-statement transactions, except in the runs that load a million rows.
+//! - In some seeds of `net`, `disk`, `clock`, `dc3` and `everything`, only a quorum of the
+//!   instances is healed, and the others stay faulty.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +45,8 @@ use crate::workload::{
     draw_visitors,
 };
 
-/// One scenario.
+/// A named family of plans, defined by its allowed faults and the shape of its cluster and
+/// workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
     pub name: &'static str,
@@ -85,14 +91,14 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "bulk",
-        what: "no faults, statements over thousands of rows beside short ones",
+        what: "no faults, statements over thousands of rows alongside short ones",
         areas: &[],
         also: &[],
         shape: Shape::Bulk,
     },
     Scenario {
         name: "storm",
-        what: "two or three rows, clients without pauses, the leader cut off every half second",
+        what: "two or three hot rows, no think time, the leader isolated every half second",
         areas: &[],
         also: &[],
         shape: Shape::Storm,
@@ -106,7 +112,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "disk",
-        what: "disks fail, power fails, files come back torn",
+        what: "disks fail, power fails, writes are torn",
         areas: &[Area::Disk, Area::Files],
         also: &[
             Kind::ProcessKill,
@@ -118,7 +124,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "clock",
-        what: "clocks drift, jump and stand still; processes pause; links are cut or slow",
+        what: "clocks drift, jump and stop; processes pause; links are cut or slow",
         areas: &[Area::Clock],
         also: &[
             Kind::ProcessPause,
@@ -134,7 +140,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "dc3",
-        what: "three data centres, one is cut off, dark or far away",
+        what: "three data centers with partitions, outages and high latency",
         areas: &[Area::Topology, Area::Members],
         also: &[Kind::NetDelay, Kind::NetDrop, Kind::ProcessKill, Kind::NetOneWay],
         shape: Shape::ThreeDcs,
@@ -148,14 +154,14 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "forever",
-        what: "a minority is lost or half cut off, or a bridge is all there is, and it never heals",
+        what: "permanent faults: a lost minority, or a one-way or partial partition",
         areas: &[Area::Network, Area::Process],
         also: &[],
         shape: Shape::Forever,
     },
     Scenario {
         name: "beyond-budget",
-        what: "more than a cluster survives: it may stop, it must not lie",
+        what: "more faults than a cluster tolerates: it may stop but must stay correct",
         areas: &[Area::Disk, Area::Process],
         also: &[],
         shape: Shape::BeyondBudget,
@@ -169,7 +175,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "txn",
-        what: "busy transactions over several replica sets, whose instances stop at the steps of commits",
+        what: "contended distributed transactions with pauses and crashes at commit steps",
         areas: &[],
         also: &[Kind::NetDelay, Kind::NetJitter, Kind::NetIsolateLeader, Kind::DiskLoseUnsynced],
         shape: Shape::Transactions,
@@ -189,42 +195,50 @@ impl Scenario {
     }
 }
 
-/// What the system under test can take part in.
+/// The workloads and faults that a system under test supports.
 #[derive(Clone, Copy, Debug)]
 pub struct Abilities {
     pub subject: &'static str,
     pub mix: Mix,
-    /// Whether it notices damaged and empty disks, and comes back from them.
+    /// Whether the system detects corrupted or wiped disks and recovers from them.
     pub survives_damage: bool,
-    /// Whether its instances come and go in good order: stopped, expelled, added later.
+    /// Whether the system supports membership operations: graceful shutdown, expulsion and late
+    /// joins.
     pub has_members: bool,
 }
 
-/// In one of so many seeds of `calm-big` a table grows to a million rows. By number, so that a sweep's cost
-/// is known: each takes 4 to 13 s and 0.6 to 2 GB. None of these is run again in another process.
+/// The `calm-big` seeds for which `seed % FILL_EVERY == FILL_AT` load a million rows into a table.
+///
+/// They are selected by number so that the cost of a sweep is predictable: each takes 4 to 13 s and
+/// 0.6 to 2 GB. None of them is in the sample that the determinism check reruns.
 const FILL_EVERY: u64 = 100;
 const FILL_AT: u64 = 77;
 const FILL_CLIENTS: u16 = 4;
 
-/// One in so many runs of `calm-big` is of the largest kind: what the others find, they find sooner.
+/// One in this many `calm-big` runs uses the largest workload. These are rare because smaller runs
+/// find the same bugs sooner.
 const BIGGEST_EVERY: u64 = 12;
 
-/// In one in so many runs, instances that are killed come back at other addresses. Not where one may lose its data, or
-/// die while it joins: one without data at a new address is nobody's successor, and the cluster waits for its old self.
+/// In one in this many runs, killed instances restart at new addresses.
+///
+/// This excludes runs in which an instance may lose its data or crash while joining. An empty
+/// instance at a new address does not replace its former identity, so the cluster would wait for
+/// that identity forever.
 const MOVES_EVERY: u64 = 5;
 
-/// What the parts of a plan are drawn from. Each part has forks of `root` by names of its own, so none shifts another.
+/// The inputs shared by the generators for the parts of a plan. Each generator forks `root` under
+/// its own names, so that changing one does not shift the random choices of another.
 struct Draft<'a> {
     scenario: &'a Scenario,
     abilities: Abilities,
     topology: &'a Topology,
     chaos_ms: u64,
     root: &'a Rng,
-    /// Whether a table grows to a million rows.
+    /// Whether the run loads a million rows into a table.
     fills: bool,
 }
 
-/// Draws the plan of a seed.
+/// Generates the plan for `seed` in `scenario`.
 pub fn plan(scenario: &Scenario, seed: u64, abilities: Abilities) -> Plan {
     let root = &Rng::from_u64(seed).fork(&format!("plan/{}", scenario.name));
     let topology = &draw_topology(scenario.shape, &mut root.fork("topology"));
@@ -246,12 +260,13 @@ pub fn plan(scenario: &Scenario, seed: u64, abilities: Abilities) -> Plan {
     let slow = draw_sequences(&draft, &allowed, &mut faults, &mut limits);
     if abilities.mix == Mix::Sql && !fills {
         let others = draw_others(&draft, slow, clients.len());
-        // Each instance has room for them besides.
+        // Raise the connection limit to make room for the additional clients.
         limits.entry("connections".to_owned()).and_modify(|most| *most += others.len() as u64);
         clients.extend(others);
     }
     let core = match scenario.shape {
-        // A snapshot takes minutes on a link that is slow for good.
+        // A plan with a slow link heals fully, because a snapshot transfer over that link would
+        // take minutes.
         Shape::Any | Shape::ThreeDcs if abilities.has_members && slow.is_none() => {
             draw_core(topology, &faults, &mut root.fork("core"))
         }
@@ -260,9 +275,11 @@ pub fn plan(scenario: &Scenario, seed: u64, abilities: Abilities) -> Plan {
     let founder_is_told_of_nobody =
         abilities.has_members && root.fork("founder").below(FOUNDER_ALONE_EVERY) == 0;
     let mut knobs = root.fork("knobs");
-    // A storm is to find transactions that are half in the log, and only rare ways split small ones.
+    // Enable `buggify!` in most storm runs, which look for partly logged transactions, because
+    // small transactions are split only at `buggify!` sites.
     let takes_rare_ways = (knobs.below(4) == 0) != (scenario.shape == Shape::Storm);
-    // They also sort a handful of rows in a temporary file, for which a disk that stays full never has room.
+    // `buggify!` also spills tiny sorts to disk, which would always fail on a permanently full
+    // disk.
     let stays_full = |fault: &Fault| {
         fault.kind == Kind::DiskFull && (fault.for_ms.is_none() || !core.is_empty())
     };
@@ -274,7 +291,8 @@ pub fn plan(scenario: &Scenario, seed: u64, abilities: Abilities) -> Plan {
         scenario: scenario.name.to_owned(),
         subject: abilities.subject.to_owned(),
         chaos_ms,
-        // Clients far away still have most of their work before them, where it is much or takes several replica sets.
+        // Allow more time for large or distributed workloads, because distant clients may still
+        // have most of their operations left.
         heal_ms: if matches!(scenario.shape, Shape::Big) || is_spread { 240_000 } else { 60_000 },
         clients,
         limits,
@@ -289,8 +307,8 @@ pub fn plan(scenario: &Scenario, seed: u64, abilities: Abilities) -> Plan {
     }
 }
 
-/// The kinds of faults that the scenario allows, and those that happen; all but the ones of several replica sets, and
-/// sequences.
+/// Returns the fault kinds that the scenario allows and the generated faults. Cross-shard faults
+/// and most scripted sequences are added separately.
 fn draw_faults(draft: &Draft<'_>) -> (Vec<Kind>, Vec<Fault>) {
     let Draft { scenario, abilities, topology, chaos_ms, root, .. } = *draft;
     let beyond = scenario.shape == Shape::BeyondBudget;
@@ -322,7 +340,8 @@ fn draw_faults(draft: &Draft<'_>) -> (Vec<Kind>, Vec<Fault>) {
     (allowed, faults)
 }
 
-/// The faults that show only where rows are in several replica sets.
+/// Generates the faults that need several replica sets: migrations or membership changes, crash
+/// points and partitions.
 fn draw_faults_of_sets(draft: &Draft<'_>, limits: &BTreeMap<String, u64>) -> Vec<Fault> {
     let Draft { scenario, topology, chaos_ms, root, .. } = *draft;
     let (moves_gap_ms, steps_gap_ms) = match scenario.shape {
@@ -331,14 +350,15 @@ fn draw_faults_of_sets(draft: &Draft<'_>, limits: &BTreeMap<String, u64>) -> Vec
         _ => (2_000, 4_000),
     };
     let mut faults = if scenario.shape == Shape::Membership {
-        // Where memory is short, the others cannot take its rows.
+        // With a low memory limit, the remaining replica sets could not hold the rows of one that
+        // leaves.
         let may_leave = !limits.contains_key("memory_bytes");
         cross_shard::joins_or_leaves(topology, may_leave, chaos_ms, &mut root.fork("members"))
     } else {
         cross_shard::moves(moves_gap_ms, chaos_ms, &mut root.fork("bucket moves"))
     };
     faults.extend(cross_shard::steps(topology, steps_gap_ms, chaos_ms, &mut root.fork("steps")));
-    // Few transactions commit while a replica set is cut off, so most seeds do without.
+    // Only a quarter of the seeds get these partitions, because few transactions commit during one.
     let mut rng = root.fork("cuts");
     if rng.below(4) == 0 {
         faults.extend(cross_shard::cuts(topology, chaos_ms, &mut rng));
@@ -346,12 +366,13 @@ fn draw_faults_of_sets(draft: &Draft<'_>, limits: &BTreeMap<String, u64>) -> Vec
     faults
 }
 
-/// Whether buckets move all the time, as in every third seed of `txn`. No bank is read then: its snapshots keep them in place.
+/// Returns whether buckets migrate continuously, as in a third of the `txn` seeds. These runs omit
+/// the bank workload, because its snapshots would block migrations.
 fn has_restless_buckets(draft: &Draft<'_>) -> bool {
     draft.scenario.shape == Shape::Transactions && draft.root.fork("restless").below(3) == 0
 }
 
-/// Clients whose statements are transactions of their own, and those that change thousands of rows at once.
+/// Generates the main workload clients and the bulk clients.
 fn draw_all_clients(draft: &Draft<'_>, has_faults: bool) -> Vec<ClientPlan> {
     let Draft { scenario, abilities, topology, chaos_ms, root, fills } = *draft;
     if fills {
@@ -386,7 +407,7 @@ fn draw_all_clients(draft: &Draft<'_>, has_faults: bool) -> Vec<ClientPlan> {
         let rows = match scenario.shape {
             Shape::Bulk if root.fork("huge").below(HUGE_EVERY) == 0 => HUGE_ROWS,
             Shape::Bulk | Shape::Rebalance => BULK_ROWS,
-            // Enough to be in every replica set.
+            // Enough rows to reach every replica set.
             Shape::Transactions => 160,
             _ => BULK_ROWS / 4,
         };
@@ -397,7 +418,8 @@ fn draw_all_clients(draft: &Draft<'_>, has_faults: bool) -> Vec<ClientPlan> {
     clients
 }
 
-/// Limits of the instances, and settings of the workload that travel with them, as these clients and faults need them.
+/// Generates [`Plan::limits`]: instance limits and workload options that suit the given clients and
+/// faults.
 fn draw_limits_for(
     draft: &Draft<'_>,
     clients: &[ClientPlan],
@@ -433,8 +455,8 @@ fn draw_limits_for(
     limits
 }
 
-/// Adds faults that show something only one after the other, in some seeds. Returns the instance that is behind a slow
-/// link for that, if there is one.
+/// Adds a scripted fault sequence in some seeds. Returns the instance that the sequence puts behind
+/// a slow link, if any.
 fn draw_sequences(
     draft: &Draft<'_>,
     allowed: &[Kind],
@@ -443,7 +465,8 @@ fn draw_sequences(
 ) -> Option<u16> {
     let Draft { abilities, topology, chaos_ms, root, .. } = *draft;
     let mut rng = root.fork("hand-overs");
-    // A sequence may take the place of all other faults, and some scenarios are about theirs.
+    // Skip scenarios that depend on their own faults, because a sequence may replace all other
+    // faults.
     let has_own = matches!(draft.scenario.shape, Shape::Transactions | Shape::Membership);
     let may_hand_over = abilities.has_members && allowed.contains(&Kind::NetDelay) && !has_own;
     if !may_hand_over || topology.copies() <= 2 || rng.below(SEQUENCES_EVERY) != 0 {
@@ -463,7 +486,7 @@ fn draw_sequences(
             sequences::cut_off(topology, chaos_ms, &mut rng)
         }
     };
-    // Other faults seldom leave a sequence the time that it needs.
+    // Drop the random faults in half of the seeds, because they usually disrupt the sequence.
     if rng.below(2) == 0 {
         faults.clear();
     }
@@ -471,7 +494,8 @@ fn draw_sequences(
     slow
 }
 
-/// Clients with transactions of several statements, and visitors; `first` clients are there already.
+/// Generates the clients for multi-statement transactions, sequences and foreign keys. `first` is
+/// the number of existing clients, and `slow` is the instance behind a slow link, if any.
 fn draw_others(draft: &Draft<'_>, slow: Option<u16>, first: usize) -> Vec<ClientPlan> {
     let Draft { topology, chaos_ms, root, .. } = *draft;
     let mut rng = root.fork("transactions");
@@ -480,7 +504,7 @@ fn draw_others(draft: &Draft<'_>, slow: Option<u16>, first: usize) -> Vec<Client
         draw_slow_transactions(&mut others, &mut root.fork("slow transactions"));
     }
     if slow.is_some() {
-        // They have to be under way when the lead changes.
+        // Keep these clients busy, so that they have open transactions when leadership changes.
         for client in &mut others {
             client.stays_on = slow;
             client.think_us /= BUSY;
@@ -491,7 +515,7 @@ fn draw_others(draft: &Draft<'_>, slow: Option<u16>, first: usize) -> Vec<Client
     others
 }
 
-/// Clients behind a slow link pause so many times less than others between two transactions.
+/// The factor by which think time is reduced for clients behind a slow link.
 const BUSY: u64 = 10;
 
 fn allowed_kinds(scenario: &Scenario, abilities: Abilities, lies: bool) -> Vec<Kind> {
@@ -502,7 +526,8 @@ fn allowed_kinds(scenario: &Scenario, abilities: Abilities, lies: bool) -> Vec<K
     kinds.sort();
     kinds.dedup();
     kinds.retain(|kind| match kind {
-        // The old identity stays behind as a voter that is gone for good: one loss more.
+        // A wiped instance leaves a permanently dead voter behind, which would exceed the budget of
+        // this scenario.
         Kind::ProcessWiped if scenario.shape == Shape::Forever => false,
         Kind::ProcessStop | Kind::Expel | Kind::LateJoin => abilities.has_members,
         _ => abilities.survives_damage || kind.damage() == Damage::None,
@@ -514,7 +539,7 @@ fn draw_topology(shape: Shape, rng: &mut Rng) -> Topology {
     let mut beyond = rng.fork("beyond the factor");
     let count = match shape {
         Shape::ThreeDcs => [3, 5][rng.below(2) as usize],
-        // Of two, none may be lost for good.
+        // A cluster of two cannot tolerate a permanent loss.
         Shape::Forever => [3, 4, 5][rng.below(3) as usize],
         Shape::Storm => 3,
         _ => [1, 2, 3, 3, 3, 4, 5][rng.below(7) as usize],
@@ -529,7 +554,7 @@ fn draw_topology(shape: Shape, rng: &mut Rng) -> Topology {
     let mut latency_us = vec![vec![0; dcs]; dcs];
     for (from, to) in (0..dcs).flat_map(|from| (0..=from).map(move |to| (from, to))) {
         let one_way_us = match shape {
-            // Few statements fill the time.
+            // High latency lets a small number of statements span the whole run.
             Shape::Storm => rng.range(1_000, 3_000),
             _ if from == to => rng.range(30, 300),
             _ => rng.range(300, 40_000),
@@ -544,21 +569,22 @@ fn draw_topology(shape: Shape, rng: &mut Rng) -> Topology {
     }
 }
 
-/// Instances and replication factors that make two to eight full replica sets.
+/// The (instance count, replication factor) pairs that yield two to eight full replica sets.
 const SEVERAL_SETS: &[(usize, usize)] =
     &[(2, 1), (2, 1), (3, 1), (3, 1), (5, 1), (8, 1), (4, 2), (6, 3), (6, 3), (6, 3), (9, 3)];
 
-/// Draws more instances than one replica set takes, so that rows are in several: always in the scenarios about
-/// that, otherwise in every fourth seed. Returns their number, and the replication factor.
+/// Picks an instance count and a replication factor that yield several replica sets, or returns
+/// `None` for a single replica set. The cross-shard scenarios always get several, and most others
+/// do in a quarter of the seeds.
 fn more_than_the_factor(shape: Shape, rng: &mut Rng) -> Option<(usize, usize)> {
     let all: &[(usize, usize)] = match shape {
-        // One in each data centre, twice.
+        // Two replica sets, each with one member per data center.
         Shape::ThreeDcs => &[(6, 3)],
         Shape::Rebalance | Shape::Transactions | Shape::Membership => {
             return rng.choose(SEVERAL_SETS).copied();
         }
         Shape::Storm => return None,
-        // No replica set may be too small to lose one.
+        // Every replica set must be large enough to lose a member.
         Shape::Forever => &[(6, 3)],
         _ => &[(2, 1), (3, 1), (3, 2), (4, 3), (5, 3), (6, 3), (7, 3)],
     };
@@ -566,10 +592,10 @@ fn more_than_the_factor(shape: Shape, rng: &mut Rng) -> Option<(usize, usize)> {
     chosen.filter(|_| rng.below(4) == 0)
 }
 
-/// How many times the longest way between two instances fits into an election timeout, at least.
+/// The minimum ratio of the election timeout to the largest one-way latency.
 const ONE_WAYS_IN_ELECTION: u64 = 8;
 
-/// In one of so many seeds with a bad network there are faults that show only one after the other.
+/// One in this many seeds with network delays gets a scripted fault sequence.
 const SEQUENCES_EVERY: u64 = 3;
 
 fn election_ms(limits: &BTreeMap<String, u64>) -> u64 {
@@ -578,8 +604,9 @@ fn election_ms(limits: &BTreeMap<String, u64>) -> u64 {
     tick_ms * limits.get("election_ticks").copied().unwrap_or(usual.election_ticks as u64)
 }
 
-/// Sizes and times far from production's, so that their boundaries are met; each is left alone in
-/// every third seed, except for those that only cost time.
+/// Generates size limits and timeouts far below the production values, so that short runs reach
+/// their boundaries. Each keeps its default in a third of the seeds, except where the default would
+/// only slow the run down.
 fn draw_limits(topology: &Topology, rng: &mut Rng) -> BTreeMap<String, u64> {
     let ranges = [
         ("wal_segment_bytes", 16 << 10, 1 << 20),
@@ -600,9 +627,10 @@ fn draw_limits(topology: &Topology, rng: &mut Rng) -> BTreeMap<String, u64> {
     }
     let usual = GroupTimes::default();
     let ticks = limits.get("election_ticks").copied().unwrap_or(usual.election_ticks as u64);
-    // A leader asks this often in an election timeout: more often would cost time and show nothing.
+    // Send 3 to 8 heartbeats per election timeout, because more would only slow the run down.
     limits.insert("heartbeat_ticks".to_owned(), (ticks / rng.range(3, 8)).max(1));
-    // An election timeout must be long against a round trip, or no lease ever lasts.
+    // The election timeout must be much longer than a round trip, or no leader could keep its
+    // lease.
     let one_way_us = topology.latency_us.iter().flatten().max().copied().unwrap_or(0);
     let tick_ms = limits.get("tick_ms").copied().unwrap_or(usual.tick.as_millis() as u64);
     if tick_ms * ticks * 1_000 < one_way_us * ONE_WAYS_IN_ELECTION {
@@ -614,7 +642,8 @@ fn draw_limits(topology: &Topology, rng: &mut Rng) -> BTreeMap<String, u64> {
     limits
 }
 
-/// What these break is there only while one file of the log follows another, or a snapshot is written.
+/// The faults that have an effect only during WAL segment rotation or a snapshot write. Plans with
+/// these faults use small files, so that both happen often.
 const NEED_SMALL_FILES: &[Kind] = &[
     Kind::DiskReorder,
     Kind::FileLostRename,
@@ -628,31 +657,33 @@ fn small_files() -> [(String, u64); 2] {
         .map(|(name, bytes)| (name.to_owned(), bytes))
 }
 
-/// Sizes that are production's while a table of a million rows grows.
+/// The size limits whose random values are discarded in runs that load a million rows.
 const SIZES: &[&str] = &["wal_segment_bytes", "log_before_snapshot_bytes", "snapshot_chunk_bytes"];
 
-/// But for these: at 128 MiB no snapshot of a million rows would ever be due.
+/// Returns the WAL limits for runs that load a million rows. With the default of 128 MiB, such a
+/// run would never take a snapshot.
 fn large_files() -> [(String, u64); 2] {
     [("wal_segment_bytes", 8 << 20), ("log_before_snapshot_bytes", 24 << 20)]
         .map(|(name, bytes)| (name.to_owned(), bytes))
 }
 
-/// A statement is done in so many small slices, at most, and a snapshot of rows of the usual length is
-/// fetched in so many pieces: each costs a pause or a round trip.
+/// The maximum number of slices for a statement over the largest table. `CHUNKS_MAX` likewise
+/// bounds the chunks in a snapshot of typical rows. Each slice costs a pause and each chunk a round
+/// trip.
 const SLICES_MAX: u64 = 128;
 const CHUNKS_MAX: u64 = 64;
-/// So many snapshots are written while the log grows by as much as a full table.
+/// The maximum number of snapshots taken while the WAL grows by the size of the largest table.
 const SNAPSHOTS_PER_TABLE: u64 = 4;
-/// Bytes of a row in a snapshot, about.
+/// The approximate size of a row in a snapshot, in bytes.
 const ROW_BYTES: u64 = 64;
 
-/// No table has more rows than this.
+/// Returns an upper bound on the number of rows in any table.
 fn rows_at_most(clients: &[ClientPlan]) -> u64 {
     let ops = clients.iter().flat_map(|client| &client.ops);
     ROWS_OF_SETUP + ops.map(|op| op.rows_added()).sum::<u64>()
 }
 
-/// Where tables are large, snapshots are fetched in larger pieces, and are due less often.
+/// Raises the snapshot chunk size and the snapshot interval to suit a table of `rows` rows.
 fn fit_snapshots(limits: &mut BTreeMap<String, u64>, rows: u64) {
     if let Some(chunk) = limits.get_mut("snapshot_chunk_bytes") {
         *chunk = (*chunk).max(rows * ROW_BYTES / CHUNKS_MAX);
@@ -662,19 +693,20 @@ fn fit_snapshots(limits: &mut BTreeMap<String, u64>, rows: u64) {
     }
 }
 
-/// Lets statements and the building of indexes go on a few rows at a time: in every third seed, and in every other in
-/// which the schema changes.
+/// Generates a small `slice_rows` limit, so that statements and index builds yield every few rows.
+/// This applies to a third of the seeds, or half of those with schema changes.
 fn draw_slices(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String, u64)> {
     let mut ops = clients.iter().flat_map(|client| &client.ops);
     let has_changes = ops.any(|op| matches!(op, Op::Schema { .. }));
     let least = rows_at_most(clients).div_ceil(SLICES_MAX);
     let drawn = rng.below(if has_changes { 2 } else { 3 }) == 0;
-    // A sorted row counts twice: with slices of one row, the last reads would take longer than a client waits.
+    // Use at least 2, because a sorted row counts twice and one-row slices would make the final
+    // reads time out.
     drawn.then(|| ("slice_rows".to_owned(), rng.range(least, least * 8).max(2)))
 }
 
-/// Lets an instance take fewer clients than there are, in every other seed. Two instances together take them all, so
-/// that whoever was refused finds a place elsewhere.
+/// Generates a connection limit that may be below the number of clients, in half of the seeds. Any
+/// two instances can accept all clients, so a rejected client can always connect elsewhere.
 fn draw_connections(
     topology: &Topology,
     clients: &[ClientPlan],
@@ -685,18 +717,18 @@ fn draw_connections(
     drawn.then(|| ("connections".to_owned(), rng.range(all / 2 + 2, all + 2)))
 }
 
-/// What the tables take in memory before clients add anything, and the bytes of one of their rows with
-/// all that is kept of it.
+/// The memory that the tables use after setup, in bytes. `ROW_MEMORY` is the memory per added row,
+/// including overhead.
 const SETUP_MEMORY: u64 = 96 << 10;
 const ROW_MEMORY: u64 = 230;
 
-/// Draws too little room of one kind, in every eighth seed: for the rows, for what nobody has confirmed, for a message
-/// or for what a statement keeps. The tables can be made all the same.
+/// Generates one low resource limit in an eighth of the seeds: for row memory, unreplicated writes,
+/// message size or statement memory. The limit is always high enough for setup to succeed.
 fn draw_tightness(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String, u64)> {
     if rng.below(8) != 0 {
         return None;
     }
-    let name = *rng.choose(&TIGHT_LIMITS).expect("there are some");
+    let name = *rng.choose(&TIGHT_LIMITS).expect("the list is not empty");
     let limit = match name {
         "memory_bytes" => {
             let ops = clients.iter().flat_map(|client| &client.ops);
@@ -711,18 +743,18 @@ fn draw_tightness(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String, u64)
     Some((name.to_owned(), limit))
 }
 
-/// In one of so many seeds the founder is told of nobody.
+/// In one in this many seeds, the bootstrap instance is never given a peer list.
 const FOUNDER_ALONE_EVERY: u64 = 2;
 
-/// In one of so many seeds there are clients with statements over thousands of rows, whatever the scenario.
+/// One in this many seeds of any scenario has bulk clients.
 const BULK_EVERY: u64 = 8;
-/// Rows that such a client adds at once, at most: several turns' work.
+/// The maximum number of rows per bulk insert, which is several turns of work.
 const BULK_ROWS: u64 = 6_000;
-/// In one of so many seeds of `bulk` they are more than any one turn may take.
+/// One in this many `bulk` seeds uses `HUGE_ROWS`, which is more than a single turn may process.
 const HUGE_EVERY: u64 = 16;
 const HUGE_ROWS: u64 = 24_000;
 
-/// In one of so many seeds all machines are slower.
+/// In one in this many seeds, all CPUs are slower.
 const SLOW_EVERY: u64 = 4;
 const TIMES_SLOWER_MAX: u64 = 6;
 
@@ -731,11 +763,12 @@ fn draw_slowness(rng: &mut Rng) -> Option<(String, u64)> {
     drawn.then(|| (TIMES_SLOWER.to_owned(), rng.range(2, TIMES_SLOWER_MAX)))
 }
 
-/// In one of so many seeds only a core heals.
+/// In one in this many seeds, only a quorum of the instances is healed.
 const CORE_EVERY: u64 = 3;
 
-/// The order in which instances are taken into a core that alone heals; empty where everything does, as
-/// where somebody is gone for good anyway, or too few are there to do without one.
+/// Generates [`Plan::core`], the order in which instances are chosen for partial healing. Returns
+/// an empty list if the whole cluster heals, which is always the case with a permanent fault or
+/// fewer than three instances.
 fn draw_core(topology: &Topology, faults: &[Fault], rng: &mut Rng) -> Vec<u16> {
     let mut order: Vec<u16> = (0..topology.nodes.len() as u16).collect();
     shuffle(&mut order, rng);
@@ -748,8 +781,9 @@ fn draw_core(topology: &Topology, faults: &[Fault], rng: &mut Rng) -> Vec<u16> {
     }
 }
 
-/// What stays broken in `forever`: victims die, alone or with their data centre, or live on with a disk
-/// that is no good; they are cut off, wholly or one way; or everyone lives and nobody hears all others.
+/// Generates the permanent fault of the `forever` scenario. The victims die, lose their data
+/// center, get a full or slow disk, or are partitioned in one or both directions. Alternatively,
+/// all instances keep running under a partial partition.
 fn permanent_fault(
     topology: &Topology,
     budget: &Budget,
@@ -766,11 +800,11 @@ fn permanent_fault(
     let dark = dcs.find(|nodes| nodes.iter().all(|node| budgeted.contains(node)));
     let (kind, nodes, peers) = match rng.below(10) {
         0 => (Kind::PermanentLoss, victims, Vec::new()),
-        // It hears and is not heard; it is heard and does not hear.
+        // The victims can receive but not send, or (next arm) send but not receive.
         1 => (Kind::NetOneWay, victims, rest),
         2 => (Kind::NetOneWay, rest, victims),
         3 => (Kind::NetHalves, victims, rest),
-        // Heard by one of the others only.
+        // The victims can send to only one of the other instances.
         4 => (Kind::NetOneWay, victims, rest[1..].to_vec()),
         5 => (Kind::NetBridge, all, Vec::new()),
         6 => (Kind::NetRing, all, Vec::new()),

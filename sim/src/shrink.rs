@@ -1,8 +1,10 @@
-//! Making a failing plan smaller while the same check still fails (Zeller's ddmin).
+//! Shrinks a failing plan while the same check keeps failing, using delta debugging (Zeller's
+//! ddmin).
 //!
-//! In turn: the time after the failure, faults, operations, instances, and the length of what is left;
-//! again until nothing goes. Streams are named after places, so leaving one thing out leaves the draws
-//! of the rest as they were.
+//! Each pass shortens the fault phase, removes faults, operations and instances, shortens the
+//! remaining faults and resets options. Passes repeat until the plan stops changing. Each component
+//! has its own random stream, so removing one element does not shift the random choices of the
+//! others.
 
 use std::time::Instant;
 
@@ -11,7 +13,7 @@ use crate::faults::Budget;
 use crate::plan::{ClientPlan, Plan};
 use crate::run::{Verdict, run};
 
-/// A smaller plan and how it got there.
+/// The result of shrinking: the smallest failing plan, its verdict and the number of runs used.
 #[derive(Debug)]
 pub struct Shrunk {
     pub plan: Plan,
@@ -19,7 +21,7 @@ pub struct Shrunk {
     pub runs: u32,
 }
 
-/// What shrinking may cost: so many runs, the last of them begun before `until`.
+/// The limits on shrinking: at most `runs` runs, none of which starts after `until`.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     pub runs: u32,
@@ -41,7 +43,8 @@ struct Shrinker<'a> {
     progress: &'a mut dyn FnMut(u32, &Plan),
 }
 
-/// Shrinks a plan whose run came to `verdict`. `None`: there is no failure that another run could show.
+/// Shrinks a plan whose run produced `verdict`. Returns `None` if the run passed or failed the
+/// determinism check, which a single run cannot reproduce.
 pub fn shrink(
     plan: &Plan,
     verdict: &Verdict,
@@ -70,7 +73,7 @@ pub fn shrink(
 }
 
 impl Shrinker<'_> {
-    /// Takes the candidate if the same check fails on it.
+    /// Runs `candidate` and adopts it if it fails the same check. Returns whether it was adopted.
     fn attempt(&mut self, candidate: Plan) -> bool {
         if candidate == self.best || self.bounds.are_reached(self.runs) {
             return false;
@@ -121,7 +124,8 @@ impl Shrinker<'_> {
         self.attempt(candidate);
     }
 
-    /// Five instances, then three, then one; faults of those that went go too.
+    /// Tries clusters of one and then three instances, removing the dropped instances from all
+    /// faults.
     fn drop_instances(&mut self) {
         for count in [1u16, 3] {
             if usize::from(count) >= self.best.topology.nodes.len() {
@@ -177,7 +181,8 @@ impl Shrinker<'_> {
         }
     }
 
-    /// ddmin: tries to leave out ever smaller chunks of a list.
+    /// Minimizes a list with ddmin, by trying to remove chunks of decreasing size. `set` stores a
+    /// candidate list in a plan.
     fn minimise<T: Clone>(&mut self, mut items: Vec<T>, set: impl Fn(&mut Plan, Vec<T>)) {
         let mut chunk = items.len();
         while chunk > 0 && !items.is_empty() {

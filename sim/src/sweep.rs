@@ -1,4 +1,4 @@
-//! Many seeds on many threads, each world on a thread of its own.
+//! Runs many seeds in parallel. Each simulation runs entirely on one worker thread.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -11,7 +11,7 @@ use crate::faults::{Kind, Struck};
 use crate::plan::Plan;
 use crate::run::{Verdict, run};
 
-/// One run of a sweep, without the weight of its history.
+/// The result of one run in a sweep, without its history.
 #[derive(Clone, Debug)]
 pub struct Done {
     pub seed: u64,
@@ -21,19 +21,21 @@ pub struct Done {
     pub confirmed: u64,
 }
 
-/// What a sweep came to.
+/// The aggregated results of a sweep.
 #[derive(Debug, Default)]
 pub struct Summary {
     pub runs: Vec<Done>,
     pub simulated_ns: u128,
     pub events: u64,
     pub confirmed: u64,
+    /// The number of runs that were rerun for the determinism check.
     pub repeated: u64,
     pub wall_s: f64,
     pub marks: BTreeMap<&'static str, u64>,
-    /// Runs in which a mark was reached.
+    /// The number of runs that reached each coverage mark.
     pub runs_with: BTreeMap<&'static str, u64>,
-    /// Faults of each kind in the plans, and how often they did something.
+    /// The number of faults of each kind in the plans. `coverage` counts how often they took
+    /// effect.
     pub planned: Struck,
     pub struck: Struck,
 }
@@ -43,31 +45,31 @@ impl Summary {
         self.runs.iter().filter(|done| done.failure.is_some())
     }
 
-    /// Kinds that were planned and never did anything.
+    /// Returns the fault kinds that were planned but never took effect.
     pub fn idle(&self) -> Vec<Kind> {
         let is_idle = |kind: &Kind| self.planned.of(*kind) > 0 && self.struck.of(*kind) == 0;
         Kind::ALL.iter().copied().filter(is_idle).collect()
     }
 
-    /// How often rows moved between replica sets; `None` if they never did.
+    /// Returns a line of bucket migration statistics, or `None` if there were no migrations.
     pub fn moves_line(&self) -> Option<String> {
         const MOVED: &str = "buckets: given to another replica set";
         let (moves, runs) = (self.marks.get(MOVED)?, self.runs_with.get(MOVED)?);
         let average = *moves as f64 / *runs as f64;
-        Some(format!("hand-overs of buckets {moves}, in {runs} seeds: {average:.1} each"))
+        Some(format!("bucket migrations {moves}, in {runs} seeds: {average:.1} each"))
     }
 
-    /// What was confirmed, and how fast: the line before the last.
+    /// Returns a line with the number of acknowledged operations and the simulation speed.
     pub fn rates_line(&self) -> String {
         format!(
-            "operations confirmed {}, a second: {:.0} simulated s, {:.0} events",
+            "operations acknowledged {}, per second: {:.0} simulated s, {:.0} events",
             self.confirmed,
             self.simulated_s() / self.wall_s,
             self.events as f64 / self.wall_s,
         )
     }
 
-    /// The line that ends every sweep. Programs read it, so its form is fixed.
+    /// Returns the final line of a sweep's output. Its format is fixed, because scripts parse it.
     pub fn last_line(&self) -> String {
         format!(
             "seeds {}, failures {}, simulated {:.2} h, wall {:.1} s, events {}, determinism checked {}",
@@ -84,7 +86,8 @@ impl Summary {
         self.simulated_ns as f64 / 1e9
     }
 
-    /// A crash weighs more than a failed check, a failed check more than a missed deadline.
+    /// Returns the exit status of the most severe failure, or 0. A crash outranks a safety
+    /// violation, which outranks a liveness failure.
     pub fn exit_status(&self) -> u8 {
         let statuses = self.failures().filter_map(|done| done.failure.as_ref());
         let status = |failure: &Failure| failure.check.exit_status();
@@ -92,8 +95,11 @@ impl Summary {
     }
 }
 
-/// Runs every plan; `each` hears of each run as it ends. Of the passes, one in ten is run again in
-/// another process, and so is every failure.
+/// Runs the plan for each (seed, scenario) pair on `jobs` threads, and calls `on_result` as each
+/// run ends.
+///
+/// If `child_command` is given, every failing seed and every tenth seed is rerun in another process
+/// to check determinism.
 pub fn sweep(
     plans: &[(u64, String)],
     make: &(dyn Fn(u64, &str) -> Plan + Sync),
@@ -119,7 +125,7 @@ pub fn sweep(
                 }
             };
             let worker = std::thread::Builder::new().stack_size(STACK_BYTES);
-            worker.spawn_scoped(scope, work).expect("a thread can be made");
+            worker.spawn_scoped(scope, work).expect("a worker thread can be spawned");
         }
     });
     let mut runs = results.into_inner().expect("no worker panics");
@@ -134,11 +140,11 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().expect("no worker panics")
 }
 
-/// Statements nest deeply.
+/// The stack size of a worker thread, which must allow for deeply nested statements.
 const STACK_BYTES: usize = 16 << 20;
 
-/// Runs a plan, and some once more in a process that has run no other: nothing of an earlier world may be
-/// left on a thread.
+/// Runs a plan, and returns its verdict and whether it was rerun for the determinism check. The
+/// rerun uses a fresh process, which exposes state leaked by earlier simulations on this thread.
 fn run_and_compare(plan: &Plan, other: Option<Other<'_>>) -> (Verdict, bool) {
     let mut verdict = run(plan);
     let wanted = verdict.failure.is_some() || plan.seed.is_multiple_of(10);

@@ -1,4 +1,5 @@
-//! Sweeps over the toys: sound ones pass, each planted bug is found, and runs repeat.
+//! End-to-end tests of the simulator: correct systems pass, every planted bug is detected, and runs
+//! are deterministic.
 
 use std::process::Command;
 
@@ -14,7 +15,7 @@ use crate::toy::BUGS;
 use crate::workload::{Entry, Op, Outcome};
 
 fn toy_plan(scenario: &str, seed: u64) -> crate::plan::Plan {
-    let scenario = Scenario::by_name(scenario).expect("a scenario of that name");
+    let scenario = Scenario::by_name(scenario).expect("the scenario exists");
     plan(scenario, seed, subject("toy-quorum").expect("the toy"))
 }
 
@@ -29,7 +30,7 @@ fn a_sound_toy_passes_every_scenario() {
             confirmed += verdict.confirmed;
         }
     }
-    assert!(confirmed > 10_000, "{confirmed} operations confirmed in all");
+    assert!(confirmed > 10_000, "{confirmed} operations acknowledged in total");
 }
 
 #[test]
@@ -65,7 +66,7 @@ fn each_planted_bug_is_found_by_a_fitting_check() {
 
 const SEEDS_MAX: u64 = 100;
 
-/// Each in its home, where it shows soonest.
+/// Each bug is planted in the scenario that exposes it soonest.
 #[test]
 fn each_planted_bug_of_the_database_is_found_by_a_fitting_check() {
     let abilities = subject("basalt").expect("the database");
@@ -81,7 +82,7 @@ fn each_planted_bug_of_the_database_is_found_by_a_fitting_check() {
     assert!(missed.is_empty(), "missed within {SEEDS_MAX} seeds:\n{}", missed.join("\n"));
 }
 
-/// The scenarios of the database, eight seeds each.
+/// Runs eight seeds of every scenario against the database.
 #[test]
 fn the_database_passes_every_scenario() {
     let plans: Vec<(u64, String)> =
@@ -104,40 +105,44 @@ fn the_database_passes_every_scenario() {
     }
 }
 
-/// Plans that found what hardly any other does.
+/// Regression seeds, each of which exposed a bug that few other seeds reach.
 const RARE: [(&str, u64); 16] = [
-    // A snapshot's file was gone before a slow follower had pulled it.
+    // A snapshot file was deleted before a slow follower had fetched it.
     ("everything", 1484),
-    // A new leader cut the log of the ring under a member with a full disk, which led the rows.
+    // A new ring leader compacted log entries still needed by a member that had a full disk and led
+    // a replica set.
     ("forever", 501),
-    // A name given up twice before the ring was heard of.
+    // An instance gave up its identity twice before it heard from the ring.
     ("everything", 1001),
-    // A replica set without buckets that has no leader any more, and is asked to follow the schema.
+    // A replica set with no buckets and no leader was asked to apply a schema change.
     ("everything", 1345),
-    // A full disk for which a snapshot is opened again and again.
+    // A snapshot was reopened repeatedly for a member with a full disk.
     ("forever", 1299),
-    // A disk that stalls for good under the only instance of a replica set, which is asked to follow the
-    // schema.
+    // The only instance of a replica set had a permanently stalled disk and was asked to apply a
+    // schema change.
     ("disk", 961_493),
-    // An instance of the core that has not joined, and gets a place where nobody heals.
+    // A healed instance that had not joined yet was assigned to a replica set whose members never
+    // heal.
     ("dc3", 1749),
-    // The offer of a snapshot lost, and then the word that it was taken over.
+    // A snapshot offer was lost, and so was the acknowledgment that the snapshot was installed.
     ("dc3", 1937),
-    // A snapshot of all replica sets, one of which kept to what an earlier attempt had read.
+    // In a snapshot across all replica sets, one replica set kept what an earlier attempt had read.
     ("net", 24),
-    // As many buckets came as left while a statement looked at all rows.
+    // Equal numbers of buckets arrived and left during a full table scan.
     ("clock", 108),
-    // A request that left just before the way to its leader broke for good.
+    // A request was sent just before the link to its leader failed permanently.
     ("forever", 21_000_023),
-    // The last instance of an expelled replica set restarts while it holds a decision.
+    // The last instance of an expelled replica set restarts while it holds a commit decision.
     ("membership", 21_457),
-    // The last instances of an expelled replica set restart, and need the ring to deliver their decisions.
+    // The last instances of an expelled replica set restart and need the ring to deliver their
+    // commit decisions.
     ("membership", 21_616),
-    // The ring gets a new leader while the instances of a replica set that has ended stop.
+    // The ring elects a new leader while the instances of a removed replica set shut down.
     ("membership", 30_067),
-    // A primary key is added while the rows of a failed transfer are still at their taker.
+    // A primary key is added while the destination still holds the rows of a failed migration.
     ("rebalance", 21_776),
-    // A giver loses its lead and gets it back while its rows are on their way; the leader in between has sent them anew.
+    // The source of a migration loses and regains leadership while its rows are in flight, and the
+    // interim leader has resent them.
     ("rebalance", 33_579),
 ];
 
@@ -151,11 +156,12 @@ fn plans_that_found_something_rare_find_it_no_more() {
     }
 }
 
-/// Where memory is full, growth is refused and nothing else; what was deleted makes room.
+/// At the memory limit, only writes that need more memory are rejected, and deletes free memory for
+/// new writes.
 #[test]
 fn the_database_refuses_what_it_has_no_memory_for_and_goes_on() {
     let abilities = subject("basalt").expect("the database");
-    let scenario = Scenario::by_name("calm-big").expect("a scenario of that name");
+    let scenario = Scenario::by_name("calm-big").expect("the scenario exists");
     let deletes = |plan: &Plan| {
         let ops = plan.clients.iter().flat_map(|client| &client.ops);
         ops.filter(|op| matches!(op, Op::ItemDelete { .. })).count()
@@ -177,18 +183,18 @@ fn the_database_refuses_what_it_has_no_memory_for_and_goes_on() {
         };
         let is_added = |e: &Entry| e.op.rows_added() > 0 && matches!(e.outcome, Outcome::Ok(_));
         let more = entries.iter().find(|e| is_refused(e) && !e.op.adds());
-        assert_eq!(more.map(|e| e.op), None, "seed {}: refused for want of room", plan.seed);
+        assert_eq!(more.map(|e| e.op), None, "seed {}: wrongly rejected for memory", plan.seed);
         let deleted = after(0, &is_refused).and_then(|at| after(at, &is_deleted));
         let added = deleted.and_then(|at| after(at, &is_added));
         gone_on += u32::from(added.is_some());
     }
-    assert!(gone_on > 1, "{gone_on} of 8 plans were refused, deleted and went on");
+    assert!(gone_on > 1, "{gone_on} of 8 plans hit the limit, deleted rows and recovered");
 }
 
-/// Plans of scenario `disk` for a replica set of three, in which everything heals.
+/// Returns `disk` scenario plans that have a single replica set of three and heal fully.
 fn plans_of_three() -> impl Iterator<Item = Plan> {
     let abilities = subject("basalt").expect("the database");
-    let scenario = Scenario::by_name("disk").expect("a scenario of that name");
+    let scenario = Scenario::by_name("disk").expect("the scenario exists");
     let all = (0..).map(move |seed| Plan { core: Vec::new(), ..plan(scenario, seed, abilities) });
     all.filter(|plan| plan.topology.copies() == 3 && plan.topology.nodes.len() == 3)
 }
@@ -198,7 +204,8 @@ fn a_leader_whose_disk_hangs_makes_way_and_is_back_when_it_goes_on() {
     const MADE_WAY: &str = "group: a leader whose disk hangs makes way";
     let mut made_way = 0;
     for mut plan in plans_of_three().take(6) {
-        // Elections as usual: the disk hangs for twice as long as a leader waits.
+        // Use the default election timeout, so that the stall lasts twice as long as a leader
+        // tolerates.
         plan.limits.retain(|name, _| !name.contains("tick"));
         for node in 0..3 {
             plan.faults = vec![Fault {
@@ -217,7 +224,8 @@ fn a_leader_whose_disk_hangs_makes_way_and_is_back_when_it_goes_on() {
     assert!(made_way > 3, "{made_way} of 18");
 }
 
-/// Where its log is damaged, it asks those it has written down; where its disk is wiped, those it is given then.
+/// If its WAL is corrupt, the bootstrap instance contacts the peers in its saved member list. If
+/// its disk is wiped, it contacts the peers that it is then configured with.
 #[test]
 fn a_founder_that_is_told_of_nobody_comes_back() {
     const ASKED: &str = "boot: the others are known from the list of members only";
@@ -225,7 +233,7 @@ fn a_founder_that_is_told_of_nobody_comes_back() {
         let (for_ms, nodes, peers) = (Some(200), vec![0], Vec::new());
         Fault { kind, at_ms, for_ms, nodes, peers, amount }
     };
-    // Few enough to leave the list of members alone, as a rule, and enough to hit the log.
+    // Four bit flips usually hit the WAL but miss the member list.
     let rots = [fault(Kind::DiskBitRot, 500, 4), fault(Kind::ProcessKill, 600, 1)];
     let is_wiped = [fault(Kind::ProcessWiped, 600, 1)];
     let mut asked = [0; 3];
@@ -239,7 +247,7 @@ fn a_founder_that_is_told_of_nobody_comes_back() {
             *asked += verdict.marks.get(ASKED).copied().unwrap_or(0).min(1);
         }
     }
-    assert!(asked[0] > 2 && asked[1..] == [0, 0], "plans in which they were asked: {asked:?}");
+    assert!(asked[0] > 2 && asked[1..] == [0, 0], "plans that used the member list: {asked:?}");
 }
 
 #[test]
@@ -263,7 +271,7 @@ fn instances_that_all_come_back_at_other_addresses_find_each_other() {
     assert!(moved >= 8 * 3, "{moved} instances moved");
 }
 
-/// This test binary again, as the process that repeats a plan.
+/// Builds the command that runs this test binary as the child process of the determinism check.
 fn other(window: Option<Window>) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("the test has a path"));
     command.args(["--exact", "tests::repeats_a_plan_when_asked_to", "--nocapture"]);

@@ -1,4 +1,5 @@
-//! A client's transaction, and its coordinator: some reads of ranges, some writes, then the commit.
+//! The coordinator's state for one client transaction, which reads some key ranges, writes some
+//! keys and then commits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +7,7 @@ use basalt_jepsen::history::OperationId;
 
 use crate::{Key, SetId, TxnId};
 
-/// What a coordinator asks a replica set.
+/// A request from a coordinator to a replica set.
 #[derive(Clone, Debug)]
 pub enum Request {
     Read { range: BTreeSet<Key> },
@@ -18,6 +19,7 @@ pub enum Request {
     End { commit: bool },
 }
 
+/// A replica set's response to a [`Request`].
 #[derive(Clone, Debug)]
 pub enum Answer {
     Rows { rows: BTreeMap<Key, Vec<TxnId>>, is_doubtful: bool },
@@ -25,7 +27,7 @@ pub enum Answer {
     Refused,
 }
 
-/// How far a transaction has come.
+/// The phase of a transaction. `Reading` and `Writing` hold the number of requests issued so far.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Stage {
     Reading(usize),
@@ -37,7 +39,7 @@ pub enum Stage {
     Ended,
 }
 
-/// What a transaction has done in a replica set, since its leader's term.
+/// A transaction's state on one participant, valid only within the leader term `term`.
 #[derive(Clone, Copy, Debug)]
 pub struct Part {
     pub term: u32,
@@ -46,23 +48,25 @@ pub struct Part {
     pub is_doubtful: bool,
 }
 
+/// A client together with the coordinator of its single transaction.
 #[derive(Debug)]
 pub struct Client {
     pub operation: OperationId,
     pub reads: Vec<BTreeSet<Key>>,
     pub writes: Vec<Key>,
     pub stage: Stage,
-    /// Grows with each round of requests: late answers belong to an earlier one.
+    /// The number of the current round of requests. Responses from earlier rounds are ignored.
     pub round: u32,
+    /// The participants that have not yet responded in the current round.
     pub awaited: BTreeSet<SetId>,
     pub parts: BTreeMap<SetId, Part>,
     pub found: BTreeMap<Key, Vec<TxnId>>,
-    /// The round in which the coordinator dies, if it does.
+    /// The round in which the coordinator crashes, or `None` if it does not.
     pub dies_in: Option<u32>,
 }
 
 impl Client {
-    /// The replica sets with something written, by which one of them is the anchor.
+    /// Returns the participants that hold writes. The first one is the primary participant.
     pub fn writers(&self) -> Vec<SetId> {
         self.parts.iter().filter(|(_, part)| part.has_written).map(|(set, _)| *set).collect()
     }

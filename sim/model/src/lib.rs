@@ -1,19 +1,22 @@
-//! How transactions over several replica sets commit while buckets move, and nothing else.
+//! An executable model of the distributed commit protocol, including concurrent bucket migration.
 //!
-//! `basalt-sim` runs the database itself, in which this protocol is one part of hundreds. Here it stands alone, in a few
-//! hundred lines: replica sets with a log each, clients that coordinate their own transactions, a network that delays and
-//! loses messages, leaders that are replaced, coordinators that die, buckets that move. What the clients saw goes to the
-//! checker of `basalt-jepsen`, which has to find it strictly serializable.
+//! `basalt-sim` runs the whole database, in which this protocol is one component among many. This
+//! crate isolates it in a few hundred lines: replica sets with one log each, clients that
+//! coordinate their own transactions, a network that delays and drops messages, leader elections,
+//! coordinator crashes and bucket migrations. The `basalt-jepsen` checker must find the resulting
+//! history strictly serializable.
 //!
-//! Each [`Rule`] of the protocol can be taken away. The model then shows what the rule is for: how many seeds break, and the
-//! story of one.
+//! Each [`Rule`] of the protocol can be disabled. The model then shows why the rule is needed, by
+//! reporting how many seeds fail and explaining one of the failures.
 //!
 //! ```text
-//!   client ──► world: the queue of events, the network ──► replica_set: log, rows, transactions, buckets
+//!   client ──► world: event queue, network ──► replica_set: log, rows, transactions, buckets
 //!     └──────► history ──► basalt_jepsen::check_list_append
 //! ```
-//! What the real code does is in `basalt_core::instance::two_phase` and `basalt_core::txn::ledger`. The model has no tables:
-//! a key is a bucket with one row, the list of the transactions that wrote to it.
+//!
+//! The production counterparts are the two-phase commit coordinator and the participant's record of
+//! prepared transactions and bucket ownership. The model has no tables: each key is a bucket with
+//! one row, which lists the transactions that wrote to it.
 
 mod client;
 mod replica_set;
@@ -21,23 +24,23 @@ mod world;
 
 pub use world::{Figures, run};
 
-/// A key, which is a bucket of its own.
+/// A key. Each key is a separate bucket.
 pub type Key = u8;
-/// The number of a replica set.
+/// The index of a replica set.
 pub type SetId = usize;
-/// The number of a transaction.
+/// A transaction ID.
 pub type TxnId = u32;
 
 macro_rules! rules {
     ($($(#[$doc:meta])* $rule:ident $text:literal;)*) => {
-        /// What a correct protocol cannot do without.
+        /// A rule that the protocol needs for correctness.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum Rule { $($(#[$doc])* $rule,)* }
 
         impl Rule {
             pub const ALL: [Rule; [$($text),*].len()] = [$(Rule::$rule),*];
 
-            /// The rule in words.
+            /// Returns a one-line statement of the rule.
             pub fn text(self) -> &'static str {
                 match self { $(Rule::$rule => $text,)* }
             }
@@ -46,30 +49,30 @@ macro_rules! rules {
 }
 
 rules! {
-    CompareReads "what a transaction has read in several replica sets is compared when it ends";
-    CompareBehindPrepare "it is compared after everything is prepared, not meanwhile";
-    CompareRanges "whole ranges are compared, not only the rows that were found in them";
-    DoubtSnapshots "a snapshot taken while something is prepared is compared, even if it is the only one";
-    AnswerCommitted "an answer waits until the log that it tells of is committed";
-    NameTerm "who goes on names the term in which it began; what it left with an earlier leader is lost";
-    AskAnchor "who has prepared and hears nothing asks the anchor, and decides nothing itself";
-    KeepDecisions "an anchor keeps its decision to commit until everybody has carried it out";
-    DenyForGood "an anchor that has denied a transaction does not prepare it later";
-    EndPrepared "the rows of a bucket leave once no prepared transaction writes to them";
-    OwnWhenGiven "a bucket is served at its new place once the old one's log says that it is given away";
-    FollowAttempt "what an earlier attempt to send a bucket brings late is not taken";
-    RefuseOlder "a bucket that has come answers no snapshot from before";
-    CoverRange "a range that buckets are missing from is read again";
+    CompareReads "reads from several replica sets are validated at commit";
+    CompareBehindPrepare "reads are validated only after all writes are prepared";
+    CompareRanges "whole ranges are validated, not only the rows found";
+    DoubtSnapshots "a snapshot taken during a prepare is always validated";
+    AnswerCommitted "a response waits until the entries it reflects are committed";
+    NameTerm "a transaction aborts if a participant's leader term has changed";
+    AskAnchor "an in-doubt participant asks the primary and never decides alone";
+    KeepDecisions "the primary keeps a commit decision until all have applied it";
+    DenyForGood "the primary never prepares a transaction it reported as aborted";
+    EndPrepared "a bucket is sent only when no prepared transaction writes to it";
+    OwnWhenGiven "the destination serves a bucket only after the source released it";
+    FollowAttempt "rows from a superseded migration attempt are ignored";
+    RefuseOlder "a migrated bucket rejects snapshots older than its arrival";
+    CoverRange "a range read that misses a bucket is retried";
 }
 
-/// The rules that hold in a run.
+/// The set of rules that are enabled in a run: all of them except `without`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rules {
     pub without: Option<Rule>,
 }
 
 impl Rules {
-    /// Whether a rule is kept.
+    /// Returns whether `rule` is enabled.
     pub fn keep(self, rule: Rule) -> bool {
         self.without != Some(rule)
     }
@@ -96,7 +99,7 @@ mod tests {
             let rules = Rules { without: Some(rule) };
             assert!(
                 (0..2_000).any(|seed| run(seed, rules).is_err()),
-                "not needed: {}",
+                "redundant rule: {}",
                 rule.text()
             );
         }

@@ -1,19 +1,21 @@
-//! Tells what each rule of the commit protocol is for.
+//! Shows why each rule of the commit protocol is needed.
 //!
-//!     cargo run --release -p basalt-model -- --seeds 3000
+//! ```text
+//! cargo run --release -p basalt-model -- --seeds 3000
+//! ```
 
 use std::process::ExitCode;
 
 use basalt_model::{Figures, Rule, Rules, run};
 use clap::Parser;
 
-/// Runs the model of the commit protocol: with all its rules, then without each of them.
+/// Runs the commit protocol model with all rules enabled, then with each rule disabled in turn.
 #[derive(Parser)]
 struct Arguments {
-    /// How many seeds, from 0 on.
+    /// Number of seeds to run, starting at 0.
     #[arg(long, default_value_t = 1_000)]
     seeds: u64,
-    /// Tells the story of one seed for each rule, too.
+    /// Also explain the first failing seed for each rule.
     #[arg(long)]
     stories: bool,
 }
@@ -38,10 +40,10 @@ fn main() -> ExitCode {
     }
     let Figures { committed, over_several_sets, moves, elections } = figures;
     println!(
-        "{committed} transactions committed, {over_several_sets} of them over several replica sets; \
+        "{committed} transactions committed, {over_several_sets} of them distributed; \
          {moves} buckets moved, {elections} leaders elected"
     );
-    println!("\nbroken of {seeds}  without the rule that");
+    println!("\nfailed of {seeds}  without the rule that");
     for rule in Rule::ALL {
         let rules = Rules { without: Some(rule) };
         let mut broken =

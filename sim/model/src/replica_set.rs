@@ -1,20 +1,22 @@
-//! A replica set: a log, and what its leader makes of it.
+//! A model of a replica set: a replicated log and the state that its leader derives from it.
 //!
-//! Rows and transactions are as the whole log says, buckets as its committed part. An election keeps what is committed and
-//! some of the rest; what the leader had only in memory is gone.
+//! Rows and prepared transactions reflect the whole log, including uncommitted entries, whereas
+//! bucket ownership reflects only the committed prefix. An election keeps all committed entries and
+//! a prefix of the others, and discards the leader's volatile state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Key, Rule, Rules, SetId, TxnId};
 
-/// An attempt to hand over a bucket: the term of the giver's leader, and its count.
+/// The ID of an attempt to migrate a bucket: the term of the source's leader and a counter.
 pub type Attempt = (u32, u32);
 
+/// A log entry.
 #[derive(Clone, Debug)]
 pub enum Entry {
-    /// A new leader has begun.
+    /// Marks the start of a leader's term.
     Elected,
-    /// A transaction of this replica set alone.
+    /// Commits a transaction that involves only this replica set (one-phase commit).
     Write {
         txn: TxnId,
         keys: BTreeSet<Key>,
@@ -31,7 +33,7 @@ pub enum Entry {
         key: Key,
         to: SetId,
     },
-    /// Nobody took it.
+    /// Cancels the migration of a bucket, because the destination did not acknowledge it.
     Stay {
         key: Key,
     },
@@ -51,13 +53,14 @@ pub enum Entry {
     },
 }
 
+/// A prepared transaction: its primary participant and the keys that it writes on this replica set.
 #[derive(Clone, Debug)]
 pub struct Prepared {
     pub anchor: SetId,
     pub keys: BTreeSet<Key>,
 }
 
-/// What a replica set has of a bucket.
+/// A replica set's ownership state for one bucket.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Holding {
     Owned { epoch: u32, since: usize },
@@ -77,43 +80,45 @@ impl Holding {
     }
 }
 
-/// What a leader keeps of a transaction.
+/// The leader's volatile state for an open transaction.
 #[derive(Clone, Debug)]
 pub struct Open {
-    /// Its snapshot: the entries before this one.
+    /// The transaction's snapshot, which includes the log entries before this index.
     at: usize,
-    /// Something was prepared then, and may have been committed before the transaction began.
+    /// Whether any transaction was prepared when the snapshot was taken. Such a transaction may
+    /// already have committed on another participant, so the reads must be validated.
     pub is_doubtful: bool,
     reads: BTreeSet<Key>,
     writes: BTreeSet<Key>,
 }
 
+/// A replica set, modeled as a single log and the state of its current leader.
 #[derive(Debug)]
 pub struct ReplicaSet {
     pub id: SetId,
     pub log: Vec<Entry>,
     pub committed: usize,
     pub term: u32,
-    /// The first entry of this term: before it is committed the leader answers nobody.
+    /// The index of this term's first entry. The leader serves no requests until it is committed.
     begins: usize,
-    /// For each key, who wrote to it, and the entry that shows it.
+    /// For each key, the transactions that wrote to it, each with the log index of its write.
     rows: BTreeMap<Key, Vec<(usize, TxnId)>>,
     pub prepared: BTreeMap<TxnId, Prepared>,
     pub decided: BTreeSet<TxnId>,
     pub holdings: BTreeMap<Key, Holding>,
     open: BTreeMap<TxnId, Open>,
-    /// Rows that came by an attempt that a later one had overtaken.
+    /// The log indexes of `Arrive` entries that were ignored because their attempt was superseded.
     late: BTreeSet<usize>,
     pub attempts: u32,
     rules: Rules,
 }
 
-/// Why nothing was done.
+/// The reason why a replica set rejected a request.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Refusal {
-    /// It may be possible a little later.
+    /// The request may succeed if it is retried shortly.
     Wait,
-    /// The transaction has to begin anew.
+    /// The transaction must abort.
     Never,
 }
 
@@ -138,16 +143,16 @@ impl ReplicaSet {
         }
     }
 
-    // The log
+    // Log replication
 
-    /// Appends an entry; gives how long the log has to be committed for it.
+    /// Appends an entry and returns the log length that must be committed for it to be durable.
     pub fn append(&mut self, entry: Entry) -> usize {
         self.show(self.log.len(), &entry);
         self.log.push(entry);
         self.log.len()
     }
 
-    /// What an entry changes as soon as it is in the log.
+    /// Applies the effects that an entry has as soon as it is appended, before it commits.
     fn show(&mut self, index: usize, entry: &Entry) {
         match entry {
             Entry::Write { txn, keys } => self.write(index, *txn, keys),
@@ -163,7 +168,7 @@ impl ReplicaSet {
                     }
                 }
             }
-            // Only once it is committed.
+            // Migrated rows become visible only once their entry is committed.
             Entry::Arrive { key, row, .. }
                 if index < self.committed && !self.late.contains(&index) =>
             {
@@ -179,7 +184,7 @@ impl ReplicaSet {
         }
     }
 
-    /// The log is committed up to here. What it says of buckets takes effect.
+    /// Commits the first `length` entries and applies their changes to bucket ownership.
     pub fn commit(&mut self, length: usize) {
         for index in self.committed..length {
             self.settle(index);
@@ -187,6 +192,7 @@ impl ReplicaSet {
         self.committed = self.committed.max(length);
     }
 
+    /// Applies the bucket ownership change of the committed entry at `index`, if it has one.
     fn settle(&mut self, index: usize) {
         let held = |set: &ReplicaSet, key: &Key| set.holdings.get(key).copied();
         let (key, holding) = match &self.log[index] {
@@ -228,7 +234,7 @@ impl ReplicaSet {
         self.holdings.insert(key, holding);
     }
 
-    /// Another leader begins, with what is committed and `kept` entries behind it.
+    /// Starts a new leader term. The log keeps its committed entries and the next `kept` entries.
     pub fn elect(&mut self, kept: usize) {
         let log: Vec<Entry> = self.log.drain(..).take(self.committed + kept).collect();
         self.rows.clear();
@@ -243,7 +249,8 @@ impl ReplicaSet {
         self.append(Entry::Elected);
     }
 
-    /// Whether the leader knows that its log is whole.
+    /// Returns whether the leader may serve requests, which requires a committed entry from its own
+    /// term.
     pub fn serves(&self) -> bool {
         self.committed > self.begins
     }
@@ -254,13 +261,14 @@ impl ReplicaSet {
         matches!(self.holdings.get(&key), Some(Holding::Owned { .. }))
     }
 
-    /// The prepared transactions of others that write to one of these keys.
+    /// Returns whether a prepared transaction other than `txn` writes to any of `keys`.
     fn others_write(&self, txn: TxnId, keys: &BTreeSet<Key>) -> bool {
         let mut others = self.prepared.iter().filter(|(id, _)| **id != txn);
         others.any(|(_, prepared)| !prepared.keys.is_disjoint(keys))
     }
 
-    /// What the leader keeps of a transaction, which names the term in which it began here.
+    /// Returns the state of transaction `txn`, opening it if necessary. `term` is the term in which
+    /// the transaction first contacted this replica set. Fails if the state has been lost since.
     fn open(&mut self, txn: TxnId, term: Option<u32>) -> Answered<&mut Open> {
         let is_lost = term.is_some_and(|term| term != self.term || !self.open.contains_key(&txn));
         if is_lost && self.rules.keep(Rule::NameTerm) {
@@ -271,8 +279,10 @@ impl ReplicaSet {
         Ok(self.open.entry(txn).or_insert(Open { at, is_doubtful, reads, writes }))
     }
 
-    /// The rows in a range that are here, as of the transaction's snapshot; how long the log has to be committed for
-    /// them, and whether the snapshot has to be compared in any case.
+    /// Reads the locally owned keys of `range` at the transaction's snapshot.
+    ///
+    /// Returns the rows, the log length that must be committed before responding, and whether the
+    /// reads must be validated even if this is the only participant.
     pub fn read(
         &mut self,
         txn: TxnId,
@@ -284,7 +294,7 @@ impl ReplicaSet {
         if self.rules.keep(Rule::RefuseOlder) && here.iter().any(|key| !self.was_here(*key, at)) {
             return Err(Refusal::Never);
         }
-        // Not a rule: it would be refused when it is compared.
+        // Waiting is an optimization, not a rule: validation would reject this read anyway.
         if self.others_write(txn, &here) {
             return Err(Refusal::Wait);
         }
@@ -301,12 +311,12 @@ impl ReplicaSet {
         Ok((rows, at, is_doubtful))
     }
 
-    /// Whether a bucket has been here since before a snapshot.
+    /// Returns whether this replica set has owned bucket `key` since before the snapshot `at`.
     fn was_here(&self, key: Key, at: usize) -> bool {
         matches!(self.holdings.get(&key), Some(Holding::Owned { since, .. }) if *since < at)
     }
 
-    /// Keeps a write until its transaction ends.
+    /// Buffers a write until its transaction commits.
     pub fn keep(&mut self, txn: TxnId, term: Option<u32>, key: Key) -> Answered<()> {
         if !self.owns(key) {
             return Err(Refusal::Never);
@@ -315,7 +325,8 @@ impl ReplicaSet {
         Ok(())
     }
 
-    /// Whether what a transaction has read here is as it was.
+    /// Validates the transaction's reads. Fails if a key that it read has since been written or
+    /// migrated, or is written by another prepared transaction.
     pub fn compare(&self, txn: TxnId, term: u32) -> Answered<()> {
         let open =
             self.open.get(&txn).filter(|_| term == self.term || !self.rules.keep(Rule::NameTerm));
@@ -334,7 +345,8 @@ impl ReplicaSet {
         if is_valid { Ok(()) } else { Err(Refusal::Never) }
     }
 
-    /// Commits a transaction that has been nowhere else; gives how long the log has to be committed for it.
+    /// Commits a transaction whose only participant is this replica set. Returns the log length
+    /// that must be committed before responding.
     pub fn commit_alone(&mut self, txn: TxnId, term: u32) -> Answered<usize> {
         let writes = self.open(txn, Some(term))?.writes.clone();
         self.compare(txn, term)?;
@@ -350,13 +362,16 @@ impl ReplicaSet {
         if self.others_write(txn, keys) { Err(Refusal::Wait) } else { Ok(()) }
     }
 
+    /// Logs the transaction's buffered writes as prepared. Returns the log length that must be
+    /// committed before responding.
     pub fn prepare(&mut self, txn: TxnId, term: u32, anchor: SetId) -> Answered<usize> {
         let keys = self.open(txn, Some(term))?.writes.clone();
         self.may_write(txn, &keys)?;
         Ok(self.append(Entry::Prepare { txn, prepared: Prepared { anchor, keys } }))
     }
 
-    /// As the anchor, decides to commit.
+    /// Logs the commit decision on the primary participant. Returns the log length that must be
+    /// committed before responding, and fails if the transaction has already been aborted.
     pub fn decide(&mut self, txn: TxnId) -> Answered<usize> {
         if self.prepared.contains_key(&txn) {
             return Ok(self.append(Entry::End { txn, commit: true }));
@@ -364,7 +379,7 @@ impl ReplicaSet {
         if self.decided.contains(&txn) { Ok(self.log.len()) } else { Err(Refusal::Never) }
     }
 
-    /// The transaction has ended.
+    /// Discards the transaction's volatile state and, if it is prepared, logs its outcome.
     pub fn end(&mut self, txn: TxnId, commit: bool) {
         self.open.remove(&txn);
         if self.prepared.contains_key(&txn) {
@@ -372,8 +387,9 @@ impl ReplicaSet {
         }
     }
 
-    /// As the anchor, says whether a transaction is committed, and how long the log has to be committed for that. One that
-    /// is not decided is given up.
+    /// Reports a transaction's outcome on the primary participant, aborting it if it is undecided
+    /// (presumed abort). Returns whether it committed, and the log length that must be committed
+    /// before responding.
     pub fn outcome(&mut self, txn: TxnId) -> (bool, usize) {
         if self.decided.contains(&txn) {
             return (true, self.log.len());
@@ -386,8 +402,9 @@ impl ReplicaSet {
 
     // Buckets
 
-    /// A bucket that is ready to leave: where to, with its row and the epoch that it gets. Some of the row may not be
-    /// committed yet: it is before the entry that gives the bucket away.
+    /// Returns the destination, new epoch and row of a bucket that is ready to migrate, or `None`
+    /// if it is not ready. The row may include uncommitted writes, which is safe because they
+    /// precede the entry that releases the bucket.
     pub fn departure(&self, key: Key) -> Option<(SetId, u32, Vec<TxnId>)> {
         let Some(Holding::Leaving { epoch, to }) = self.holdings.get(&key).copied() else {
             return None;
@@ -400,7 +417,7 @@ impl ReplicaSet {
         Some((to, epoch + 1, row))
     }
 
-    /// Whether a row comes by an attempt that a later one has overtaken.
+    /// Returns whether a migration attempt has been superseded by a later attempt or epoch.
     fn is_late(&self, key: Key, epoch: u32, attempt: Attempt) -> bool {
         self.holdings.get(&key).is_some_and(|held| match held {
             Holding::Arriving { epoch: known, attempt: newest } => {

@@ -1,4 +1,5 @@
-//! The world of the model: a queue of events, a network, faults; and the coordinators' steps.
+//! The model's simulator: the event queue, the network, fault injection and the coordinator state
+//! machine. All times are in abstract ticks.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -14,20 +15,21 @@ use crate::{Key, Rule, Rules, SetId, TxnId};
 
 const SETS: usize = 3;
 const KEYS: Key = 6;
-/// Transactions of a run, at most so many at a time.
+/// The number of transactions per run. At most `CONCURRENCY` of them are active at a time.
 const TRANSACTIONS: TxnId = 60;
 const AT_ONCE: TxnId = 5;
-/// A coordinator gives up after so long.
+/// How long a coordinator waits for a round of responses.
 const PATIENCE: u64 = 400;
-/// Who has prepared and hears nothing asks after so long.
+/// How long a transaction stays prepared before the participant asks the primary for its outcome.
 const ORPHAN_AFTER: u64 = 250;
 const LOOK: u64 = 20;
-/// A bucket that nobody takes for so long is sent again, or stays.
+/// How long the source of a migration waits for an acknowledgment before it resends the bucket or
+/// cancels the migration.
 const SEND_PATIENCE: u64 = 150;
-/// From here on nothing breaks any more, and everything has to come to rest.
+/// The time at which faults stop. All transactions and migrations must then finish before `END`.
 const HEALED_AT: u64 = 6_000;
 const END: u64 = 12_000;
-/// A request that has to wait is tried so often.
+/// The maximum number of retries for a request that has to wait.
 const TRIES: u32 = 30;
 
 #[derive(Clone, Debug)]
@@ -47,7 +49,7 @@ enum Event {
     Own { set: SetId, key: Key, attempt: Attempt },
 }
 
-/// What happened in a run.
+/// Counters for one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Figures {
     pub committed: usize,
@@ -63,22 +65,28 @@ struct World {
     events: BTreeMap<u64, Event>,
     count: u64,
     sets: Vec<ReplicaSet>,
-    /// Answers of leaders that wait for their log: the length that has to be committed, and the term.
+    /// Responses held back until the log is committed, as (replica set, term, log length,
+    /// response).
     gated: Vec<(SetId, u32, usize, Event)>,
     clients: BTreeMap<TxnId, Client>,
     begun: TxnId,
-    /// Where the ring says that a key is.
+    /// The owner of each key according to the ring.
     map: BTreeMap<Key, SetId>,
-    /// Since when the leader of a set knows of a prepared transaction.
+    /// The time at which each replica set's leader first saw each prepared transaction.
     prepared_since: BTreeMap<(SetId, TxnId), u64>,
-    /// The last attempt to send a bucket, and when it was.
+    /// The latest attempt to send each bucket, and the time of that attempt.
     sent: BTreeMap<(SetId, Key), (Attempt, u64)>,
     history: History,
     figures: Figures,
     rules: Rules,
 }
 
-/// Runs a seed. `Err` tells why what the clients saw is not strictly serializable, or what did not come to rest.
+/// Runs the model for one seed.
+///
+/// # Errors
+///
+/// Returns an explanation if the history is not strictly serializable, or if a transaction is still
+/// in doubt or a bucket has no owner at the end.
 pub fn run(seed: u64, rules: Rules) -> Result<Figures, String> {
     let keys = |set: usize| (0..KEYS).filter(move |key| usize::from(*key) % SETS == set);
     let mut world = World {
@@ -123,7 +131,8 @@ impl World {
         self.events.insert(self.count, event);
     }
 
-    /// Sends a message: most arrive soon, some late, few never.
+    /// Sends a message over the network. Most messages arrive quickly, some are delayed past the
+    /// timeout, and a few are dropped.
     fn send(&mut self, event: Event) {
         if self.now < HEALED_AT && self.below(100) == 0 {
             return;
@@ -145,7 +154,7 @@ impl World {
         }
     }
 
-    /// A leader's message: it leaves once its log is committed up to `length`.
+    /// Sends a leader's response once its log is committed up to `length`.
     fn tell(&mut self, set: SetId, length: usize, event: Event) {
         if self.sets[set].committed >= length || !self.rules.keep(Rule::AnswerCommitted) {
             return self.send(event);
@@ -159,7 +168,7 @@ impl World {
         length
     }
 
-    /// A majority has the log as it is now after a while.
+    /// Schedules the commit of the current log after a random replication delay.
     fn replicate(&mut self, set: SetId) {
         let (term, length) = (self.sets[set].term, self.sets[set].log.len());
         let delay = 3 + self.below(40);
@@ -235,7 +244,8 @@ impl World {
                     self.sent.get(&(from, key)).is_some_and(|(sent, _)| *sent == attempt);
                 let leaves = matches!(set.holdings.get(&key), Some(Holding::Leaving { .. }));
                 if set.serves() && is_newest && leaves {
-                    // It is not sent again while that is not committed: the taker would wait for another attempt.
+                    // Stop resending while the release is uncommitted, because a new attempt would
+                    // make the destination ignore the one being released.
                     self.sent.insert((from, key), (attempt, END));
                     self.append(from, Entry::Given { key, attempt });
                 }
@@ -308,7 +318,8 @@ impl World {
         self.tell(at, length, Event::Answer { set: at, txn, round, term: term_now, answer });
     }
 
-    /// Who has prepared and hears nothing asks the anchor.
+    /// Asks the primary participant for the outcome of each transaction that has been in doubt for
+    /// too long.
     fn look_at_transactions(&mut self, set: SetId) {
         let prepared: Vec<(TxnId, SetId)> =
             self.sets[set].prepared.iter().map(|(txn, of)| (*txn, of.anchor)).collect();
@@ -325,7 +336,8 @@ impl World {
         }
     }
 
-    /// Brings buckets on their way a step further.
+    /// Advances the outgoing migrations of replica set `from`: sends or resends buckets, cancels
+    /// migrations, and notifies the destinations of released buckets.
     fn look_at_buckets(&mut self, from: SetId) {
         for key in 0..KEYS {
             let holding = self.sets[from].holdings.get(&key).copied();
@@ -411,7 +423,8 @@ impl World {
         self.clients.insert(txn, client);
     }
 
-    /// Asks replica sets, and waits for all of them.
+    /// Sends a round of requests and starts its timeout, unless the coordinator crashes in this
+    /// round.
     fn ask(&mut self, txn: TxnId, asked: Vec<(SetId, Request)>) {
         let Some(client) = self.clients.get_mut(&txn) else { return };
         client.round += 1;
@@ -437,7 +450,8 @@ impl World {
         self.after(PATIENCE, Event::GiveUp { txn, round });
     }
 
-    /// The next step of a transaction, once everything asked for is answered.
+    /// Advances a transaction to its next step, once all responses of the current round have
+    /// arrived.
     fn go_on(&mut self, txn: TxnId) {
         let client = &self.clients[&txn];
         let (writers, readers) = (client.writers(), client.readers());
@@ -464,7 +478,7 @@ impl World {
                 if self.rules.keep(Rule::CompareBehindPrepare) {
                     (Stage::Preparing, prepare)
                 } else {
-                    // Everything is compared first.
+                    // With the rule disabled, validate before preparing.
                     (Stage::Comparing, readers.iter().map(|set| (*set, Request::Compare)).collect())
                 }
             }
@@ -536,7 +550,7 @@ impl World {
                 return self.finish(txn, Outcome::Fail);
             }
         }
-        // Its client thinks, sometimes.
+        // Sometimes add client think time.
         match self.below(4) {
             0 => {
                 let pause = self.below(PATIENCE);
@@ -546,7 +560,8 @@ impl World {
         }
     }
 
-    /// An answer did not come.
+    /// Handles a request timeout. A commit decision is retried. Otherwise the transaction ends,
+    /// with an unknown outcome if it may have committed.
     fn give_up(&mut self, txn: TxnId) {
         match self.clients[&txn].stage {
             Stage::Deciding if self.now < END - 2 * PATIENCE => {
@@ -590,7 +605,7 @@ impl World {
         self.begin_next();
     }
 
-    // The end
+    // Final checks
 
     fn judge(mut self) -> Result<Figures, String> {
         for set in &self.sets {
@@ -601,7 +616,7 @@ impl World {
                 ));
             }
         }
-        // What is there in the end is one more read.
+        // Append a read of all keys to the history, so that the final state is checked too.
         let txn = TxnId::MAX;
         let all: BTreeSet<Key> = (0..KEYS).collect();
         self.add_client(txn, vec![all.clone()], Vec::new(), None);
@@ -609,7 +624,7 @@ impl World {
             let owner = self.sets.iter_mut().find(|set| set.owns(key));
             let Some(owner) = owner else {
                 let held: Vec<_> = self.sets.iter().map(|set| set.holdings.get(&key)).collect();
-                return Err(format!("nobody has bucket {key}: {held:?}"));
+                return Err(format!("bucket {key} has no owner: {held:?}"));
             };
             let row = owner.read(txn, None, &BTreeSet::from([key])).map(|(rows, ..)| rows);
             let rows = row.map_err(|why| format!("bucket {key} cannot be read: {why:?}"))?;

@@ -1,19 +1,22 @@
-//! Invariants of statements that write several rows: the bank keeps its total, a pair is never seen
-//! half written; and every transfer is in the accounts as often as it was made.
+//! Checks the atomicity of multi-row statements: the bank's total balance is constant, both rows of
+//! a pair are always equal, and each transfer is applied at most once.
 //!
-//! A read of the bank shows each account with every transfer that was confirmed before the read
-//! began, with none that was refused, and with any of those under way or of unknown outcome. Where
-//! these are few, the same choice of them must explain all accounts at once.
+//! A read of the accounts must reflect every transfer that was acknowledged before the read began
+//! and none that failed. It may reflect any subset of the indeterminate transfers, which are those
+//! that are concurrent or have an unknown outcome. If there are few of them, a single subset must
+//! explain all accounts together.
 
 use std::collections::BTreeSet;
 
 use crate::workload::{ACCOUNT_START, ACCOUNTS, History, Op, Operation, Outcome, Rows};
 
-/// Past this many open transfers, each account is explained on its own.
+/// The maximum number of indeterminate transfers for which all accounts are checked together. Above
+/// it, each account is checked separately, because the number of subsets is exponential.
 const OPEN_TOGETHER_MAX: usize = 10;
 
 type Balances = [i64; ACCOUNTS as usize];
 
+/// Checks every successful read of the accounts or of a pair, and returns the first violation.
 pub fn judge(history: &History) -> Result<(), String> {
     let operations = history.operations();
     let is_transfer = |o: &&Operation<'_>| matches!(o.begun.op, Op::Transfer { .. });
@@ -25,7 +28,7 @@ pub fn judge(history: &History) -> Result<(), String> {
                 let balances = bank(rows)?;
                 let (base, open) = transfers(&made, operation);
                 explain(&balances, base, &open)
-                    .map_err(|why| format!("the bank holds {balances:?}, but {why}"))?;
+                    .map_err(|why| format!("the balances are {balances:?}, but {why}"))?;
             }
             Op::PairRead { pair } => pair_is_whole(pair, rows)?,
             _ => {}
@@ -34,6 +37,7 @@ pub fn judge(history: &History) -> Result<(), String> {
     Ok(())
 }
 
+/// Extracts the balances from a read. Fails if an account is missing or the total has changed.
 fn bank(rows: &Rows) -> Result<Balances, String> {
     let balances: Vec<i64> = rows.iter().filter_map(|(_, balance)| *balance).collect();
     let total: i64 = balances.iter().sum();
@@ -41,13 +45,14 @@ fn bank(rows: &Rows) -> Result<Balances, String> {
     match balances.try_into() {
         Ok(balances) if total == expected => Ok(balances),
         _ => Err(format!(
-            "the bank holds {total} in {} accounts, not {expected}: {rows:?}",
+            "the total is {total} over {} accounts, expected {expected}: {rows:?}",
             rows.len()
         )),
     }
 }
 
-/// The balances with what was certain when a read began, and the transfers that may be in it too.
+/// Returns the balances after all transfers acknowledged before `read` began, and the balance
+/// changes of the indeterminate transfers that `read` may also reflect.
 fn transfers(made: &[&Operation<'_>], read: &Operation<'_>) -> (Balances, Vec<Balances>) {
     let mut base = [ACCOUNT_START; ACCOUNTS as usize];
     let mut open = Vec::new();
@@ -70,24 +75,26 @@ fn sum(a: Balances, b: Balances) -> Balances {
     std::array::from_fn(|k| a[k] + b[k])
 }
 
-/// `Err` if no choice of the open transfers leads from `base` to `seen`.
+/// Checks that applying some subset of the indeterminate transfers to `base` yields `seen`.
 fn explain(seen: &Balances, base: Balances, open: &[Balances]) -> Result<(), String> {
     if open.len() <= OPEN_TOGETHER_MAX {
         return match reach(base, open, sum).contains(seen) {
             true => Ok(()),
-            false => Err(format!("{base:?} was certain, and {} transfers are open", open.len())),
+            false => {
+                Err(format!("expected {base:?} plus some of {} pending transfers", open.len()))
+            }
         };
     }
     for (k, balance) in seen.iter().enumerate() {
         let moved: Vec<i64> = open.iter().map(|moved| moved[k]).filter(|m| *m != 0).collect();
         if !reach(base[k], &moved, |a, b| a + b).contains(balance) {
-            return Err(format!("account {k} had {} for certain, and {moved:?} is open", base[k]));
+            return Err(format!("account {k} should be {} plus a subset of {moved:?}", base[k]));
         }
     }
     Ok(())
 }
 
-/// Everything that comes of `base` and some of the open changes.
+/// Returns every value that results from adding a subset of the indeterminate changes to `base`.
 fn reach<T: Copy + Ord>(base: T, open: &[T], sum: impl Fn(T, T) -> T) -> BTreeSet<T> {
     let mut reached = BTreeSet::from([base]);
     for change in open {
@@ -136,9 +143,9 @@ mod tests {
         assert!(run(ok(), 0).is_err(), "lost");
         assert!(run(ok(), 10).is_err(), "twice");
         assert!(run(fail(), 0).is_ok());
-        assert!(run(fail(), 5).is_err(), "refused and made");
+        assert!(run(fail(), 5).is_err(), "failed but applied");
         assert!(run(info(), 0).is_ok() && run(info(), 5).is_ok());
-        assert!(run(info(), 10).is_err(), "unknown and twice");
+        assert!(run(info(), 10).is_err(), "unknown outcome applied twice");
     }
 
     #[test]

@@ -1,22 +1,24 @@
-//! Acknowledgements: what was confirmed is there, what was refused is not, and each unknown outcome
-//! turns out one way only.
+//! Checks that acknowledged writes are durable, that failed writes are never visible, and that a
+//! write with an unknown outcome resolves only one way.
 //!
-//! Judged on the rows inserted (each id once, never updated): every later read must hold what was
-//! confirmed before it began and nothing refused or invented; a row seen once stays.
+//! The check uses insert-only rows, each with a unique ID. A read must return every row that was
+//! acknowledged or observed before the read began, and no row whose insert failed or was never
+//! attempted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::workload::{History, MESSAGE_IDS, Op, Operation, Outcome, Rows};
 
+/// Checks all reads of insert-only rows and batches, and returns the first violation.
 pub fn judge(history: &History) -> Result<(), String> {
     let operations = history.operations();
     batches(&operations)?;
     let mut invoked = BTreeSet::new();
     let mut refused = BTreeSet::new();
-    // When each id was first certain: confirmed, or seen.
+    // For each ID, the earliest time at which its insert was acknowledged or observed.
     let mut certain: BTreeMap<i64, u64> = BTreeMap::new();
     let mut reads: Vec<Read<'_>> = Vec::new();
-    // Rows that were added together.
+    // Groups of IDs that were inserted atomically.
     let mut together: Vec<Vec<i64>> = Vec::new();
     for operation in &operations {
         let begun = operation.begun;
@@ -62,30 +64,30 @@ pub fn judge(history: &History) -> Result<(), String> {
     for Read { began_ns, ended_ns, only, rows } in reads {
         let seen: BTreeSet<i64> = rows.iter().map(|(id, _)| *id).collect();
         if seen.len() != rows.len() {
-            return Err("a row that was inserted once is there twice".to_owned());
+            return Err("a row inserted once was read twice".to_owned());
         }
         if let Some(id) = seen.intersection(&refused).next() {
-            return Err(format!("the insert of {id} was refused, and the row is there"));
+            return Err(format!("the insert of {id} failed, but the row is visible"));
         }
         let is_half = |rows: &&Vec<i64>| {
             let count = rows.iter().filter(|id| seen.contains(id)).count();
             count > 0 && count < rows.len()
         };
         if let Some(rows) = together.iter().find(is_half).filter(|_| only.is_none()) {
-            return Err(format!("some of {rows:?} are there, which were added together"));
+            return Err(format!("the atomic insert of {rows:?} is partly visible"));
         }
         if let Some(id) = seen.difference(&invoked).next() {
-            return Err(format!("row {id} is there, and nobody inserted it"));
+            return Err(format!("row {id} is visible but was never inserted"));
         }
         if let Some(id) = seen.iter().find(|id| only.is_some_and(|only| only != **id)) {
-            return Err(format!("row {id} was given instead of {only:?}"));
+            return Err(format!("row {id} was returned instead of {only:?}"));
         }
         let (low, high) = only.map_or((i64::MIN, i64::MAX), |id| (id, id));
         let mut expected = certain.range(low..=high);
         let lost = expected.find(|(id, at_ns)| **at_ns < began_ns && !seen.contains(id));
         if let Some((id, at_ns)) = lost {
             let at_s = at_ns / 1_000_000_000;
-            return Err(format!("the insert of {id} was certain at second {at_s}, and it is gone"));
+            return Err(format!("row {id} was committed by second {at_s} but is lost"));
         }
         for id in seen {
             let since_ns = certain.entry(id).or_insert(ended_ns);
@@ -95,7 +97,7 @@ pub fn judge(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// Batches of rows are there whole or not at all.
+/// Checks that each batch insert is atomic, and durable once it is acknowledged or observed.
 fn batches(operations: &[Operation<'_>]) -> Result<(), String> {
     let mut batches = BTreeMap::new();
     for operation in operations {
@@ -113,7 +115,8 @@ fn batches(operations: &[Operation<'_>]) -> Result<(), String> {
             _ => {}
         }
     }
-    // By invocation: who ended before another began comes first.
+    // Operations are in invocation order, so a read that ended before another began is processed
+    // first.
     for read in operations {
         let (Op::BatchRead, Some((ended, ended_at))) = (read.begun.op, read.ended) else {
             continue;
@@ -130,7 +133,7 @@ fn batches(operations: &[Operation<'_>]) -> Result<(), String> {
             *at < read.begun_at && !seen.contains_key(*batch)
         };
         if let Some((batch, _)) = batches.iter().find(lost) {
-            return Err(format!("batch {batch} was confirmed or seen, and it is gone"));
+            return Err(format!("batch {batch} was acknowledged or observed but is lost"));
         }
         for (batch, (_, certain_at)) in &mut batches {
             if seen.contains_key(batch) {
@@ -141,7 +144,7 @@ fn batches(operations: &[Operation<'_>]) -> Result<(), String> {
     Ok(())
 }
 
-/// A read of the rows inserted, or of `only` one of them.
+/// A successful read of the insert-only table, restricted to one ID if `only` is set.
 struct Read<'a> {
     began_ns: u64,
     ended_ns: u64,
@@ -191,15 +194,15 @@ mod tests {
         };
         let ok = || Outcome::Ok(Vec::new());
         assert_eq!(judge(Whole, ok(), &[7, 8, 9]), Ok(()));
-        assert!(judge(Whole, ok(), &[7, 8]).is_err(), "half of it");
-        assert!(judge(Whole, Outcome::Info(String::new()), &[7, 8]).is_err(), "half of it");
+        assert!(judge(Whole, ok(), &[7, 8]).is_err(), "partly applied");
+        assert!(judge(Whole, Outcome::Info(String::new()), &[7, 8]).is_err(), "partly applied");
         assert_eq!(judge(Whole, Outcome::Info(String::new()), &[]), Ok(()));
         assert_eq!(judge(FailsLast, ok(), &[]), Ok(()));
-        assert!(judge(FailsLast, ok(), &[7]).is_err(), "what comes before the error");
+        assert!(judge(FailsLast, ok(), &[7]).is_err(), "insert before the error");
         assert!(judge(FailsBetween, Outcome::Info(String::new()), &[7, 8]).is_err());
         assert_eq!(judge(FailsBehindCommit, ok(), &[7]), Ok(()));
-        assert!(judge(FailsBehindCommit, ok(), &[]).is_err(), "it was committed");
-        assert!(judge(FailsBehindCommit, ok(), &[7, 8]).is_err(), "the other was not");
+        assert!(judge(FailsBehindCommit, ok(), &[]).is_err(), "committed insert lost");
+        assert!(judge(FailsBehindCommit, ok(), &[7, 8]).is_err(), "uncommitted insert");
     }
 
     #[test]
@@ -216,10 +219,10 @@ mod tests {
         assert!(judge(Outcome::Ok(vec![]), &[&[(5, 100)]]).is_ok());
         assert!(judge(Outcome::Ok(vec![]), &[&[]]).is_err(), "lost");
         assert!(judge(Outcome::Ok(vec![]), &[&[(5, 99)]]).is_err(), "one row is missing");
-        assert!(judge(Outcome::Fail(String::new()), &[&[(5, 100)]]).is_err(), "refused");
+        assert!(judge(Outcome::Fail(String::new()), &[&[(5, 100)]]).is_err(), "failed but visible");
         assert!(judge(unknown.clone(), &[&[]]).is_ok());
         assert!(judge(unknown.clone(), &[&[], &[(5, 100)], &[(5, 100)]]).is_ok());
-        assert!(judge(unknown.clone(), &[&[(5, 50)]]).is_err(), "half of it");
+        assert!(judge(unknown.clone(), &[&[(5, 50)]]).is_err(), "partly applied");
         assert!(judge(unknown, &[&[(5, 100)], &[]]).is_err(), "seen, then gone");
     }
 
@@ -247,7 +250,7 @@ mod tests {
         assert!(judge(&[7], &[7, 8]).is_ok());
         assert!(judge(&[], &[8]).is_ok());
         assert!(judge(&[7], &[8]).is_err(), "seen, then lost");
-        assert!(judge(&[], &[7, 8]).is_err(), "seen by all, then lost to one");
-        assert!(judge(&[8], &[8]).is_err(), "another row than was asked for");
+        assert!(judge(&[], &[7, 8]).is_err(), "seen by a scan, missed by a lookup");
+        assert!(judge(&[8], &[8]).is_err(), "wrong row returned");
     }
 }

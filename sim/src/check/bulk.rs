@@ -1,14 +1,16 @@
-//! Statements over thousands of rows, against a model: how many rows a client has, and the sum of their values.
+//! Checks statements that touch thousands of rows against a model that tracks each client's row
+//! count and the sum of its values.
 
 use std::collections::BTreeMap;
 
 use super::possible_states::Possible;
 use crate::workload::{History, Op, Outcome, Rows};
 
-/// How many rows a client has, and the sum of how often each was updated.
+/// A client's row count and the sum of its rows' update counters.
 type State = (i64, i64);
 type Model = Possible<State, Op>;
 
+/// Replays each client's bulk operations against its model, and returns the first mismatch.
 pub fn judge(history: &History) -> Result<(), String> {
     let mut clients: BTreeMap<u16, Model> = BTreeMap::new();
     for operation in history.operations() {
@@ -33,7 +35,7 @@ fn model() -> Model {
     Possible::new((0, 0), |state, op| Some(next(*state, *op).0))
 }
 
-/// The rows after a statement, and how many it writes.
+/// Returns the state after `op` and the number of rows that `op` writes.
 fn next((count, sum): State, op: Op) -> (State, i64) {
     match op {
         Op::BulkInsert { rows, .. } => ((count + rows as i64, sum), rows as i64),
@@ -44,6 +46,7 @@ fn next((count, sum): State, op: Op) -> (State, i64) {
     }
 }
 
+/// Updates the model with an operation's outcome. Fails if no possible state explains it.
 fn learn(model: &mut Model, client: u16, op: Op, outcome: Option<&Outcome>) -> Result<(), String> {
     match (op, outcome) {
         (Op::BulkRead, Some(Outcome::Ok(rows))) => {
@@ -53,7 +56,9 @@ fn learn(model: &mut Model, client: u16, op: Op, outcome: Option<&Outcome>) -> R
         (Op::BulkBlock, Some(Outcome::Ok(rows))) => {
             let seen = of_client(client, rows);
             let sees = |state: &State| Some(next(*state, op).0).filter(|after| *after == seen);
-            model.go(sees).map_err(|before| format!("it saw {seen:?} after {before:?}"))
+            model
+                .go(sees)
+                .map_err(|before| format!("read {seen:?}, possible prior states: {before:?}"))
         }
         (Op::BulkRead, _) | (_, Some(Outcome::Fail(_))) => Ok(()),
         (_, Some(Outcome::Ok(rows))) => {
@@ -62,7 +67,9 @@ fn learn(model: &mut Model, client: u16, op: Op, outcome: Option<&Outcome>) -> R
                 let (after, count) = next(*state, op);
                 written.is_none_or(|written| written == count).then_some(after)
             };
-            model.go(fits).map_err(|before| format!("it wrote {written:?} rows of {before:?}"))
+            model
+                .go(fits)
+                .map_err(|before| format!("wrote {written:?} rows, expected one of {before:?}"))
         }
         _ => {
             model.may(op);
@@ -77,7 +84,8 @@ fn is(model: &mut Model, seen: State) -> Result<(), String> {
         .map_err(|before| format!("{seen:?} rows and updates, the model allows {before:?}"))
 }
 
-/// A client's rows among those of a read: its number with how many, then with the sum.
+/// Extracts a client's state from a read, which has two entries per client: the row count, then the
+/// sum.
 fn of_client(client: u16, rows: &Rows) -> State {
     let mut values =
         rows.iter().filter(|(of, _)| *of == i64::from(client)).map(|(_, value)| *value);
@@ -85,11 +93,11 @@ fn of_client(client: u16, rows: &Rows) -> State {
     (value(), value())
 }
 
-/// The last look.
+/// Checks the final read of all clients' rows against their models.
 fn read_all(clients: &mut BTreeMap<u16, Model>, rows: &Rows) -> Result<(), String> {
     let is_known = |of: i64| u16::try_from(of).is_ok_and(|client| clients.contains_key(&client));
     if let Some((of, _)) = rows.iter().find(|(of, _)| !is_known(*of)) {
-        return Err(format!("there are rows of c{of}, which wrote none"));
+        return Err(format!("found rows of c{of}, which wrote none"));
     }
     for (client, model) in clients {
         is(model, of_client(*client, rows)).map_err(|why| format!("c{client}: {why}"))?;
@@ -137,7 +145,7 @@ mod tests {
         };
         assert_eq!(then(100, 100), Ok(()));
         assert!(then(50, 50).is_err(), "one update is gone");
-        assert!(then(100, 50).is_err(), "half of it was committed");
+        assert!(then(100, 50).is_err(), "partly committed");
         let refused = (Op::BulkBlock, Outcome::Fail("40001".to_owned()));
         assert_eq!(run(&[insert.clone(), refused.clone(), read(Op::BulkRead, 50, 0)]), Ok(()));
         assert!(run(&[insert, refused, read(Op::BulkRead, 50, 100)]).is_err());

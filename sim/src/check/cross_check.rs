@@ -1,27 +1,28 @@
-//! A second opinion on linearizability: the checker of `basalt-jepsen`, which shares no code with
-//! ours. That the two disagree is a failure of its own.
+//! Cross-checks the simulator's linearizability verdict with the `basalt-jepsen` checker, which
+//! shares no code with it. A disagreement is itself a failure.
 
 use basalt_jepsen::history::{self, Atom, Function, Step};
 use basalt_jepsen::{CheckOptions, check_register};
 
 use crate::workload::{History, Op, Outcome};
 
-/// `Err` when the other checker comes to another verdict.
+/// Runs the `basalt-jepsen` register checker, and fails if its result differs from `verdict`.
 pub fn agrees(ours: &History, verdict: &Result<(), String>) -> Result<(), String> {
     let theirs = check_register(&registers(ours), &CheckOptions::default())
         .map_err(|error| format!("the second checker cannot read the history: {error}"))?;
     if theirs.is_clean() == verdict.is_ok() {
         return Ok(());
     }
-    Err(format!("two checkers disagree: ours says {verdict:?}, the other {theirs}"))
+    Err(format!("checkers disagree: the simulator says {verdict:?}, basalt-jepsen {theirs}"))
 }
 
-/// The operations on registers and pairs, in the other checker's form. Registers start with nil there.
+/// Converts the register and pair operations to a `basalt-jepsen` history, in which the initial
+/// value of a register is nil instead of 0.
 fn registers(ours: &History) -> history::History {
     let mut theirs = history::History::new();
     let mut open = std::collections::BTreeMap::new();
     for entry in &ours.entries {
-        // Pairs are registers of their own, with odd keys.
+        // Map registers to even keys and pairs to odd keys.
         let (key, written) = match entry.op {
             Op::Write { key, value } => (key * 2, Some(value)),
             Op::Read { key } => (key * 2, None),

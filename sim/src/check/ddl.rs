@@ -1,27 +1,29 @@
-//! The table that comes and goes, and indexes that do, while others use them.
+//! Checks statements that run concurrently with DDL on the `scratch` table and on indexes.
 //!
-//! One client changes the schema, so what is there is known as [`Possible`] states over time.
-//! Statements of others may find the table missing (42P01) only where it can have been. A row that
-//! was added and confirmed is in every later read until the table is dropped or emptied; then it,
-//! and every other row confirmed before, is gone for good.
+//! Only one client changes the schema, so the schema can be tracked over time as
+//! [`PossibleStates`]. A statement may fail with an undefined table error (SQLSTATE 42P01) only if
+//! the table may have been absent while it ran. An acknowledged row must appear in every later read
+//! until the table is dropped or truncated. After that, no row acknowledged earlier may reappear.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::possible_states::{Possible, Timeline};
 use crate::workload::{History, Op, Operation, Outcome, Rows, SchemaChange};
 
-/// What is there: the table, and two indexes of another.
+/// The schema objects that exist: the `scratch` table and three indexes on `items`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Schema {
     table: bool,
     index: bool,
     unique: bool,
-    /// No two rows of `items` may have the same `g`.
+    /// Whether the unique index on `items (g)` exists.
     pub once: bool,
 }
 
 const START: Schema = Schema { table: false, index: true, unique: false, once: false };
 
+/// Checks the DDL outcomes, the statements on `scratch` and the final catalog reads, and returns
+/// the first violation.
 pub fn judge(history: &History) -> Result<(), String> {
     let operations = history.operations();
     let timeline = timeline(&operations)?;
@@ -32,14 +34,15 @@ pub fn judge(history: &History) -> Result<(), String> {
     catalogs_agree(&operations)
 }
 
-/// Whether the catalog lists the table while it is there. Of a run without faults: an instance that is cut off from the
-/// others lists what it knows.
+/// Checks that `pg_class` lists the `scratch` table exactly while it exists. This holds only in
+/// fault-free runs, because a partitioned instance may serve a stale catalog.
 pub fn judge_catalog(history: &History) -> Result<(), String> {
     let operations = history.operations();
     statements_fit(&operations, &timeline(&operations)?, |op| op == Op::ScratchListed)
 }
 
-/// What was there, and when. `Err`: a change ended as it cannot.
+/// Builds the timeline of possible schemas. Fails if a DDL statement had an outcome that no
+/// possible schema explains.
 pub fn timeline(operations: &[Operation<'_>]) -> Result<Timeline<Schema>, String> {
     let mut possible = Possible::new(START, |schema, change| next(schema, *change));
     let mut timeline = Timeline::new(START);
@@ -65,7 +68,7 @@ pub fn timeline(operations: &[Operation<'_>]) -> Result<Timeline<Schema>, String
     Ok(timeline)
 }
 
-/// What is there after a change; `None` if it must be refused.
+/// Returns the schema after `change`, or `None` if the change must fail.
 fn next(schema: &Schema, change: SchemaChange) -> Option<Schema> {
     let now = *schema;
     match change {
@@ -89,6 +92,8 @@ fn ended_at(operation: &Operation<'_>) -> u64 {
     operation.ended.map_or(u64::MAX, |(_, at)| at)
 }
 
+/// Checks that each selected statement found the table present or absent in agreement with
+/// `timeline`.
 fn statements_fit(
     operations: &[Operation<'_>],
     timeline: &Timeline<Schema>,
@@ -105,26 +110,26 @@ fn statements_fit(
         let (from, until) = (operation.begun_at, ended_at(operation));
         if !timeline.had(from, until, |schema| schema.table == was_there) {
             let client = operation.begun.client;
-            let found = if was_there { "was done" } else { "found no table" };
-            return Err(format!("c{client} {op:?} {found}, which cannot be at that time"));
+            let found = if was_there { "succeeded" } else { "found no table" };
+            return Err(format!("c{client} {op:?} {found}, which contradicts the schema"));
         }
     }
     Ok(())
 }
 
-/// Which rows can have been in the table.
+/// The writes that determine which rows the `scratch` table may contain.
 #[derive(Default)]
 struct Contents {
-    /// Rows not refused: from when to when their insert was under way; for ever if it was not
-    /// confirmed.
+    /// The start and end positions of each insert that did not fail, by row ID. The end is
+    /// `u64::MAX` if the insert was not acknowledged.
     added: BTreeMap<i64, (u64, u64)>,
-    /// Drops and truncates not refused.
+    /// The `DROP TABLE` and `TRUNCATE` statements that did not fail.
     emptied: Vec<Emptied>,
 }
 
 struct Emptied {
     from: u64,
-    /// For ever if it was not confirmed.
+    /// The history position at which the statement ended, or `u64::MAX` if it was not acknowledged.
     until: u64,
 }
 
@@ -155,7 +160,7 @@ impl Contents {
 
     fn judge(&self, operations: &[Operation<'_>]) -> Result<(), String> {
         let mut gone: BTreeMap<i64, u64> = BTreeMap::new();
-        // What was there when a transaction added a row.
+        // For each row inserted by a transaction, the rows that this transaction saw in the table.
         let mut beside: BTreeMap<i64, BTreeSet<i64>> = BTreeMap::new();
         for read in operations {
             let (Op::ScratchRead | Op::ScratchBlock { .. }, Some(Outcome::Ok(rows))) =
@@ -167,14 +172,14 @@ impl Contents {
             for id in &ids {
                 let lost = beside.get(id).and_then(|others| others.difference(&ids).next());
                 if let Some(lost) = lost {
-                    return Err(format!("row {id} was added beside {lost}, which alone is gone"));
+                    return Err(format!("row {lost} is lost, but the later row {id} is not"));
                 }
             }
             if let Op::ScratchBlock { id, .. } = read.begun.op {
                 beside.insert(id, ids.clone());
             }
             self.seen_fit(read, rows, &gone)?;
-            // A table was not emptied after any row that is there was confirmed.
+            // The last truncation must have begun before any visible row was acknowledged.
             let confirmed = |id| self.added.get(id).map_or(u64::MAX, |(_, until)| *until);
             let earliest = ids.iter().map(confirmed).min().unwrap_or(u64::MAX).min(ended_at(read));
             let may_be: Vec<&Emptied> = self.emptied.iter().filter(|e| e.from < earliest).collect();
@@ -182,7 +187,7 @@ impl Contents {
             for (id, (from, until)) in missing.filter(|(_, (_, until))| *until < read.begun_at) {
                 let after = |emptied: &&Emptied| *from < emptied.until.min(earliest);
                 if !may_be.iter().any(after) {
-                    return Err(format!("row {id} was confirmed at {until}, and it is gone"));
+                    return Err(format!("row {id} was acknowledged at {until} but is lost"));
                 }
                 let since = gone.entry(*id).or_insert(u64::MAX);
                 *since = ended_at(read).min(*since);
@@ -191,7 +196,8 @@ impl Contents {
         Ok(())
     }
 
-    /// Whether rows that were read can have been there.
+    /// Checks that every row returned by `read` could exist at that time. `gone` holds the position
+    /// from which each row was known to be removed.
     fn seen_fit(
         &self,
         read: &Operation<'_>,
@@ -200,23 +206,24 @@ impl Contents {
     ) -> Result<(), String> {
         for (id, _) in rows {
             let Some((from, until)) = self.added.get(id).filter(|a| a.0 < ended_at(read)) else {
-                return Err(format!("row {id} is there, and nobody added it"));
+                return Err(format!("row {id} is visible but was never inserted"));
             };
             let emptied = |e: &Emptied| *until < e.from && e.until < read.begun_at;
             if self.emptied.iter().any(emptied) {
                 return Err(format!(
-                    "row {id}, added at {from}, is there after the table was emptied"
+                    "row {id}, inserted at {from}, is visible after the table was emptied"
                 ));
             }
             if gone.get(id).is_some_and(|since| *since < read.begun_at) {
-                return Err(format!("row {id} was gone, and is there again"));
+                return Err(format!("row {id} reappeared after it was removed"));
             }
         }
         Ok(())
     }
 }
 
-/// Whether all instances know the same tables at the end, when no change can be under way.
+/// Checks that all instances list the same tables in the final reads. The check is skipped if a
+/// schema change has an unknown outcome, because it may still be in progress.
 fn catalogs_agree(operations: &[Operation<'_>]) -> Result<(), String> {
     let is_change = |o: &&Operation<'_>| matches!(o.begun.op, Op::Schema { .. });
     let is_known =
@@ -231,7 +238,7 @@ fn catalogs_agree(operations: &[Operation<'_>]) -> Result<(), String> {
     });
     let Some(first) = seen.next() else { return Ok(()) };
     match seen.find(|rows| *rows != first) {
-        Some(other) => Err(format!("two instances know other tables: {first:?} and {other:?}")),
+        Some(other) => Err(format!("two instances list different tables: {first:?} and {other:?}")),
         None => Ok(()),
     }
 }
@@ -272,12 +279,12 @@ mod tests {
         let made = schema(CreateScratch);
         assert!(run(&[failed(add(1), "42P01"), made.clone(), add(1)]).is_ok());
         assert!(run(&[made.clone(), failed(add(1), "42P01")]).is_err());
-        assert!(run(&[add(1)]).is_err(), "not made yet");
+        assert!(run(&[add(1)]).is_err(), "not created yet");
         assert!(run(&[made.clone(), schema(DropScratch), read(&[])]).is_err());
         assert!(run(&[unknown(made.clone()), failed(add(1), "42P01"), add(1)]).is_ok());
         assert!(run(&[made.clone(), failed(made, "42P07")]).is_ok());
         assert!(run(&[schema(DropIndex), schema(CreateIndex)]).is_ok());
-        assert!(run(&[schema(CreateIndex)]).is_err(), "it was there");
+        assert!(run(&[schema(CreateIndex)]).is_err(), "already exists");
     }
 
     #[test]
@@ -291,14 +298,14 @@ mod tests {
         assert!(run(&[made.clone(), add(1), maybe.clone(), read(&[1]), read(&[])]).is_ok());
         assert!(
             run(&[made.clone(), add(1), maybe.clone(), read(&[]), read(&[1])]).is_err(),
-            "back"
+            "resurrected"
         );
         let both = [made.clone(), add(1), add(2), maybe.clone()];
-        assert!(run(&[&both[..], &[read(&[1])]].concat()).is_err(), "emptied by half");
+        assert!(run(&[&both[..], &[read(&[1])]].concat()).is_err(), "partly truncated");
         let later = [made.clone(), maybe, add(1), add(2)];
         assert!(run(&[&later[..], &[read(&[1])]].concat()).is_err(), "emptied before either");
         assert!(run(&[&later[..], &[read(&[2])]].concat()).is_ok(), "emptied between them");
-        assert!(run(&[made, read(&[3])]).is_err(), "nobody added it");
+        assert!(run(&[made, read(&[3])]).is_err(), "never inserted");
     }
 
     #[test]

@@ -1,22 +1,23 @@
-//! Where nothing fails, nothing is refused and every outcome is known.
+//! Checks that a run without faults has no unexplained errors and no unknown outcomes.
 
 use std::collections::BTreeMap;
 
 use crate::plan::Plan;
 use crate::workload::{History, Op, Outcome, Tight};
 
-/// A run without faults.
+/// The properties of a fault-free run that determine which errors are legitimate.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Calm {
-    /// What its instances have too little room for.
+    /// The resource limit that the plan sets low on purpose, if any.
     tight: Option<Tight>,
-    /// Statements are cancelled or may not take long, and sessions are ended.
+    /// Whether statements can be canceled or time out, and sessions can be terminated.
     is_interrupted: bool,
-    /// Instances take unlikely ways: they give up transactions early, for one.
+    /// Whether `buggify!` is enabled, which can abort transactions early, among other things.
     has_rare_ways: bool,
-    /// Reads over several replica sets are validated, and may be overtaken.
+    /// Whether data spans several replica sets, in which case read validation can fail.
     has_several_sets: bool,
-    /// Until then buckets move, and a transaction that has used one begins again, whatever it has locked.
+    /// The time of the last bucket migration. A transaction that began earlier may be aborted by a
+    /// migration regardless of its locks.
     buckets_at_rest_ns: u64,
 }
 
@@ -32,8 +33,8 @@ impl Calm {
         }
     }
 
-    /// Whether an operation was refused for a conflict that it cannot have had: it had locked its only row, or only reads,
-    /// or changes rows of its own client.
+    /// Returns whether `code` reports a conflict that `op` cannot have had, because it locked its
+    /// only row, is read-only, or changes only its own client's rows.
     fn cannot_conflict(self, op: Op, began_ns: u64, code: &str) -> bool {
         let is_free = match op {
             Op::Transaction(transaction) => {
@@ -45,8 +46,10 @@ impl Calm {
         is_free && !self.has_rare_ways && ["40001", "40P01"].contains(&code)
     }
 
-    /// What the data or the schema refuses, other checks judge; once the schema has begun to change, a statement may
-    /// have to be retried.
+    /// Checks that every error and unknown outcome in `history` has a legitimate cause.
+    ///
+    /// Errors that depend on the data or the schema are accepted, because other checks verify them.
+    /// After the first schema change, any statement may fail with SQLSTATE 40001.
     pub fn judge(self, history: &History) -> Result<(), String> {
         let mut has_changes = false;
         let mut began_ns = BTreeMap::new();
@@ -65,20 +68,20 @@ impl Calm {
                 has_no_room || is_interrupted || may_be || (has_changes && code == "40001")
             };
             let what = match &entry.outcome {
-                Outcome::Fail(why) if !is_explained(why) => format!("was refused: {why}"),
+                Outcome::Fail(why) if !is_explained(why) => format!("failed: {why}"),
                 Outcome::Info(why) if !is_explained(why) => {
-                    format!("ended nobody knows how: {why}")
+                    format!("had an unknown outcome: {why}")
                 }
                 _ => continue,
             };
-            return Err(format!("c{} {op:?} {what}, and there were no faults", entry.client));
+            return Err(format!("c{} {op:?} {what}, in a run without faults", entry.client));
         }
         Ok(())
     }
 }
 
-/// SQLSTATEs of statements and sessions that were ended from outside, or by the clock; the last two, of one whose commit was
-/// under way.
+/// The SQLSTATEs that result from cancellation, session termination or a timeout. The last two mean
+/// that a commit was in progress.
 const INTERRUPTIONS: &[&str] = &["57014", "57P01", "55P03", "25P03", "08007", "40003"];
 
 #[cfg(test)]
@@ -118,7 +121,7 @@ mod tests {
         let schema = (Op::Schema { change: SchemaChange::DropIndex }, Outcome::Ok(vec![]));
         assert!(run(&[fail(Op::BankRead, "40001")]).is_err());
         assert!(run(&[schema.clone(), fail(Op::BankRead, "40001")]).is_ok());
-        assert!(run(&[fail(Op::BankRead, "40001"), schema.clone()]).is_err(), "it changes later");
+        assert!(run(&[fail(Op::BankRead, "40001"), schema.clone()]).is_err(), "DDL comes later");
         assert!(run(&[schema, fail(Op::BankRead, "57P03")]).is_err());
         assert!(run(&[fail(Op::ScratchRead, "42P01")]).is_ok());
         assert!(run(&[(Op::BankRead, Outcome::Info("timed out".to_owned()))]).is_err());

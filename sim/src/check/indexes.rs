@@ -1,9 +1,10 @@
-//! The rows of `items` against a model: a unique column, an indexed one, deletes.
+//! Checks the `items` table, which has a unique column and a secondary index, against a model.
 //!
-//! Only its owner changes a row, so each client's rows are known as [`Possible`] states over time,
-//! and whatever anybody reads of them, by key, by either index or by a look at every row, must be
-//! what some state of that time shows. Values of the unique column are shared: a change may be
-//! refused for one (23505) only where another row can have had it meanwhile.
+//! Each row is modified only by the client that owns it, so each client's rows can be tracked over
+//! time as [`PossibleStates`]. Every read, whether by primary key, by either index or by a full
+//! scan, must match a state that was possible while it ran. Clients share the values of the unique
+//! column, so a unique violation (SQLSTATE 23505) is accepted only if another row may have held the
+//! value during the write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +18,7 @@ use crate::workload::{
 /// The rows of one client.
 type State = [Option<Item>; ITEM_ROWS];
 
+/// Checks all reads of `items` and all its unique violations, and returns the first mismatch.
 pub fn judge(history: &History) -> Result<(), String> {
     let operations = history.operations();
     let timelines = timelines(&operations)?;
@@ -31,7 +33,8 @@ pub fn judge(history: &History) -> Result<(), String> {
             (op, Some(Outcome::Fail(why))) => match conflict(op, why) {
                 Some(Conflict::Unique) => was_taken(operation, &timelines).map_err(told)?,
                 Some(Conflict::Group) => {
-                    // Over several replica sets it is in force for a moment also where rows turn out to be against it.
+                    // With several replica sets, the index is enforced briefly even if its creation
+                    // then fails on duplicate rows.
                     let is_tried = operations.iter().any(|other| tries_index(other, operation));
                     was_in_group(operation, &timelines, (&schema, is_tried)).map_err(told)?;
                 }
@@ -43,7 +46,8 @@ pub fn judge(history: &History) -> Result<(), String> {
     Ok(())
 }
 
-/// What each client's rows can have been, and when. `Err`: a client was answered what cannot be.
+/// Builds the timeline of possible states for each client's rows. Fails if a client received a
+/// response that no possible state explains.
 fn timelines(operations: &[Operation<'_>]) -> Result<BTreeMap<u16, Timeline<State>>, String> {
     let mut clients = BTreeMap::new();
     for operation in operations {
@@ -75,7 +79,8 @@ fn touches_items(op: Op) -> bool {
     )
 }
 
-/// Takes in what a client was answered. `Err`: the states before, none of which fits.
+/// Updates a client's possible states with the outcome of one of its operations. If no state is
+/// consistent with the outcome, returns the prior states as the error.
 fn learn(
     possible: &mut Possible<State, Op>,
     client: u16,
@@ -96,7 +101,7 @@ fn learn(
             Some(Conflict::PrimaryKey) => {
                 possible.go(|state| own_row(state, op).is_some().then_some(*state))
             }
-            // The primary key is looked at first.
+            // The primary key is checked first, so it had no conflict.
             Some(Conflict::Unique | Conflict::Group) => {
                 let is_there = matches!(op, Op::ItemUpdate { .. });
                 possible.go(|state| (own_row(state, op).is_some() == is_there).then_some(*state))
@@ -114,7 +119,8 @@ fn next(state: &State, op: &Op) -> Option<State> {
     apply(state, *op).map(|(state, _)| state)
 }
 
-/// The rows after a change and how many it touches; `None` if it must be refused.
+/// Returns the state after a write and the number of affected rows, or `None` if the write must
+/// fail.
 fn apply(state: &State, op: Op) -> Option<(State, i64)> {
     let mut after = *state;
     let count = match op {
@@ -157,12 +163,12 @@ fn own_row(state: &State, op: Op) -> Option<Item> {
     }
 }
 
-/// What was in the way of a change.
+/// The unique constraint that a write violated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Conflict {
     PrimaryKey,
     Unique,
-    /// The unique index on `g`, which is there at times.
+    /// The unique index on `g`, which the DDL client creates and drops during the run.
     Group,
 }
 
@@ -175,7 +181,8 @@ fn conflict(op: Op, why: &str) -> Option<Conflict> {
     Some(named.map_or(Conflict::Unique, |(_, conflict)| conflict))
 }
 
-/// Whether another row can have had the value that a change was refused for.
+/// Checks that a unique violation on `u` is justified, that is, that another row may have held the
+/// value.
 fn was_taken(
     operation: &Operation<'_>,
     timelines: &BTreeMap<u16, Timeline<State>>,
@@ -183,16 +190,17 @@ fn was_taken(
     let (row, u) = match operation.begun.op {
         Op::ItemInsert { row, item } => (row, item.u),
         Op::ItemUpdate { row, to: ItemChange::U(u) } => (row, u),
-        other => return Err(format!("{other:?} was refused for a value it does not set")),
+        other => return Err(format!("{other:?} conflicted on u, which it does not set")),
     };
-    let Some(u) = u else { return Err("refused for a NULL".to_owned()) };
+    let Some(u) = u else { return Err("unique violation on NULL".to_owned()) };
     if another_had(operation, row, timelines, |item| item.u == Some(u)) {
         return Ok(());
     }
-    Err(format!("refused for u = {u}, which no other row can have had"))
+    Err(format!("unique violation on u = {u}, which no other row can have held"))
 }
 
-/// Whether another row can have had the group that a change was refused for, and there was an index against it.
+/// Checks that a unique violation on `g` is justified: the index may have existed or was being
+/// created, and another row may have held the value.
 fn was_in_group(
     operation: &Operation<'_>,
     timelines: &BTreeMap<u16, Timeline<State>>,
@@ -201,19 +209,20 @@ fn was_in_group(
     let (row, g) = match operation.begun.op {
         Op::ItemInsert { row, item } => (row, item.g),
         Op::ItemUpdate { row, to: ItemChange::G(g) } => (row, g),
-        other => return Err(format!("{other:?} was refused for a group it does not set")),
+        other => return Err(format!("{other:?} conflicted on g, which it does not set")),
     };
     let (from, until) = place(operation);
     if !is_tried && !schema.had(from, until, |schema| schema.once) {
-        return Err("refused by an index that was not there".to_owned());
+        return Err("unique violation on an index that did not exist".to_owned());
     }
     if g.is_some() && another_had(operation, row, timelines, |item| item.g == g) {
         return Ok(());
     }
-    Err(format!("refused for g = {g:?}, which no other row can have had"))
+    Err(format!("unique violation on g = {g:?}, which no other row can have held"))
 }
 
-/// Whether a row other than that of a change can have been such meanwhile.
+/// Returns whether any row other than the one being written may have satisfied the predicate while
+/// `operation` ran.
 fn another_had(
     operation: &Operation<'_>,
     row: usize,
@@ -229,14 +238,14 @@ fn another_had(
     })
 }
 
-/// Whether a client makes the unique index on `g` while another operation is under way.
+/// Returns whether `operation` creates the unique index on `g` concurrently with `other`.
 fn tries_index(operation: &Operation<'_>, other: &Operation<'_>) -> bool {
     let ((from, until), (begun_at, ended_at)) = (place(operation), place(other));
     let makes_it = operation.begun.op == Op::Schema { change: SchemaChange::CreateOnce };
     makes_it && from <= ended_at && begun_at <= until
 }
 
-/// Whether no group is there twice while an index forbids it.
+/// Checks that a read has no duplicate `g` if the unique index on `g` existed throughout the read.
 fn groups_fit(
     operation: &Operation<'_>,
     rows: &Rows,
@@ -251,10 +260,10 @@ fn groups_fit(
     if distinct.len() == groups.len() {
         return Ok(());
     }
-    Err(format!("two rows have one g, which a unique index forbids: {rows:?}"))
+    Err(format!("two rows have the same g, which a unique index forbids: {rows:?}"))
 }
 
-/// Whether each client's part of a read is what its rows can have shown at the time.
+/// Checks that each client's rows in a read match a state that was possible during the read.
 fn read_fits(
     operation: &Operation<'_>,
     by: ItemKey,
@@ -264,7 +273,7 @@ fn read_fits(
     let clients = whole(rows)?;
     let (from, until) = place(operation);
     if let Some(unknown) = clients.iter().find(|client| !timelines.contains_key(*client)) {
-        return Err(format!("a row of c{unknown}, which wrote none: {rows:?}"));
+        return Err(format!("found a row of c{unknown}, which wrote none: {rows:?}"));
     }
     for (client, timeline) in timelines {
         if matches!(by, ItemKey::Row(_)) && *client != operation.begun.client {
@@ -272,33 +281,34 @@ fn read_fits(
         }
         let seen = of_client(*client, rows);
         if !timeline.had(from, until, |state| shown(state, by) == seen) {
-            return Err(format!("c{client} never had such rows: {seen:?}"));
+            return Err(format!("c{client} cannot have had the rows {seen:?}"));
         }
     }
     Ok(())
 }
 
-/// The clients whose rows were read. `Err` if a key or a unique value is there twice.
+/// Checks that a read has no duplicate primary key or `u`, and returns the clients whose rows it
+/// contains.
 fn whole(rows: &Rows) -> Result<BTreeSet<u16>, String> {
     let items: Vec<(i64, Item)> = items(rows).collect();
     let keys: BTreeSet<i64> = items.iter().map(|(key, _)| *key).collect();
     let uniques: Vec<i64> = items.iter().filter_map(|(_, item)| item.u).collect();
     let distinct: BTreeSet<&i64> = uniques.iter().collect();
     if !rows.len().is_multiple_of(3) || keys.len() * 3 != rows.len() {
-        return Err(format!("a row is there twice: {rows:?}"));
+        return Err(format!("duplicate primary key: {rows:?}"));
     }
     if distinct.len() < uniques.len() {
-        return Err(format!("a value of the unique column is there twice: {items:?}"));
+        return Err(format!("duplicate value in the unique column: {items:?}"));
     }
     Ok(keys.into_iter().map(|key| (key / KEYS_PER_CLIENT) as u16).collect())
 }
 
-/// Key and values of the rows of a read.
+/// Decodes the result of a read into (primary key, item) pairs.
 fn items(rows: &Rows) -> impl Iterator<Item = (i64, Item)> {
     rows.chunks_exact(3).map(|row| (row[0].0, Item { u: row[0].1, g: row[1].1, t: row[2].1 }))
 }
 
-/// A client's rows among those of a read.
+/// Extracts one client's rows from the result of a read.
 fn of_client(client: u16, rows: &Rows) -> State {
     let mut seen = State::default();
     for (key, item) in items(rows) {
@@ -310,12 +320,13 @@ fn of_client(client: u16, rows: &Rows) -> State {
     seen
 }
 
-/// What a read shows of a state.
+/// Returns the rows of `state` that a read with the predicate `by` must return.
 fn shown(state: &State, by: ItemKey) -> State {
     std::array::from_fn(|row| state[row].filter(|item| by.takes(row, *item)))
 }
 
-/// Where in the history an operation was under way.
+/// Returns the history positions at which an operation began and ended. The end is `u64::MAX` if it
+/// never completed.
 fn place(operation: &Operation<'_>) -> (u64, u64) {
     (operation.begun_at, operation.ended.map_or(u64::MAX, |(_, at)| at))
 }
@@ -324,7 +335,7 @@ fn place(operation: &Operation<'_>) -> (u64, u64) {
 mod tests {
     use super::*;
 
-    /// Operations of these clients, one after the other.
+    /// Checks a history in which the given operations run sequentially.
     fn run(operations: &[(u16, Op, Outcome)]) -> Result<(), String> {
         judge(&History::one_by_one(operations.iter().cloned()))
     }
@@ -355,10 +366,13 @@ mod tests {
             run(&[first.clone(), read(2, ItemKey::Group(1), &[])]).is_err(),
             "not in the index"
         );
-        assert!(run(&[first.clone(), read(2, ItemKey::U(8), &[(1_000, 7)])]).is_err(), "too much");
+        assert!(run(&[first.clone(), read(2, ItemKey::U(8), &[(1_000, 7)])]).is_err(), "extra row");
         let delete = |count| (1, Op::ItemDelete { row: 0 }, Outcome::Ok(vec![(count, None)]));
         assert!(run(&[first.clone(), delete(1), read(2, ALL, &[])]).is_ok());
-        assert!(run(&[first.clone(), delete(1), read(2, ALL, &[(1_000, 7)])]).is_err(), "back");
+        assert!(
+            run(&[first.clone(), delete(1), read(2, ALL, &[(1_000, 7)])]).is_err(),
+            "resurrected"
+        );
         assert!(run(&[first.clone(), delete(0)]).is_err(), "a wrong count");
         let group = |count| (1, Op::ItemDeleteGroup { g: 1 }, Outcome::Ok(vec![(count, None)]));
         assert!(run(&[first.clone(), group(1), delete(0)]).is_ok());
@@ -369,9 +383,9 @@ mod tests {
     fn a_unique_value_is_there_once_and_refused_only_where_it_can_be_there() {
         let both = [insert(1, 7), insert(2, 7)];
         let all = read(3, ALL, &[(1_000, 7), (2_000, 7)]);
-        assert!(run(&[both[0].clone(), both[1].clone(), all]).is_err(), "there twice");
+        assert!(run(&[both[0].clone(), both[1].clone(), all]).is_err(), "duplicate");
         assert!(run(&[insert(1, 7), refused(2, 7, "items_u_key")]).is_ok());
-        assert!(run(&[insert(1, 7), refused(2, 8, "items_u_key")]).is_err(), "nobody has it");
+        assert!(run(&[insert(1, 7), refused(2, 8, "items_u_key")]).is_err(), "unused value");
         assert!(run(&[insert(1, 7), refused(1, 8, "items_pkey")]).is_ok());
         assert!(run(&[insert(1, 7), refused(2, 8, "items_pkey")]).is_err(), "no such row");
         let to_own = (
@@ -379,7 +393,7 @@ mod tests {
             Op::ItemUpdate { row: 0, to: ItemChange::U(Some(7)) },
             refused(1, 7, "items_u_key").2,
         );
-        assert!(run(&[insert(1, 7), to_own]).is_err(), "its own value is not in its way");
+        assert!(run(&[insert(1, 7), to_own]).is_err(), "a row cannot conflict with itself");
     }
 
     #[test]
@@ -422,7 +436,7 @@ mod tests {
             entry(2, create, failed),
         ];
         assert_eq!(judge(&History { entries: entries.clone() }), Ok(()));
-        // First the one, then the other.
+        // Reorder the entries so that the two operations no longer overlap.
         entries[2..].rotate_right(1);
         entries[2..4].swap(0, 1);
         assert!(judge(&History { entries }).is_err());

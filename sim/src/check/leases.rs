@@ -1,4 +1,5 @@
-//! Leases: who may serve reads without asking anyone is alone in it, in true time.
+//! Checks that the leader leases of a Raft group never overlap in simulated time, because a
+//! leaseholder serves reads without contacting a quorum.
 
 use basalt_core::base::GroupId;
 use basalt_core::runtime::Mono;
@@ -6,7 +7,7 @@ use basalt_core::runtime::Mono;
 use crate::clock::Clock;
 use crate::node::GroupView;
 
-/// What was last seen of a member's lease.
+/// The most recently observed lease of one group member.
 struct Lease {
     group: GroupId,
     host: u16,
@@ -14,7 +15,7 @@ struct Lease {
     until_true_ns: Option<u64>,
 }
 
-/// The leases held: hardly ever more than one a group.
+/// The lease check. It tracks the leases currently held, which is rarely more than one per group.
 #[derive(Default)]
 pub struct LeaseCheck {
     held: Vec<Lease>,
@@ -27,11 +28,14 @@ impl Lease {
 }
 
 impl LeaseCheck {
-    /// A process ends or begins: what the last one held is nothing to the next.
+    /// Forgets the leases of `host` when its process starts or exits, because leases do not survive
+    /// a restart.
     pub fn process_changed(&mut self, host: u16) {
         self.held.retain(|lease| lease.host != host);
     }
 
+    /// Records the leases that `host` reports. Fails if one has expired or overlaps a lease on
+    /// another host.
     pub fn look(
         &mut self,
         now_ns: u64,
@@ -62,7 +66,7 @@ impl LeaseCheck {
             return Ok(());
         };
         if until < clock.mono(now_ns) {
-            return Err(format!("serves at {now_ns} ns though its lease has ended"));
+            return Err(format!("serves at {now_ns} ns although its lease has expired"));
         }
         let at = known.unwrap_or_else(|| {
             self.held.push(Lease { group, host, until, until_true_ns: clock.when(until) });
@@ -118,7 +122,7 @@ mod tests {
         };
         let mut check = LeaseCheck::default();
         look(&mut check, 100, 0, Some(500)).unwrap();
-        assert!(look(&mut check, 100, 0, Some(50)).unwrap_err().contains("has ended"));
+        assert!(look(&mut check, 100, 0, Some(50)).unwrap_err().contains("has expired"));
         look(&mut check, 100, 1, None).unwrap();
         assert!(look(&mut check, 499, 1, Some(900)).unwrap_err().contains("n1 holds one"));
         look(&mut check, 500, 1, Some(900)).unwrap();

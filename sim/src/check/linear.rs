@@ -1,25 +1,28 @@
-//! Linearizability of registers in which every write has a value of its own.
+//! Checks the linearizability of registers in which every write has a unique value.
 //!
-//! With unique values it is decided exactly and fast (Gibbons and Korach, "Testing shared memories",
-//! 1997). A *cluster* is a write and the reads that saw its value. Its *zone* lies between the
-//! earliest end and the latest start in it:
+//! With unique values, the problem has an exact and fast solution (Gibbons and Korach, "Testing
+//! Shared Memories", 1997). A *cluster* is a write together with the reads that returned its value.
+//! Its *zone* is the interval between the earliest end and the latest start of its operations:
 //!
 //! ```text
-//!   forward zone (earliest end < latest start): the register must hold the value all that time
-//!   backward zone (otherwise): some instant between them is enough
+//!   forward zone (earliest end < latest start): the register must hold the value throughout
+//!   backward zone (otherwise): the register must hold the value at some instant in the zone
 //! ```
-//! A history is linearizable exactly when no read precedes its write, no two forward zones overlap,
-//! and no backward zone lies wholly within a forward one. Pairs of rows count as one register.
-//! A write of unknown outcome is left out if nobody saw its value, else it may end at any time.
+//!
+//! A history is linearizable if and only if no read precedes its write, no two forward zones
+//! overlap, and no backward zone is contained in a forward zone. A pair of rows counts as one
+//! register. A write with an unknown outcome is ignored if its value was never read, and otherwise
+//! may end at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cross_check;
 use crate::workload::{History, Op, Operation, Outcome, Rows};
 
-/// Value every register starts with; its write ended before time began.
+/// The initial value of every register, modeled as a write that ended before the history began.
 const START: i64 = 0;
 
+/// A write and the reads that returned its value. All times are history positions.
 #[derive(Clone, Copy, Debug)]
 struct Cluster {
     value: i64,
@@ -48,13 +51,14 @@ impl Cluster {
         self.earliest_end < self.latest_start
     }
 
-    /// Low and high end of the zone.
+    /// Returns the lower and upper bounds of the cluster's zone, as history positions.
     fn zone(&self) -> (u64, u64) {
         let (a, b) = (self.earliest_end, self.latest_start);
         (a.min(b), a.max(b))
     }
 }
 
+/// Checks every register and pair, and cross-checks the verdict with an independent checker.
 pub fn judge(history: &History) -> Result<(), String> {
     let mut registers: BTreeMap<Name, Register> = BTreeMap::new();
     for operation in history.operations() {
@@ -73,18 +77,19 @@ pub fn judge(history: &History) -> Result<(), String> {
     verdict
 }
 
-/// Table and key of a register.
+/// The table and key that identify a register.
 type Name = (&'static str, u64);
 
 /// One operation on one register.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Call {
     Write(i64),
-    /// What was read; `None` where nobody was told.
+    /// A read and the value that it returned, or `None` if it did not succeed.
     Read(Option<i64>),
 }
 
-/// What an operation does to which register; `None` for those on other tables.
+/// Returns the register that `operation` accesses and the access itself, or `None` for an operation
+/// on another table. Fails if a successful read returned no value.
 fn call(operation: &Operation<'_>) -> Result<Option<(Name, Call)>, String> {
     let seen = match operation.outcome() {
         Some(Outcome::Ok(rows)) => Some(rows),
@@ -92,7 +97,7 @@ fn call(operation: &Operation<'_>) -> Result<Option<(Name, Call)>, String> {
     };
     let first = |rows: &Rows| match rows.first() {
         Some((_, Some(value))) => Ok(*value),
-        _ => Err(format!("{:?} gave {rows:?}", operation.begun.op)),
+        _ => Err(format!("{:?} returned {rows:?}", operation.begun.op)),
     };
     Ok(match operation.begun.op {
         Op::Write { key, value } => Some((("register", key), Call::Write(value))),
@@ -107,9 +112,9 @@ fn call(operation: &Operation<'_>) -> Result<Option<(Name, Call)>, String> {
 #[derive(Default)]
 struct Register {
     writes: BTreeMap<i64, Cluster>,
-    /// Values that were certainly refused.
+    /// The values of writes that definitely failed.
     refused: BTreeSet<i64>,
-    /// Value, begin and end.
+    /// The successful reads, as (value, start position, end position).
     reads: Vec<(i64, u64, u64)>,
 }
 
@@ -132,15 +137,16 @@ impl Register {
         }
     }
 
-    /// `time`: the nanoseconds of a place in the history, for people.
+    /// Checks this register's history. `time` converts a history position to nanoseconds for error
+    /// messages.
     fn judge(&self, time: &dyn Fn(u64) -> u64) -> Result<(), String> {
         let mut clusters = self.writes.clone();
         clusters.insert(START, Cluster::new(START, 0, 0));
         for (value, start, end) in &self.reads {
             let Some(cluster) = clusters.get_mut(value) else {
-                let what = if self.refused.contains(value) { "refused" } else { "never made" };
+                let what = if self.refused.contains(value) { "failed" } else { "never ran" };
                 let when = seconds(time(*end));
-                return Err(format!("{value} was read at {when}, a write {what}"));
+                return Err(format!("{value} was read at {when}, but its write {what}"));
             };
             cluster.was_read = true;
             cluster.earliest_end = cluster.earliest_end.min(*end);
@@ -170,7 +176,7 @@ fn reads_follow_writes(clusters: &[Cluster], time: &dyn Fn(u64) -> u64) -> Resul
     Ok(())
 }
 
-/// `Err`: two values that cannot both have been there.
+/// Checks the zone conditions, and returns two conflicting clusters if they are violated.
 fn zones_fit(mut clusters: Vec<Cluster>) -> Result<(), (Cluster, Cluster)> {
     clusters.sort_by_key(|cluster| (cluster.zone(), cluster.value));
     let forward: Vec<&Cluster> = clusters.iter().filter(|c| c.is_forward()).collect();
@@ -181,7 +187,8 @@ fn zones_fit(mut clusters: Vec<Cluster>) -> Result<(), (Cluster, Cluster)> {
     }
     for backward in clusters.iter().filter(|c| !c.is_forward()) {
         let (low, high) = backward.zone();
-        // Forward zones are disjoint by now: only the last one that starts before can hold it.
+        // The forward zones are now known to be disjoint, so only the last one that starts before
+        // this zone can contain it.
         let before = forward.partition_point(|f| f.zone().0 < low);
         if let Some(around) = before.checked_sub(1).map(|k| forward[k])
             && high < around.zone().1
@@ -211,7 +218,8 @@ mod tests {
     use crate::workload::Entry;
     use basalt_core::runtime::Rng;
 
-    /// `w5` or `r5`, start, end; end 0 is an unknown outcome.
+    /// Builds a history from (operation, start, end) triples, where the operation is written like
+    /// `w5` or `r5`. An end of 0 means an unknown outcome.
     fn history(operations: &[(&str, u64, u64)]) -> History {
         let mut entries = Vec::new();
         for (process, (what, start, end)) in (0..).zip(operations) {
@@ -249,10 +257,11 @@ mod tests {
         );
         assert!(!is_linear(&[("w1", 1, 2), ("w2", 3, 4), ("r1", 5, 6)]), "lost write");
         assert!(!is_linear(&[("r1", 1, 2), ("w1", 3, 4)]), "read before the write began");
-        assert!(!is_linear(&[("r7", 1, 2)]), "a value nobody wrote");
+        assert!(!is_linear(&[("r7", 1, 2)]), "value never written");
     }
 
-    /// Brute force: is there an order of all operations that respects time and reads the last write?
+    /// Decides linearizability by searching for an order of the operations that respects real time
+    /// and in which every read returns the latest write.
     fn brute(operations: &[(&str, u64, u64)]) -> bool {
         fn go(left: &[(&str, u64, u64)], value: &str) -> bool {
             if left.iter().all(|o| o.0.starts_with('w') && o.2 == 0) {

@@ -1,7 +1,8 @@
-//! Checks: what must hold in every run, and the name of what broke.
+//! The correctness checks that apply to every simulation run.
 //!
-//! Some watch while the run goes on ([`Monitor`]: groups at each turn, digests now and then), some
-//! read the history afterwards ([`judge_history`]). The first failure ends a run.
+//! Online checks run during the simulation ([`Monitor`]): they inspect the Raft groups after every
+//! turn and compare state digests periodically. Offline checks read the client history afterward
+//! ([`check_history`]). The first failure ends a run.
 
 mod accounts;
 mod acks;
@@ -30,7 +31,7 @@ use crate::workload::History;
 pub use fault_free::Calm;
 pub use waivers::Excuses;
 
-/// The checks by name.
+/// The identity of a check. [`Check::ALL`] describes each one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Check {
     Linearizability,
@@ -52,27 +53,24 @@ pub enum Check {
 
 impl Check {
     pub const ALL: &'static [(Check, &'static str)] = &[
-        (Check::Linearizability, "each register acts at one instant between call and answer"),
-        (
-            Check::Serializability,
-            "transactions act one after the other, each between its begin and its end",
-        ),
+        (Check::Linearizability, "register reads and writes are linearizable"),
+        (Check::Serializability, "transactions are strictly serializable"),
         (
             Check::Invariants,
-            "the bank keeps its total; pairs are seen together; indexes fit their rows",
+            "the bank total is constant; pair writes are atomic; indexes match their rows",
         ),
-        (Check::Raft, "one leader a term, committed entries agree and stay"),
-        (Check::Leases, "no two members serve reads on their own at one moment of true time"),
-        (Check::Ownership, "no two replica sets own a bucket at one moment of true time"),
-        (Check::Replicas, "equal state at equal applied index, also of who would recover now"),
-        (Check::Sql, "every answer has the right shape and the value of a plain model"),
-        (Check::Acks, "nothing acknowledged is lost, nothing refused is seen, unknowns resolve"),
-        (Check::Liveness, "once everything, or a quorum, is healed all clients finish"),
-        (Check::Answers, "once everything is healed, every answer comes within ten seconds"),
-        (Check::Resources, "queues and sizes are back in their bounds after a rest"),
-        (Check::Turns, "no turn takes long; where nothing fails, no leader is lost"),
+        (Check::Raft, "one leader per term; committed entries match and are never lost"),
+        (Check::Leases, "the leader leases of a group never overlap"),
+        (Check::Ownership, "no bucket is owned by two replica sets at once"),
+        (Check::Replicas, "replicas match at equal applied index, also after recovery"),
+        (Check::Sql, "every result is well formed and matches a simple model"),
+        (Check::Acks, "acknowledged writes persist and failed writes are never visible"),
+        (Check::Liveness, "all clients finish once the cluster or a quorum has healed"),
+        (Check::Answers, "after healing, every response arrives within ten seconds"),
+        (Check::Resources, "queues and memory return to their bounds when idle"),
+        (Check::Turns, "turns are short; leaders do not change without faults"),
         (Check::Crash, "no assertion fails"),
-        (Check::Determinism, "the same plan gives the same trace in another process"),
+        (Check::Determinism, "the same plan yields the same trace in another process"),
     ];
 
     pub fn name(self) -> &'static str {
@@ -95,7 +93,8 @@ impl Check {
         }
     }
 
-    /// The exit status of a run in which it failed.
+    /// Returns the process exit status for a failure of this check: 2 for liveness and response
+    /// time, 3 for a crash, and 1 otherwise.
     pub fn exit_status(self) -> u8 {
         match self {
             Check::Liveness | Check::Answers => 2,
@@ -105,7 +104,7 @@ impl Check {
     }
 }
 
-/// A check that failed.
+/// A check failure and its explanation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
     pub check: Check,
@@ -118,7 +117,7 @@ impl Failure {
     }
 }
 
-/// Checks that watch a run.
+/// The online checks, which observe the instances during a run and keep the first failure.
 pub struct Monitor {
     raft: raft::RaftCheck,
     leases: leases::LeaseCheck,
@@ -142,17 +141,17 @@ impl Monitor {
         }
     }
 
-    /// No fault will come any more, nor is one at work.
+    /// Declares that no fault is active or scheduled, so that any later leader change is a failure.
     pub fn nothing_will_fail(&mut self) {
         self.turns.nothing_will_fail();
     }
 
-    /// What an instance did in a turn.
+    /// Checks that the work done by `host` in one turn is within the time limit.
     pub fn turn(&mut self, host: u16, work: &TurnWork) {
         self.note(Check::Turns, turns::TurnCheck::is_short(host, work));
     }
 
-    /// After a turn of an instance.
+    /// Runs the Raft, leadership, lease and bucket ownership checks after a turn of `host`.
     pub fn look(
         &mut self,
         now_ns: u64,
@@ -177,12 +176,13 @@ impl Monitor {
         }
     }
 
-    /// The time from which on no bucket has moved.
+    /// Returns the simulated time of the last change of bucket ownership, in nanoseconds.
     pub fn buckets_at_rest_ns(&self) -> u64 {
         self.ownership.changed_ns
     }
 
-    /// Now and then, for what is too dear to compute at each turn.
+    /// Compares the state digests of `host` with those of other replicas. This runs periodically,
+    /// because it is too expensive for every turn.
     pub fn sample(&mut self, host: u16, node: &impl Inspectable) {
         if self.excuses.cover(Check::Replicas) {
             return;
@@ -191,15 +191,19 @@ impl Monitor {
         self.note(Check::Replicas, result);
     }
 
-    /// Checks the store of an instance: a small one, or one that rests.
+    /// Checks that the rows, indexes and memory accounting of an instance are consistent. This
+    /// scans every row, so the store should be small or idle.
     pub fn check_stores(&mut self, host: u16, node: &impl Inspectable) {
         let result =
             node.check_stores().map_err(|what| format!("the store of n{}: {what}", host + 1));
         self.note(Check::Invariants, result);
     }
 
-    /// Checks a shadow: what a host would come back with. `durable` are the host's own views, where all that they rest
-    /// on is durable.
+    /// Checks the result of a shadow recovery: `node` and `views` are the state that `host` would
+    /// recover after a power failure.
+    ///
+    /// `durable` holds the live host's views if all of its state is on disk, and is empty
+    /// otherwise.
     pub fn shadow(
         &mut self,
         host: u16,
@@ -214,7 +218,7 @@ impl Monitor {
         let committed = |group| self.raft.last_committed(group);
         let result = stores.and_then(|()| self.replicas.shadow(host, node, &committed));
         let shadow = |what: String| {
-            format!("n{} would come back from a power failure as another: {what}", host + 1)
+            format!("n{} would recover incorrectly from a power failure: {what}", host + 1)
         };
         self.note(Check::Replicas, result.map_err(shadow));
     }
@@ -242,10 +246,11 @@ impl Monitor {
     }
 }
 
-/// Reads a history.
+/// An offline check of a history.
 type Judge = fn(&History) -> Result<(), String>;
 
-/// Checks that read the whole history; `calm`: of a run without faults.
+/// Runs all offline checks that are not waived, and returns the first failure. `fault_free` enables
+/// the additional checks for a run without faults.
 pub fn judge_history(history: &History, excuses: &Excuses, calm: Option<Calm>) -> Option<Failure> {
     let judges: [(Check, Judge); 9] = [
         (Check::Acks, acks::judge),

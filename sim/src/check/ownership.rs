@@ -1,7 +1,9 @@
-//! Ownership: a bucket has at most one owner at any moment of true time.
+//! Checks that no bucket is owned by two replica sets at the same time.
 //!
-//! Ownership changes when an entry is applied, so a replica set owns what its most advanced replica says. A giver applies
-//! that a bucket leaves before it sends a row, and the taker serves it only after that: the sets never overlap.
+//! Ownership changes when a log entry is applied, so the most advanced replica determines which
+//! buckets a replica set owns. The source of a migration gives up a bucket before it sends any
+//! rows, and the destination serves the bucket only afterward, so the owned sets must never
+//! overlap.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +11,13 @@ use basalt_core::base::GroupId;
 
 use crate::node::{Inspectable, Ownership};
 
+/// The state of the bucket ownership check.
 pub struct OwnershipCheck {
-    /// The version of each host's ownership when it was last looked at.
+    /// The last ownership version observed on each host.
     versions: Vec<Option<u64>>,
-    /// What each replica set owns, by the replica that has applied most.
+    /// The buckets of each replica set, according to its replica with the highest applied index.
     newest: BTreeMap<GroupId, Ownership>,
-    /// When a replica set last gained or lost a bucket.
+    /// The simulated time at which a replica set last gained or lost a bucket.
     pub changed_ns: u64,
 }
 
@@ -23,7 +26,8 @@ impl OwnershipCheck {
         OwnershipCheck { versions: vec![None; hosts], newest: BTreeMap::new(), changed_ns: 0 }
     }
 
-    /// Compares the buckets of a host with those of all other replica sets, if its last turn changed them.
+    /// Checks the buckets of `host` against those of all other replica sets, if they changed in its
+    /// last turn.
     pub fn look(&mut self, now_ns: u64, host: u16, node: &impl Inspectable) -> Result<(), String> {
         let version = node.ownership_version();
         if std::mem::replace(&mut self.versions[usize::from(host)], version) == version {

@@ -1,44 +1,52 @@
-//! What the data of one client can be like, when some of its changes have an unknown outcome.
+//! Tracks the possible states of one client's data when some writes have an unknown outcome.
 //!
-//! Confirmed changes apply in order; one of unknown outcome applies at any later time or never. So
-//! the model is the set of states, each with the unknown changes already in it. What a client was
-//! answered keeps those states that fit; at least one must be left.
+//! Acknowledged writes apply in order. A write with an unknown outcome may apply at any later time,
+//! or never. The model is therefore a set of states, each tagged with the indeterminate writes that
+//! it includes. Every response eliminates the states that are inconsistent with it, and at least
+//! one state must remain.
 //!
 //! ```text
-//!   x = 1 unknown      {0, 1ᵃ}       ᵃ: with the unknown change in it
-//!   x += 2 confirmed   {2, 3ᵃ, 1ᵃ}   also: it came after the confirmed one
-//!   read 3             {3ᵃ}          a read of 1 later on is a failure
+//!   x = 1   unknown        {0, 1ᵃ}       ᵃ: includes the indeterminate write
+//!   x += 2  acknowledged   {2, 3ᵃ, 1ᵃ}   1ᵃ: the indeterminate write applied last
+//!   read 3                 {3ᵃ}          a later read of 1 is a failure
 //! ```
 
 use std::collections::BTreeSet;
 
-/// Past this many open changes, or so many states, the data is no longer judged.
+/// The maximum number of indeterminate writes. Beyond this, or beyond `STATES_MAX` states, the
+/// model stops checking and accepts any result.
 const OPEN_MAX: usize = 6;
 const STATES_MAX: usize = 5_000;
 
-/// The possible states `S`; `C` are changes.
+/// The set of states `S` that are possible, given some changes `C` with an unknown outcome.
 pub struct Possible<S, C> {
-    /// Each with the open changes that are in it, a bit each. `None`: too many to judge.
+    /// The possible states, each with a bitmask of the `pending` changes that it includes. `None`
+    /// if there were too many to track.
     states: Option<BTreeSet<(S, u32)>>,
-    /// Changes of unknown outcome.
+    /// The changes whose outcome is unknown.
     open: Vec<C>,
     next: fn(&S, &C) -> Option<S>,
 }
 
 impl<S: Ord + Clone, C> Possible<S, C> {
-    /// `next`: the state after a change; `None` where the change cannot be made.
+    /// Creates a model whose only state is `start`. `next` returns the state after a change, or
+    /// `None` if the change cannot be applied.
     pub fn new(start: S, next: fn(&S, &C) -> Option<S>) -> Possible<S, C> {
         Possible { states: Some(BTreeSet::from([(start, 0)])), open: Vec::new(), next }
     }
 
-    /// The states now; `None` if anything is possible.
+    /// Returns the possible states, or `None` if the model has stopped tracking them.
     pub fn states(&self) -> Option<BTreeSet<S>> {
         let states = self.states.as_ref()?;
         Some(states.iter().map(|(state, _)| state.clone()).collect())
     }
 
-    /// Something was done or seen: `step` gives the state after it, `None` where it cannot be.
-    /// `Err`: it cannot be in any; holds the states there were.
+    /// Applies an acknowledged write or an observation to every state. `step` returns the successor
+    /// of a state, or `None` to eliminate it.
+    ///
+    /// # Errors
+    ///
+    /// Returns the prior states if `step` eliminates all of them.
     pub fn go(&mut self, step: impl Fn(&S) -> Option<S>) -> Result<(), BTreeSet<S>> {
         let Some(states) = &self.states else { return Ok(()) };
         let after: BTreeSet<(S, u32)> =
@@ -51,7 +59,7 @@ impl<S: Ord + Clone, C> Possible<S, C> {
         Ok(())
     }
 
-    /// From now on the change may happen at any time.
+    /// Adds a change with an unknown outcome, which may take effect at any time from now on.
     pub fn may(&mut self, change: C) {
         if self.open.len() == OPEN_MAX {
             self.forget_certain();
@@ -64,7 +72,7 @@ impl<S: Ord + Clone, C> Possible<S, C> {
         self.settle();
     }
 
-    /// Lets any open changes happen, in any order.
+    /// Adds every state that is reachable by applying pending changes in any order.
     fn settle(&mut self) {
         let Some(states) = &mut self.states else { return };
         let mut todo: Vec<(S, u32)> = states.iter().cloned().collect();
@@ -85,7 +93,8 @@ impl<S: Ord + Clone, C> Possible<S, C> {
         }
     }
 
-    /// Open changes that are in every state are open no more.
+    /// Removes the pending changes that every state includes, because they are known to have
+    /// applied.
     fn forget_certain(&mut self) {
         let Some(states) = &mut self.states else { return };
         let certain = states.iter().fold(u32::MAX, |all, (_, made)| all & made);
@@ -99,15 +108,16 @@ impl<S: Ord + Clone, C> Possible<S, C> {
     }
 }
 
-/// The possible states from some place in the history to another.
+/// The states that were possible between two history positions.
 struct Window<S> {
     from: u64,
     until: u64,
-    /// `None`: any.
+    /// The possible states, or `None` if any state is possible.
     states: Option<BTreeSet<S>>,
 }
 
-/// What was possible when. Two windows overlap while the operation between them is under way.
+/// The possible states over the course of a history. Consecutive windows overlap for the duration
+/// of the operation that separates them.
 pub struct Timeline<S> {
     windows: Vec<Window<S>>,
 }
@@ -118,16 +128,18 @@ impl<S: Ord + Clone> Timeline<S> {
         Timeline { windows: vec![Window { from: 0, until: u64::MAX, states }] }
     }
 
-    /// The states after an operation that was under way `from` one place `until` another.
+    /// Appends the states that are possible after an operation that ran between the history
+    /// positions `from` and `until`.
     pub fn then(&mut self, from: u64, until: u64, states: Option<BTreeSet<S>>) {
-        let last = self.windows.last_mut().expect("there is one from the start");
+        let last = self.windows.last_mut().expect("a timeline is never empty");
         last.until = until;
         self.windows.push(Window { from, until: u64::MAX, states });
     }
 
-    /// Whether at some time between these places a state may have been such.
+    /// Returns whether any state that was possible between the history positions `from` and `until`
+    /// satisfies the predicate.
     pub fn had(&self, from: u64, until: u64, is_such: impl Fn(&S) -> bool) -> bool {
-        // Both ends grow from window to window.
+        // Binary search works because both bounds increase from one window to the next.
         let first = self.windows.partition_point(|window| window.until < from);
         let mut meeting = self.windows[first..].iter().take_while(|window| window.from <= until);
         meeting.any(|window| match &window.states {
@@ -141,7 +153,7 @@ impl<S: Ord + Clone> Timeline<S> {
 mod tests {
     use super::*;
 
-    /// `x = x * factor + add`, where that stays small.
+    /// Computes `x * factor + add`, or returns `None` if the result is 1,000 or more.
     fn next(x: &i64, (factor, add): &(i64, i64)) -> Option<i64> {
         Some(x * factor + add).filter(|x| *x < 1_000)
     }

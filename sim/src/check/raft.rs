@@ -1,10 +1,11 @@
-//! Raft's promises, watched at every turn of every member.
+//! Checks Raft's safety properties after every turn of every member (Ongaro and Ousterhout, 2014).
 //!
-//! - *Election safety*: one leader a term.
-//! - *State machine safety*: entries committed at one index are the same everywhere, for ever.
-//! - *Leader completeness*: who becomes leader holds every entry committed before.
-//! - *Durability*: a member holds every committed entry that it acknowledged, whatever befell it since.
-//! - *Monotony*: within one process neither term nor commit index goes back.
+//! - *Election safety*: there is at most one leader per term.
+//! - *State machine safety*: all members commit the same entry at a given index, and it never
+//!   changes.
+//! - *Leader completeness*: a new leader has every entry committed in an earlier term.
+//! - *Durability*: a member keeps every committed entry that it acknowledged, across crashes.
+//! - *Monotonicity*: within one process, neither the term nor the commit index decreases.
 
 use std::collections::BTreeMap;
 
@@ -12,39 +13,41 @@ use basalt_core::base::{GroupId, InstanceId, LogIndex, Term};
 
 use crate::node::{GroupView, Inspectable};
 
-/// What is known of one group.
+/// The observed history of one Raft group.
 #[derive(Default)]
 struct Group {
     leader_of: BTreeMap<Term, u16>,
     committed: BTreeMap<LogIndex, Committed>,
     members: BTreeMap<u16, Member>,
-    /// How far each member acknowledged what is committed, by its leaders' word.
+    /// For each member, the highest committed index that a leader has seen it acknowledge.
     acknowledged: BTreeMap<InstanceId, LogIndex>,
 }
 
-/// An entry that some member saw as committed.
+/// A log entry that some member has reported as committed.
 #[derive(Clone, Copy)]
 struct Committed {
-    /// Its term and digest.
+    /// The entry's term and digest.
     entry: (Term, u64),
-    /// It was committed in this term or before. A leader of an earlier one, elected by votes that were
-    /// long on their way, need not have it.
+    /// The earliest term in which the entry was seen to be committed. The leader of an earlier
+    /// term, elected by delayed votes, need not have the entry.
     by: Term,
 }
 
-/// What was last seen of a member's present process.
+/// The last observed state of a member's current process.
 #[derive(Clone, Copy, Default)]
 struct Member {
     term: Term,
     commit: LogIndex,
-    /// Commit index up to which its entries were compared.
+    /// The index up to which the member's entries have been compared with the committed entries.
     compared: LogIndex,
     was_leader: bool,
 }
 
-/// Entries looked back at when a leader comes up or a member has recovered.
+/// The number of most recent committed entries that are compared when a leader is elected or a
+/// member recovers.
 const COMPLETENESS_DEPTH: usize = 64;
 
+/// The state of the Raft safety check for all groups.
 pub struct RaftCheck {
     groups: BTreeMap<GroupId, Group>,
     hosts: usize,
@@ -84,13 +87,14 @@ impl RaftCheck {
 }
 
 impl RaftCheck {
-    /// The last entry of a group that any member saw as committed.
+    /// Returns the highest index that any member of `group` has reported as committed, or 0.
     pub fn last_committed(&self, group: GroupId) -> LogIndex {
         let known = self.groups.get(&group).and_then(|group| group.committed.last_key_value());
         known.map_or(LogIndex(0), |(index, _)| *index)
     }
 
-    /// Whether a member that has just recovered has what it acknowledged of what was committed.
+    /// Checks that a member that has just recovered still has the committed entries that it
+    /// acknowledged.
     pub fn keeps_acknowledged(
         &self,
         views: &[GroupView],
@@ -120,7 +124,7 @@ impl Group {
             return Err(format!("commit {} past the last entry {}", view.commit, view.last));
         }
         self.acknowledged_is_there(view)?;
-        // What follows looks at what changed.
+        // The remaining checks are needed only if the term, commit index or role has changed.
         let seen = (member.term, member.commit, member.was_leader);
         if before.is_some() && seen == (view.term, view.commit, view.is_leader) {
             return Ok(());
@@ -221,7 +225,7 @@ impl Group {
 mod tests {
     use super::*;
 
-    /// A member whose log is a list of (term, digest).
+    /// A fake member whose log is a list of (term, digest) pairs.
     struct Log(Vec<(u64, u64)>);
 
     impl Inspectable for Log {

@@ -1,4 +1,5 @@
-//! Replicas: the state of a group is a function of its applied index.
+//! Checks that all replicas of a group have the same state at the same applied index, and that
+//! recovery preserves a member's Raft state.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +7,11 @@ use basalt_core::base::{GroupId, LogIndex};
 
 use crate::node::{GroupView, Inspectable};
 
-/// Digests seen, by group and applied index; old ones are forgotten.
+/// The recently observed state digests, by group and applied index.
 #[derive(Default)]
 pub struct ReplicaCheck {
     seen: BTreeMap<GroupId, BTreeMap<LogIndex, (u16, u64)>>,
-    /// Where each host's state was when it was last digested.
+    /// The applied index at which each host's state was last digested, per group.
     digested: BTreeMap<(u16, GroupId), LogIndex>,
     scratch: Vec<(GroupId, LogIndex, u64)>,
 }
@@ -18,6 +19,8 @@ pub struct ReplicaCheck {
 const KEPT: usize = 4_096;
 
 impl ReplicaCheck {
+    /// Digests the groups of `host` whose applied index has changed, and compares the digests with
+    /// those of other replicas.
     pub fn sample(&mut self, host: u16, node: &impl Inspectable) -> Result<(), String> {
         self.scratch.clear();
         let moved = |group, applied| self.digested.get(&(host, group)) != Some(&applied);
@@ -28,8 +31,8 @@ impl ReplicaCheck {
         self.agree(host)
     }
 
-    /// Compares the state that a host would come back with, where it is of entries `committed` in
-    /// its group: the only voter of a group goes on by itself.
+    /// Checks the state that `host` recovered in a shadow recovery. Groups that have applied past
+    /// `committed` are skipped, because a sole voter commits new entries by itself.
     pub fn shadow(
         &mut self,
         host: u16,
@@ -41,7 +44,7 @@ impl ReplicaCheck {
         self.agree(host)
     }
 
-    /// Whether each digest just taken is what any other showed at that index.
+    /// Checks each digest in `scratch` against the first digest observed at the same applied index.
     fn agree(&mut self, host: u16) -> Result<(), String> {
         for (group, applied, digest) in &self.scratch {
             let digests = self.seen.entry(*group).or_default();
@@ -60,21 +63,22 @@ impl ReplicaCheck {
         Ok(())
     }
 
-    /// What a new process recovered is looked at, also where the old one was seen.
+    /// Makes the next sample digest the recovered state of `host`, even at an index that its
+    /// previous process already reported.
     pub fn process_began(&mut self, host: u16) {
         self.digested.retain(|(of, _), _| *of != host);
     }
 }
 
-/// Whether a member that came `back` is in the term it was in, and knows whom it gave its vote: it would give it to
-/// another one.
+/// Checks that each recovered member remembers its term and vote. A member that forgot its vote
+/// could vote twice in one term.
 pub fn keeps_vote(durable: &[GroupView], back: &[GroupView]) -> Result<(), String> {
     for (was, is) in durable.iter().flat_map(|was| back.iter().map(move |is| (was, is))) {
         let same_member = (was.group, was.member) == (is.group, is.member);
         let has_forgotten = is.term < was.term || is.term == was.term && is.vote != was.vote;
         if same_member && has_forgotten {
             return Err(format!(
-                "{:?}: in term {} with its vote for {:?}, and was in term {} with one for {:?}",
+                "{:?}: recovered term {} and vote {:?}, but had term {} and vote {:?}",
                 was.group, is.term, is.vote, was.term, was.vote
             ));
         }
@@ -82,9 +86,11 @@ pub fn keeps_vote(durable: &[GroupView], back: &[GroupView]) -> Result<(), Strin
     Ok(())
 }
 
-/// Whether a member that came `back` knows who votes as well as it did: a change of membership that it knew
-/// to be committed is one that it acts on, once it has applied all of that. One that is further than it was may know
-/// of a later change.
+/// Checks that each recovered member has the same voter configuration as before the crash.
+///
+/// A member is compared only once it has applied all committed entries, because a membership change
+/// takes effect when it is applied. A member that has applied more than before is skipped, because
+/// it may have seen a later change.
 pub fn keeps_votes(durable: &[GroupView], back: &[GroupView]) -> Result<(), String> {
     for (was, is) in durable.iter().flat_map(|was| back.iter().map(move |is| (was, is))) {
         let same_member = (was.group, was.member) == (is.group, is.member);
@@ -133,7 +139,7 @@ mod tests {
         assert!(check.sample(1, &At(5, 51)).is_err());
         let mut shadow = |at: At| check.shadow(0, &at, &|_| LogIndex(6));
         shadow(At(6, 60)).unwrap();
-        assert!(shadow(At(6, 61)).is_err(), "a shadow is looked at each time");
+        assert!(shadow(At(6, 61)).is_err(), "every shadow recovery is checked");
         shadow(At(7, 70)).unwrap();
         check.sample(1, &At(7, 71)).unwrap();
     }

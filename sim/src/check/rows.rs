@@ -1,11 +1,11 @@
-//! Results of SQL against a plain model: rows that only one client uses.
+//! Checks arithmetic updates against a simple model, using rows that only one client accesses.
 
 use std::collections::BTreeMap;
 
 use super::possible_states::Possible;
 use crate::workload::{History, KEYS_PER_CLIENT, Op, Outcome, Rows, own_keys, own_row_next};
 
-/// Factor and summand of an update.
+/// The factor and the addend of an update.
 type Update = (i64, i64);
 type Row = Possible<i64, Update>;
 
@@ -13,6 +13,7 @@ fn next(value: &i64, (factor, add): &Update) -> Option<i64> {
     Some(own_row_next(*value, *factor, *add))
 }
 
+/// Replays each row's updates and reads against its model, and returns the first mismatch.
 pub fn judge(history: &History) -> Result<(), String> {
     let mut rows: BTreeMap<(u16, u64), Row> = BTreeMap::new();
     for operation in history.operations() {
@@ -50,11 +51,12 @@ fn read(row: &mut Row, seen: i64) -> Result<(), String> {
         .map_err(|before| format!("read {seen}, the model allows {before:?}"))
 }
 
-/// The last look: every row there was at first, and 0 in those that were never updated.
+/// Checks the final read of the table: it must have exactly its initial keys, and each value must
+/// match the model. A row that was never updated must be 0.
 fn read_all(rows: &mut BTreeMap<(u16, u64), Row>, seen: &Rows) -> Result<(), String> {
     let keys: Vec<i64> = seen.iter().map(|(key, _)| *key).collect();
     if !keys.iter().copied().eq(own_keys()) {
-        return Err(format!("rows came or went: {keys:?} are there"));
+        return Err(format!("the set of keys changed to {keys:?}"));
     }
     for (key, value) in seen {
         let (client, row) = ((key / KEYS_PER_CLIENT) as u16, (key % KEYS_PER_CLIENT) as u64);
@@ -105,7 +107,7 @@ mod tests {
         };
         assert!(look(&|_| ()).is_ok());
         assert!(look(&|rows| rows[0].1 = Some(15)).is_err(), "updated twice");
-        assert!(look(&|rows| rows[1].1 = Some(5)).is_err(), "one that nobody updated");
+        assert!(look(&|rows| rows[1].1 = Some(5)).is_err(), "row never updated");
         assert!(look(&|rows| rows[1].1 = None).is_err(), "NULL");
         assert!(look(&|rows| rows.truncate(9)).is_err(), "the last one is gone");
         assert!(look(&|rows| rows.push((99_000, Some(0)))).is_err(), "one too many");

@@ -1,16 +1,17 @@
-//! Numbers of a sequence, and rows with a foreign key.
+//! Checks sequences and foreign keys.
 //!
-//! No number is given twice, and none after a higher one that was given before it was asked for. At no time is there a
-//! child without a parent.
+//! `nextval` must never return a value twice, or a value lower than one that was returned before
+//! the call began. No child row may ever exist without its parent row.
 
 use std::collections::BTreeSet;
 
 use crate::workload::{History, Op, Outcome};
 
+/// Checks all `nextval` results and orphan counts, and returns the first violation.
 pub fn judge(history: &History) -> Result<(), String> {
     let operations = history.operations();
     let mut given = BTreeSet::new();
-    // When each number was known, the highest so far.
+    // Pairs of (end position, value). After sorting, each value is replaced by the running maximum.
     let mut known: Vec<(u64, i64)> = Vec::new();
     for operation in &operations {
         let Some((Outcome::Ok(rows), ended_at)) =
@@ -22,13 +23,13 @@ pub fn judge(history: &History) -> Result<(), String> {
         match (operation.begun.op, rows.as_slice()) {
             (Op::TakeNumber, [(number, None)]) => {
                 if !given.insert(*number) {
-                    return Err(format!("c{client} was given {number}, which another one has"));
+                    return Err(format!("c{client} got the duplicate sequence value {number}"));
                 }
                 known.push((ended_at, *number));
             }
             (Op::Orphans, [(0, None)]) => {}
             (op @ (Op::TakeNumber | Op::Orphans), rows) => {
-                return Err(format!("c{client} {op:?} gave {rows:?}"));
+                return Err(format!("c{client} {op:?} returned {rows:?}"));
             }
             _ => {}
         }
@@ -45,7 +46,9 @@ pub fn judge(history: &History) -> Result<(), String> {
         let before = before.checked_sub(1).map(|last| known[last].1);
         if let Some(higher) = before.filter(|higher| *higher > rows[0].0) {
             let (client, number) = (operation.begun.client, rows[0].0);
-            return Err(format!("c{client} was given {number} after {higher} was"));
+            return Err(format!(
+                "c{client} got sequence value {number} after {higher} was returned"
+            ));
         }
     }
     Ok(())
@@ -67,7 +70,7 @@ mod tests {
         };
         assert_eq!(run(&[1, 2, 34]), Ok(()));
         assert!(run(&[1, 2, 2]).is_err(), "twice");
-        assert!(run(&[1, 34, 2]).is_err(), "back");
+        assert!(run(&[1, 34, 2]).is_err(), "decreasing");
     }
 
     #[test]

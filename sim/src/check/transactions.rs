@@ -1,8 +1,8 @@
-//! Strict serializability of transactions over lists.
+//! Checks that list-append transactions are strictly serializable.
 //!
-//! Each is one operation of a list-append history: it began when `BEGIN` was sent and ended with the answer to
-//! `COMMIT`, in true time. The checker of `basalt-jepsen` looks for what no order of them explains that fits
-//! both what they read and when they were.
+//! Each transaction is one operation in the history, from the time `BEGIN` was sent until the
+//! response to `COMMIT` arrived. The `basalt-jepsen` checker searches for anomalies that rule out
+//! every serial order consistent with both the reads and the real-time order.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,7 @@ use basalt_jepsen::{CheckOptions, Model, Verdict, check_list_append};
 
 use crate::workload::{Entry, Fact, History, Op, Outcome, Transaction};
 
+/// Checks the history's transactions, and describes the most severe anomaly if there is one.
 pub fn judge(history: &History) -> Result<(), String> {
     let theirs = lists(history)?;
     let options = CheckOptions { examples_max: 1, ..CheckOptions::default() };
@@ -19,15 +20,16 @@ pub fn judge(history: &History) -> Result<(), String> {
     if verdict.satisfies(Model::StrictSerializable) { Ok(()) } else { Err(story(&verdict)) }
 }
 
-/// The worst of what was found: the transactions, and why no order explains them.
+/// Describes the most severe anomaly: the transactions involved and why no serial order exists.
 fn story(verdict: &Verdict) -> String {
-    let Some(worst) = verdict.anomalies.first() else { return "nothing is told".to_owned() };
+    let Some(worst) = verdict.anomalies.first() else { return "no anomaly details".to_owned() };
     let title = format!("{}: {}", worst.kind.name(), worst.kind.meaning());
     let lines = [&[title], worst.story.as_slice()].concat();
     lines.join("\n  ")
 }
 
-/// The history as the checker wants it. `Err`: a transaction did not see what it did itself.
+/// Converts the transactions to a `basalt-jepsen` history. Fails if a transaction did not read its
+/// own writes.
 fn lists(ours: &History) -> Result<history::History, String> {
     let mut theirs = history::History::new();
     let mut open = BTreeMap::new();
@@ -98,7 +100,7 @@ mod tests {
     use super::*;
     use crate::workload::{Ending, Flaw, Rows, run_in_memory};
 
-    /// A transaction that reads the lists of two keys and appends to the second.
+    /// Returns a transaction that reads the list `reads` and appends to the list `appends`.
     fn skewed(first: u32, reads: u8, appends: u8) -> Transaction {
         use crate::workload::Step::{Append, Read};
         let mut transaction = Transaction::alone(first, Read(reads));
@@ -107,7 +109,7 @@ mod tests {
         transaction
     }
 
-    /// Transactions with the places at which they begin and end, and how.
+    /// Checks a history built from (transaction, start time, end time, outcome) tuples.
     fn judge_all(transactions: &[(Transaction, u64, u64, Outcome)]) -> Result<(), String> {
         let mut entries = Vec::new();
         for (process, (transaction, began, ended, outcome)) in (0..).zip(transactions) {
@@ -120,7 +122,7 @@ mod tests {
         judge(&History { entries })
     }
 
-    /// What the step at place 0 saw of a list.
+    /// Returns a successful outcome in which step 0 read `list` at `key`.
     fn saw(key: u8, list: &[i64]) -> Outcome {
         Outcome::Ok(list.iter().map(|element| (i64::from(key), Some(*element))).collect::<Rows>())
     }
@@ -156,7 +158,7 @@ mod tests {
         assert_eq!(judge(Outcome::Fail(why()), &[]), Ok(()));
         assert!(judge(Outcome::Fail(why()), &[8]).unwrap_err().starts_with("G1a: "));
         assert!(judge(Outcome::Ok(Vec::new()), &[]).is_err(), "lost");
-        assert!(judge(Outcome::Ok(Vec::new()), &[8, 9]).is_err(), "nobody appended it");
+        assert!(judge(Outcome::Ok(Vec::new()), &[8, 9]).is_err(), "never appended");
     }
 
     const SEEDS: u64 = 100;
@@ -171,7 +173,7 @@ mod tests {
             let is_conflict = |entry: &&Entry| entry.outcome == Outcome::Fail("40001".to_owned());
             refused += history.entries.iter().filter(is_conflict).count() as u64;
         }
-        assert!(done > 30 * SEEDS && refused > SEEDS, "{done} done, {refused} refused");
+        assert!(done > 30 * SEEDS && refused > SEEDS, "{done} committed, {refused} aborted");
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Turns: an instance does one thing at a time, so nothing that it does may take long.
+//! Checks that turns are short, because an instance is single-threaded.
 //!
-//! A long turn delays heartbeats and answers. Both are looked at: how long a turn takes, and, where nothing fails,
-//! whether a leader is lost all the same.
+//! A long turn delays heartbeats and responses. The check therefore bounds the cost of each turn,
+//! and also verifies that no leader changes in a run without faults.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +10,22 @@ use basalt_core::runtime::TurnWork;
 
 use crate::node::GroupView;
 
-/// A turn on a healthy machine takes no longer.
+/// The maximum cost of one turn on a healthy machine, in nanoseconds.
 const TURN_NS_MAX: u64 = 10_000_000;
 
 #[derive(Default)]
 pub struct TurnCheck {
-    /// The term in which each group is led, where nothing fails.
+    /// The first leader term observed for each group, or `None` while leader changes are allowed.
     led: Option<BTreeMap<GroupId, Term>>,
 }
 
 impl TurnCheck {
-    /// From now on no leader may be lost.
+    /// Treats every later leader change as a failure.
     pub fn nothing_will_fail(&mut self) {
         self.led = Some(BTreeMap::new());
     }
 
-    /// After a turn.
+    /// Checks that a turn cost at most `TURN_NS_MAX`. The error names the dominant kind of work.
     pub fn is_short(host: u16, work: &TurnWork) -> Result<(), String> {
         if work.cost_ns() <= TURN_NS_MAX {
             return Ok(());
@@ -33,17 +33,17 @@ impl TurnCheck {
         let ms = work.cost_ns() / 1_000_000;
         let (kind, units) =
             work.dominant().map_or(("other", 0), |(kind, units)| (kind.name(), units));
-        Err(format!("a turn of n{} took {ms} ms, most of it for {units} times {kind}", host + 1))
+        Err(format!("a turn of n{} took {ms} ms, mostly for {units} units of {kind}", host + 1))
     }
 
-    /// `views`: of the groups of a host.
+    /// Checks that `host` does not lead any group in a new term, if leader changes are forbidden.
     pub fn look(&mut self, host: u16, views: &[GroupView]) -> Result<(), String> {
         let Some(led) = &mut self.led else { return Ok(()) };
         for GroupView { group, term, .. } in views.iter().filter(|view| view.is_leader) {
             let first = *led.entry(*group).or_insert(*term);
             if *term != first {
                 return Err(format!(
-                    "n{} leads group {group} in term {term}, after another did in term {first}, and nothing failed",
+                    "n{} leads group {group} in term {term} after term {first}, without any fault",
                     host + 1
                 ));
             }
@@ -68,7 +68,7 @@ mod tests {
         meter.add(WorkKind::Scan, 10);
         meter.add(WorkKind::Apply, 100_000);
         let told = TurnCheck::is_short(0, &meter.take()).unwrap_err();
-        assert!(told.ends_with("60 ms, most of it for 100000 times apply"), "{told}");
+        assert!(told.ends_with("60 ms, mostly for 100000 units of apply"), "{told}");
     }
 
     #[test]

@@ -1,14 +1,14 @@
-//! What a lie of the hardware may break.
+//! Waivers: the checks that are skipped when a plan contains undetectable faults.
 //!
-//! A *lie* is a fault that no instance can notice (`Damage::BeyondBudget`). In a plan that holds lies
-//! the checks they may break are not made; everything else still is, and an assertion that fails is
-//! a bug all the same: an instance may be wronged, it may stop, it must not crash.
+//! An undetectable fault (`Damage::BeyondBudget`) breaks a hardware guarantee in a way that no
+//! instance can notice. The checks that such a fault can violate are waived, and all others still
+//! run. In particular, an instance may stop after such a fault, but it must never panic.
 //!
-//! | lie | so it may break |
+//! | fault | possible consequence |
 //! |---|---|
-//! | `disk.lying-fsync`, `disk.stale-read`, `process.old-image` | a member forgets a vote or entries that it acknowledged: two leaders in a term, another entry where one was committed, and all that rests on it |
-//! | `clock.mono-jump` | a follower gives up on a leader whose lease runs on: two leases, and reads that are stale |
-//! | `disk.misdirected-write` | nothing: checksums show it, so at most an instance stops or starts over |
+//! | `disk.lying-fsync`, `disk.stale-read`, `process.old-image` | A member forgets a vote or acknowledged entries. This allows two leaders in a term or the loss of a committed entry, and breaks every guarantee that depends on Raft. |
+//! | `clock.mono-jump` | A follower times out while the leader's lease is still valid. This allows overlapping leases and stale reads. |
+//! | `disk.misdirected-write` | None. Checksums detect it, so at worst an instance stops or discards its data and rejoins. |
 
 use std::collections::BTreeSet;
 
@@ -16,13 +16,14 @@ use super::Check;
 use crate::faults::Kind;
 use crate::plan::Plan;
 
-/// The checks that are not made.
+/// The set of checks that are waived for a plan.
 #[derive(Clone, Debug, Default)]
 pub struct Excuses {
     checks: BTreeSet<Check>,
 }
 
-/// Everything but assertions, bounds and repeatability.
+/// The checks that can fail when a member forgets durable state. Assertions, resource bounds and
+/// determinism are never waived.
 const AMNESIA: &[Check] = &[
     Check::Raft,
     Check::Leases,
@@ -39,12 +40,14 @@ const STALE_READS: &[Check] =
     &[Check::Leases, Check::Linearizability, Check::Serializability, Check::Sql, Check::Acks];
 
 impl Excuses {
+    /// Returns the waivers implied by the faults in `plan`.
     pub fn of(plan: &Plan) -> Excuses {
         let kinds: BTreeSet<Kind> = plan.faults.iter().map(|fault| fault.kind).collect();
         let checks = kinds.iter().flat_map(|kind| may_break(*kind)).copied().collect();
         Excuses { checks }
     }
 
+    /// Returns whether `check` is waived.
     pub fn cover(&self, check: Check) -> bool {
         self.checks.contains(&check)
     }

@@ -1,4 +1,4 @@
-//! The bytes of a file, sparse: blocks never written are zeros and take no memory.
+//! Sparse file contents. Blocks that were never written read as zeros and use no memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,14 +6,15 @@ use std::sync::Arc;
 pub const PAGE_BYTES: u64 = 4_096;
 pub const SECTOR_BYTES: u64 = 512;
 
-/// What is shared and copied as one: little more than a write of the log.
+/// The unit of copy-on-write sharing, chosen to be slightly larger than a typical WAL write.
 const BLOCK_BYTES: u64 = 1_024;
 
 type Block = [u8; BLOCK_BYTES as usize];
 
-/// A length and the blocks that are not all zeros. A clone shares blocks until one side writes.
+/// The contents of a file: its length and its allocated blocks. Clones share blocks until one of
+/// them writes.
 ///
-/// Invariant: bytes at and past `len` are zero in every block held.
+/// Invariant: in every allocated block, the bytes at or after `len` are zero.
 #[derive(Clone, Debug, Default)]
 pub struct Content {
     len: u64,
@@ -35,7 +36,8 @@ impl Content {
             let (block, start, count) = piece(offset + done as u64, data.len() - done);
             let part = &data[done..done + count];
             done += count;
-            // Zeros over a block never written change nothing: filling a file costs no memory.
+            // Skip zeros written to an unallocated block, so that zero-filling a file uses no
+            // memory.
             if !self.blocks.contains_key(&block) && part.iter().all(|byte| *byte == 0) {
                 continue;
             }
@@ -48,7 +50,7 @@ impl Content {
         }
     }
 
-    /// The bytes from `offset`, fewer than `len` at the end of the file.
+    /// Reads up to `len` bytes at `offset`. The result is shorter if the file ends first.
     pub fn read(&self, offset: u64, len: usize) -> Vec<u8> {
         let left = usize::try_from(self.len.saturating_sub(offset)).unwrap_or(usize::MAX);
         let mut out = vec![0; len.min(left)];
@@ -63,19 +65,19 @@ impl Content {
         out
     }
 
-    /// At least `len` bytes long; what is new is zero.
+    /// Grows the file to at least `len` bytes, padding it with zeros.
     pub fn extend(&mut self, len: u64) {
         self.len = self.len.max(len);
     }
 
-    /// Exactly `len` bytes long.
+    /// Sets the file length to exactly `len` bytes.
     pub fn truncate(&mut self, len: u64) {
         self.zero(len, self.len);
         self.len = len;
         self.blocks.retain(|block, _| block * BLOCK_BYTES < len);
     }
 
-    /// Zeros from `from` to `to`, within the file.
+    /// Zeroes the byte range `from..to`, without growing the file.
     pub fn zero(&mut self, from: u64, to: u64) {
         let to = to.min(self.len);
         let mut at = from;
@@ -93,7 +95,8 @@ impl Content {
         self.write(offset, &[byte ^ (1 << (bit % 8))]);
     }
 
-    /// Pages that hold something, in order: where rot can be seen.
+    /// Returns the numbers of the pages that have an allocated block, in ascending order. These are
+    /// the candidates for bit rot.
     pub fn pages_written(&self) -> impl Iterator<Item = u64> + use<> {
         let mut pages: Vec<u64> =
             self.blocks.keys().map(|block| block * BLOCK_BYTES / PAGE_BYTES).collect();
@@ -102,7 +105,8 @@ impl Content {
     }
 }
 
-/// Block number, start within the block and count of bytes of the first piece of a range.
+/// Returns the block number, the offset within the block and the length of the first block-sized
+/// piece of a byte range.
 fn piece(offset: u64, len: usize) -> (u64, usize, usize) {
     let start = (offset % BLOCK_BYTES) as usize;
     (offset / BLOCK_BYTES, start, len.min(BLOCK_BYTES as usize - start))

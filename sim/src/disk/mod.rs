@@ -1,16 +1,19 @@
-//! One machine's disk: what it holds, what it would hold after a power failure, and how it fails.
+//! A simulated disk with a page cache, crash semantics and fault injection.
 //!
-//! Every file exists twice: as the process sees it (`cached`) and as it is on the medium
-//! (`durable`), with the list of changes in between (`pending`). Names exist twice in the same way.
+//! Each file has two versions: the one that the process sees (`cached`) and the one on the medium
+//! (`durable`). The unsynced changes between them are listed in `pending`. Directory entries are
+//! modeled in the same way.
 //!
 //! ```text
-//!   WriteAt ──► cached            Sync completes ──► pending changes so far enter durable
+//!   WriteAt ──► cached            Sync completes ──► earlier pending changes become durable
 //!          └──► pending           power failure  ──► each pending change is kept, lost or torn,
 //!                                                    then cached = durable
 //! ```
-//! An operation takes effect on `cached` when it is asked for, in order, and on `durable` no earlier
-//! than it completes. A failed fsync drops some pending changes for good while the process still
-//! sees them, as Linux does: a second fsync succeeds and means nothing.
+//!
+//! Operations affect `cached` in submission order as soon as they are issued, and affect `durable`
+//! no earlier than their completion. As on Linux, a failed fsync permanently drops some pending
+//! changes while they remain visible to the process, so a second fsync succeeds without making them
+//! durable.
 
 mod content;
 mod power;
@@ -28,32 +31,33 @@ use crate::faults::{Kind, Struck};
 pub use content::{Content, PAGE_BYTES, SECTOR_BYTES};
 pub use power::{Loss, Names, Order, Tail, Tear};
 
-/// What goes wrong at present; set by the faults that are active.
+/// The disk's current failure modes, derived from the active faults. Fields ending in `_ppm` are
+/// probabilities per operation, in parts per million.
 #[derive(Clone, Debug, Default)]
 pub struct DiskFaults {
     pub fsync_error_ppm: u32,
-    /// fsync answers and does nothing.
+    /// Whether fsync reports success without making anything durable.
     pub fsync_lies: bool,
     pub read_error_ppm: u32,
     pub write_error_ppm: u32,
     pub misdirected_write_ppm: u32,
     pub stale_read_ppm: u32,
-    /// Writes are carried out in pieces, so that a power failure can fall between them.
+    /// Whether writes are split into pieces, so that a power failure can keep only some of them.
     pub short_io: bool,
-    /// Latency is this many times higher; 0 and 1 mean as usual.
+    /// The latency multiplier. Both 0 and 1 mean normal latency.
     pub slow_factor: u32,
-    /// Nothing completes before this true time.
+    /// The simulated time before which no operation completes.
     pub stalled_until_ns: u64,
     pub full: bool,
 }
 
-/// How long operations take on a quiet disk, in nanoseconds.
+/// The base latencies of an idle, healthy disk, in nanoseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Latency {
     pub read_ns: u64,
     pub write_ns: u64,
     pub sync_ns: u64,
-    /// For each KiB moved.
+    /// The additional latency per KiB transferred.
     pub kib_ns: u64,
 }
 
@@ -82,25 +86,26 @@ impl Change {
         }
     }
 
-    /// Over how many units of this size, aligned in the file, a write goes.
+    /// Returns the number of aligned units of `unit` bytes that a write spans, or 0 for other
+    /// changes.
     fn touches(&self, unit: u64) -> u64 {
         let Change::Write { offset, data } = self else { return 0 };
         (offset + data.len() as u64).div_ceil(unit) - offset / unit
     }
 }
 
-/// What is written and not on the medium yet.
+/// A summary of the changes that are not yet durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Unsynced {
-    /// Changes of files: writes, and other lengths.
+    /// The number of unsynced writes and length changes.
     pub changes: usize,
-    /// New, removed and renamed entries.
+    /// The number of unsynced directory changes: creations, removals and renames.
     pub names: usize,
     pub renames: usize,
-    /// The most sectors, and pages, that one write goes over.
+    /// The largest number of sectors that one unsynced write spans. `pages` is the same for pages.
     pub sectors: u64,
     pub pages: u64,
-    /// Whether a file is longer than on the medium.
+    /// Whether any file is longer than its durable version.
     pub has_grown: bool,
 }
 
@@ -114,11 +119,12 @@ impl Unsynced {
 struct Inode {
     cached: Content,
     durable: Content,
-    /// Changes not yet durable, oldest first, by sequence.
+    /// The changes that are not yet durable, with their sequence numbers, oldest first.
     pending: Vec<(u64, Change)>,
-    /// When the last operation on the file completes; operations on one file keep their order.
+    /// The completion time of the last operation on this file. Operations on one file complete in
+    /// order.
     busy_until_ns: u64,
-    /// The bytes before the last write, kept only where stale reads may happen.
+    /// The bytes that the latest writes overwrote, kept only if the plan has stale reads.
     previous: Content,
 }
 
@@ -131,7 +137,7 @@ enum NameChange {
 }
 
 impl NameChange {
-    /// The directory whose `SyncDir` makes the change durable.
+    /// Returns the directory that must be synced to make this change durable.
     fn directory(&self) -> &str {
         let path = match self {
             NameChange::Link { path, .. } | NameChange::Unlink { path } => path,
@@ -142,7 +148,7 @@ impl NameChange {
     }
 }
 
-/// Names and directories, as the process sees them or as they are on the medium.
+/// A set of file names and directories, either cached or durable.
 #[derive(Clone, Debug, Default)]
 struct Tree {
     files: BTreeMap<Arc<str>, InodeId>,
@@ -173,7 +179,8 @@ impl Tree {
     }
 }
 
-/// What becomes durable when an operation completes.
+/// The changes that become durable when an operation completes: those of a file or directory with a
+/// sequence number below `up_to`.
 #[derive(Clone, Debug)]
 enum Then {
     Nothing,
@@ -187,14 +194,16 @@ struct InFlight {
     then: Then,
 }
 
-/// An operation under way: when it completes unless the disk stalls, and how to complete it.
+/// An issued operation: its completion time, unless the disk stalls, and the token to pass to
+/// [`Disk::complete`].
 #[derive(Clone, Copy, Debug)]
 pub struct Issued {
     pub done_ns: u64,
     pub token: u64,
 }
 
-/// What is on the medium, to be put back later or into another machine. Cheap: shares pages.
+/// A copy of a disk's durable contents, which can be restored later or on another machine. It is
+/// cheap to create, because it shares blocks with the disk.
 #[derive(Clone, Debug)]
 pub struct Image {
     inodes: BTreeMap<InodeId, Content>,
@@ -202,7 +211,7 @@ pub struct Image {
     next_inode: u64,
 }
 
-/// Counts over the life of the disk.
+/// Cumulative counters for one disk.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskStats {
     pub operations: u64,
@@ -210,7 +219,7 @@ pub struct DiskStats {
     pub bytes_written: u64,
 }
 
-/// One machine's disk.
+/// The simulated disk of one machine.
 pub struct Disk {
     inodes: BTreeMap<InodeId, Inode>,
     cached: Tree,
@@ -221,16 +230,16 @@ pub struct Disk {
     next_inode: u64,
     next_sequence: u64,
     next_token: u64,
-    /// Where the last write that became durable lies, by directory: at the end of a log, torn or rotten,
-    /// it looks the same, so no instance could notice rot there.
+    /// The file and byte range of the most recent durable write in each directory. Bit rot avoids
+    /// the end of the WAL, where it would be indistinguishable from a torn write.
     newest: BTreeMap<Arc<str>, (InodeId, Range<u64>)>,
     rng: Rng,
     latency: Latency,
-    /// Whether stale reads may be asked for, which costs a copy of every write.
+    /// Whether to keep overwritten bytes for stale reads, which costs a copy per write.
     pub keep_previous: bool,
     pub faults: DiskFaults,
     pub stats: DiskStats,
-    /// How often a fault of each kind did something.
+    /// The number of times that each kind of disk fault took effect.
     pub struck: Struck,
 }
 
@@ -256,7 +265,8 @@ impl Disk {
         }
     }
 
-    /// Carries out `op` on what the process sees; `complete` gives the answer at `done_ns`.
+    /// Issues `op` at `at_ns` and applies it to the cached state. The caller obtains the result
+    /// from [`Disk::complete`] at the returned completion time.
     pub fn issue(&mut self, at_ns: u64, op: DiskOp) -> Issued {
         self.stats.operations += 1;
         let file = file_of(&op).and_then(|file| self.open.get(&file).copied());
@@ -275,8 +285,12 @@ impl Disk {
         Issued { done_ns, token }
     }
 
-    /// Ends an operation. `Err(when)`: the disk stalls, ask again then. `Ok(None)`: it was given up
-    /// with the process.
+    /// Completes the operation `token` and returns its result, or `Ok(None)` if it was abandoned
+    /// because the process died.
+    ///
+    /// # Errors
+    ///
+    /// If the disk is stalled, returns the time at which to call again.
     pub fn complete(&mut self, now_ns: u64, token: u64) -> Result<Option<DiskResult>, u64> {
         if now_ns < self.faults.stalled_until_ns {
             self.struck.note(Kind::DiskStall);
@@ -291,7 +305,8 @@ impl Disk {
         Ok(Some(done.result))
     }
 
-    /// The process is gone, the operating system is not: what was written stays as it is.
+    /// Handles a process crash: closes all files and abandons operations in flight. Unsynced writes
+    /// survive, because the operating system keeps running.
     pub fn process_died(&mut self) {
         self.open.clear();
         self.in_flight.clear();
@@ -300,7 +315,7 @@ impl Disk {
         }
     }
 
-    /// Another disk that holds the same, synced or not, and on which nothing fails.
+    /// Returns a fault-free disk with the same durable and unsynced contents, and no open files.
     pub fn copy(&self, rng: Rng) -> Disk {
         Disk {
             inodes: self.inodes.clone(),
@@ -313,13 +328,13 @@ impl Disk {
         }
     }
 
-    /// What is on the medium now.
+    /// Returns an image of the durable contents.
     pub fn image(&self) -> Image {
         let inodes = self.inodes.iter().map(|(id, inode)| (*id, inode.durable.clone())).collect();
         Image { inodes, tree: self.durable.clone(), next_inode: self.next_inode }
     }
 
-    /// Another medium is put in while the machine is off.
+    /// Replaces the disk's contents with `image`. The machine must be off.
     pub fn restore(&mut self, image: Image) {
         self.process_died();
         self.pending_names.clear();
@@ -336,13 +351,14 @@ impl Disk {
             .collect();
     }
 
-    /// A new, empty medium.
+    /// Replaces the disk's contents with an empty file system.
     pub fn wipe(&mut self) {
         self.restore(Image { inodes: BTreeMap::new(), tree: Tree::default(), next_inode: 0 });
     }
 
-    /// Flips one bit somewhere in what was written; `None` on an empty disk and where the draw fell on
-    /// the newest write in the directory `log`.
+    /// Flips a random bit of durable data and describes its location. Returns `None` without
+    /// changing anything if the disk is empty or the bit is in the most recent write to the
+    /// directory `log`.
     pub fn rot_a_bit(&mut self, log: &str) -> Option<String> {
         let places: Vec<(Arc<str>, InodeId, u64)> = self
             .durable
@@ -369,7 +385,7 @@ impl Disk {
         Some(format!("{path} at {offset}, bit {bit}"))
     }
 
-    /// What a power failure may take now.
+    /// Summarizes the changes that a power failure could lose at this moment.
     pub fn unsynced(&self) -> Unsynced {
         let is_rename =
             |(_, change): &&(u64, NameChange)| matches!(change, NameChange::Rename { .. });
@@ -389,7 +405,7 @@ impl Disk {
         unsynced
     }
 
-    /// Whether something becomes durable when this operation completes.
+    /// Returns whether the operation `token` is a sync that takes effect when it completes.
     pub fn makes_durable(&self, token: u64) -> bool {
         self.in_flight.get(&token).is_some_and(|op| !matches!(op.then, Then::Nothing))
     }
@@ -415,8 +431,8 @@ impl Disk {
         }
     }
 
-    /// Forgets a file that was made and lost its name before anything made that name durable, once nobody has it open:
-    /// nothing of it is unsynced any more.
+    /// Deletes a closed file that was created and unlinked before its name became durable, so that
+    /// it no longer counts as unsynced.
     fn forget_temporary(&mut self, id: InodeId) {
         let mut named = self.cached.files.values().chain(self.durable.files.values());
         if named.any(|inode| *inode == id) || self.open.values().any(|inode| *inode == id) {
@@ -438,13 +454,13 @@ impl Disk {
         self.inodes.remove(&id);
     }
 
-    /// Files the process has open.
+    /// Returns the number of open files.
     pub fn open_files(&self) -> usize {
         self.open.len()
     }
 
     fn open(&mut self, file: FileId, path: Arc<str>, mode: OpenMode) -> DiskResult {
-        assert!(!self.open.contains_key(&file), "{file:?} is opened while it is open: {path}");
+        assert!(!self.open.contains_key(&file), "{file:?} is already open: {path}");
         let existing = self.cached.files.get(&path).copied();
         let inode = match (existing, mode) {
             (Some(inode), OpenMode::Existing | OpenMode::Create) => inode,
@@ -531,7 +547,8 @@ impl Disk {
         self.change(inode, Change::Write { offset, data });
     }
 
-    /// Another place in the same file, a whole number of sectors away.
+    /// Picks the offset for a misdirected write: a random sector of the same file, at the same
+    /// offset within the sector.
     fn elsewhere(&mut self, inode: InodeId, offset: u64) -> u64 {
         let sectors = (self.inodes[&inode].cached.len() / SECTOR_BYTES).max(1);
         self.rng.below(sectors) * SECTOR_BYTES + offset % SECTOR_BYTES
@@ -558,7 +575,8 @@ impl Disk {
         (Ok(DiskOk::Done), Then::File { inode, up_to: self.next_sequence })
     }
 
-    /// After a failed fsync the kernel marks pages clean that never reached the medium.
+    /// Drops a random subset of a file's pending changes, because after a failed fsync the kernel
+    /// marks pages as clean although they never reached the medium.
     fn drop_some_pending(&mut self, inode: InodeId) {
         let rng = &mut self.rng;
         let inode = self.inodes.get_mut(&inode).expect("an open file has an inode");
@@ -605,7 +623,7 @@ impl Disk {
         Ok(DiskOk::Names(names))
     }
 
-    /// Succeeds where the directory exists already.
+    /// Creates a directory. Succeeds if it already exists.
     fn make_dir(&mut self, dir: Arc<str>) -> DiskResult {
         if !self.cached.has_dir(&dir) {
             if !self.cached.has_dir(parent(&dir)) {
@@ -687,7 +705,7 @@ impl Disk {
         self.drop_unnamed_inodes();
     }
 
-    /// Forgets files that no name and no open file leads to.
+    /// Frees the inodes that no directory entry, pending directory change or open file refers to.
     fn drop_unnamed_inodes(&mut self) {
         let pending = self.pending_names.iter().filter_map(|(_, change)| match change {
             NameChange::Link { inode, .. } | NameChange::Rename { inode, .. } => Some(*inode),
@@ -699,6 +717,7 @@ impl Disk {
         self.inodes.retain(|id, _| used.contains(id));
     }
 
+    /// Returns a random latency for `op`, in nanoseconds.
     fn cost(&mut self, op: &DiskOp) -> u64 {
         let latency = self.latency;
         let moved = |bytes: u64| bytes / 1_024 * latency.kib_ns;
@@ -721,7 +740,8 @@ impl Disk {
                 latency.write_ns
             }
         };
-        // Nine of ten near the median, a tail of ten times, as measured on SSDs.
+        // Nine in ten operations are near the median, and the tail reaches ten times that, as
+        // measured on SSDs.
         let spread = match self.rng.below(100) {
             0..90 => base + self.rng.below(base / 3 + 1),
             90..99 => base * 2,
@@ -748,7 +768,7 @@ fn file_of(op: &DiskOp) -> Option<FileId> {
     }
 }
 
-/// The directory of a path; `""` is the data directory itself.
+/// Returns the parent directory of `path`, where `""` is the data directory.
 fn parent(path: &str) -> &str {
     path.rfind('/').map_or("", |slash| &path[..slash])
 }

@@ -1,54 +1,54 @@
-//! Power failure: which of the changes not yet synced reached the medium.
+//! Power failure simulation: decides which unsynced changes reached the medium.
 
 use basalt_core::runtime::Rng;
 
 use super::content::{Content, PAGE_BYTES, SECTOR_BYTES};
 use super::{Change, Disk, Inode, NameChange};
 
-/// Which unsynced writes of a file survive.
+/// The rule that selects which unsynced writes to a file survive a power failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Order {
-    /// All of them: only the machine's memory of names and open files is lost.
+    /// All writes survive.
     KeepAll,
-    /// The oldest ones up to a random point.
+    /// The writes survive in order, up to a random point.
     Prefix,
-    /// Each by itself: the disk wrote them in an order of its own.
+    /// Each write survives or not independently, as if the disk had reordered them.
     Any,
 }
 
-/// How a write that was under way looks afterwards.
+/// The part of an interrupted write that survives a power failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tear {
     Whole,
-    /// A prefix of whole sectors.
+    /// A prefix of the write's sectors survives.
     Sectors,
-    /// Any subset of its pages.
+    /// A random subset of the write's pages survives.
     Pages,
 }
 
-/// What happens to the end of a file that had grown.
+/// The effect of a power failure on the end of a file that grew since its last sync.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tail {
     AsWritten,
-    /// The length was not yet on the medium.
+    /// The new length did not reach the medium, so the file is shorter.
     Truncated,
-    /// The length was, the data was not.
+    /// The new length reached the medium but the data did not, so the file ends in zeros.
     Zeroed,
 }
 
-/// What happens to unsynced changes of names.
+/// The rule that selects which unsynced directory changes survive a power failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Names {
     KeepAll,
-    /// Journaled: a prefix survives.
+    /// A prefix of the changes survives, as on a journaling file system.
     Prefix,
     /// Every rename is lost.
     LoseRenames,
-    /// New and removed entries survive each by itself.
+    /// Each directory change survives or not independently.
     LoseEntries,
 }
 
-/// What a power failure does to a disk.
+/// The effects of a power failure on a disk's unsynced changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Loss {
     pub order: Order,
@@ -58,7 +58,7 @@ pub struct Loss {
 }
 
 impl Loss {
-    /// Any that a disk may legally cause.
+    /// Picks a random combination of the effects that a correct disk may exhibit.
     pub fn draw(rng: &mut Rng) -> Loss {
         let orders = [Order::KeepAll, Order::Prefix, Order::Any];
         let tears = [Tear::Whole, Tear::Sectors, Tear::Pages];
@@ -74,8 +74,8 @@ impl Loss {
 }
 
 impl Disk {
-    /// The machine loses power: open files are gone, and of what was not synced only what `loss`
-    /// lets live is on the medium.
+    /// Simulates a power failure: closes all files, and keeps only the unsynced changes that
+    /// survive according to `loss`.
     pub fn power_failed(&mut self, loss: Loss) {
         self.process_died();
         let changes = std::mem::take(&mut self.pending_names);
@@ -156,7 +156,7 @@ fn tear(change: &Change, how: Tear, durable: &mut Content, rng: &mut Rng) {
         Tear::Sectors => SECTOR_BYTES,
         Tear::Pages => PAGE_BYTES,
     };
-    // Units are aligned in the file, not in the write.
+    // Sectors and pages are aligned to file offsets, not to the start of the write.
     let mut pieces = Vec::new();
     let mut at = 0;
     while at < data.len() {

@@ -9,7 +9,7 @@ fn disk(seed: u64) -> Disk {
 
 fn run(disk: &mut Disk, op: DiskOp) -> DiskResult {
     let issued = disk.issue(0, op);
-    disk.complete(issued.done_ns, issued.token).expect("not stalled").expect("the process lives")
+    disk.complete(issued.done_ns, issued.token).expect("not stalled").expect("the process is alive")
 }
 
 fn open(disk: &mut Disk, path: &str, mode: OpenMode) -> DiskResult {

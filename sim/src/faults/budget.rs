@@ -1,24 +1,25 @@
-//! The atlas: what a survivable run may take from a cluster.
+//! The fault budget, which keeps a run within the failures that the cluster must tolerate.
 //!
-//! A cluster survives the loss of so many instances ([`Topology::survives`]). So at most that many of a run are
-//! *victims*: only they may lose durable copies or be lost for good. Everything else — crashes of all at once,
-//! cuts, slow disks — leaves the copies where they are, and the cluster has to be back once it is over.
+//! A cluster tolerates the loss of [`Topology::tolerated_failures`] instances, so a run picks at
+//! most that many *victims*. Only victims may lose durable data or fail permanently. All other
+//! faults, such as simultaneous crashes, partitions and slow disks, preserve every copy of the
+//! data, and the cluster must recover once they end.
 
 use basalt_core::runtime::Rng;
 
 use super::kind::{Damage, Kind};
 use crate::plan::{Fault, Topology};
 
-/// Who may lose what in one run.
+/// The instances that may lose data or fail permanently in one run.
 #[derive(Clone, Debug)]
 pub struct Budget {
-    /// May lose durable copies.
+    /// The instances that may lose their durable data.
     victims: Vec<u16>,
     beyond: bool,
 }
 
 impl Budget {
-    /// Draws the victims of a run. A beyond-budget run has no others.
+    /// Picks the victims of a run. In a beyond-budget run, every instance is a victim.
     pub fn draw(topology: &Topology, beyond: bool, rng: &mut Rng) -> Budget {
         let count = topology.nodes.len();
         let allowed = if beyond { count } else { topology.survives() };
@@ -29,13 +30,14 @@ impl Budget {
         Budget { victims: nodes, beyond }
     }
 
-    /// The instances a fault of this kind may hit.
+    /// Returns the instances that a fault of this kind may target.
     pub fn candidates(&self, kind: Kind, topology: &Topology) -> Vec<u16> {
         match kind.damage() {
             Damage::None if matches!(kind, Kind::PermanentLoss | Kind::Expel) => {
                 self.victims.clone()
             }
-            // The cluster begins without it, so it is one copy less; the founder cannot come late.
+            // A late joiner counts as a lost copy, because the cluster starts without it. The
+            // bootstrap instance cannot join late.
             Damage::None if kind == Kind::LateJoin => {
                 self.victims.iter().copied().filter(|node| *node != 0).collect()
             }
@@ -46,7 +48,8 @@ impl Budget {
         }
     }
 
-    /// Whether a plan keeps to the rule, however it was made.
+    /// Returns whether `faults` stay within the budget. This also applies to edited or shrunk
+    /// plans.
     pub fn is_survivable(topology: &Topology, faults: &[Fault]) -> bool {
         let mut harmed: Vec<u16> = Vec::new();
         let is_of_whole_set = |kind: Kind| {
@@ -54,7 +57,8 @@ impl Budget {
             topology.has_several_sets() && nodes.sum::<usize>() == topology.copies()
         };
         for fault in faults {
-            // A replica set has no buckets before it is full, and gives them away before its last instance goes.
+            // Adding or expelling a whole replica set loses no data, because it owns no buckets
+            // until it is full, and is drained before its last instance leaves.
             if matches!(fault.kind, Kind::Expel | Kind::LateJoin) && is_of_whole_set(fault.kind) {
                 continue;
             }
@@ -74,7 +78,7 @@ impl Budget {
     }
 }
 
-/// A random order of all elements.
+/// Shuffles `items` uniformly (Fisher-Yates).
 pub fn shuffle<T>(items: &mut [T], rng: &mut Rng) {
     for k in (1..items.len()).rev() {
         items.swap(k, rng.below(k as u64 + 1) as usize);

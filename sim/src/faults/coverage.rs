@@ -1,10 +1,11 @@
-//! How often a fault of each kind did something: a kind that never does shows nothing.
+//! Fault coverage: how often each kind of fault took effect. A fault that never takes effect tests
+//! nothing.
 
 use std::collections::BTreeMap;
 
 use super::Kind;
 
-/// Counts by kind.
+/// A counter for each kind of fault.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Struck {
     counts: BTreeMap<Kind, u64>,

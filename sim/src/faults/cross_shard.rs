@@ -1,11 +1,12 @@
-//! What shows only where rows are in several replica sets.
+//! Faults for clusters whose data spans several replica sets.
 //!
 //! ```text
-//!   moves     a replica set gives a third of its buckets away; the governor sends as many back, others perhaps
-//!   members   the instances of a whole replica set join late, or are expelled
-//!   steps     prepare ─► validate ─► decide ─► end        who said one of these stands still or dies, for longer
-//!                  ╳ here, or at any other step           than others wait for it, and so does who moves buckets
-//!   cuts      as steps, but the whole replica set is cut off: no new leader answers in its place
+//!   migrations   a replica set sends a third of its buckets away, and the governor rebalances
+//!   membership   all instances of one replica set join late or are expelled
+//!   crashes      prepare ─► validate ─► decide ─► end
+//!                     ╳ the sender of a commit or migration step pauses or crashes,
+//!                       possibly for longer than its peers' timeouts
+//!   partitions   the sender's whole replica set is isolated, so that no new leader takes over
 //! ```
 
 use basalt_core::runtime::Rng;
@@ -13,17 +14,20 @@ use basalt_core::runtime::Rng;
 use super::Kind;
 use crate::plan::{Fault, Topology};
 
-/// An instance stops after it has sent 0..STEPS_PASSED steps. The amount of such a fault is that number, and
-/// `STEPS_PASSED` times the milliseconds that it still runs after the last one.
+/// The exclusive upper bound on the number of protocol steps that a crash point skips before it
+/// triggers. The fault's `amount` encodes `skipped + SKIPPED_STEPS_BOUND * delay_ms`, where
+/// `delay_ms` is how long the instance keeps running after the triggering step.
 pub const STEPS_PASSED: u64 = 4;
-/// Longer than a message takes: then the others have heard the step.
+/// The maximum delay between the triggering step and the crash. It exceeds the network latency, so
+/// that peers can receive the step.
 const LIVES_ON_MS: u64 = 50;
-/// Long enough for a busy instance to say its steps.
+/// The duration of the disk stall that accompanies a delayed crash, long enough for a busy instance
+/// to reach its crash point.
 const STALL_MS: u64 = 400;
-/// The amount of an expulsion that names the replica set, where all its instances are to go.
+/// The `amount` of an expulsion fault that expels the whole replica set by name.
 pub const WHOLE_SET: u64 = 2;
 
-/// Has buckets move to and fro, wherever they are, at most `gap_ms` apart.
+/// Generates bucket migrations between random replica sets, at most `gap_ms` apart.
 pub fn moves(gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut at_ms = rng.below(1_000);
@@ -36,8 +40,9 @@ pub fn moves(gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     faults
 }
 
-/// Has the last instances, as many as make a replica set, join late, or be expelled, or both. They take their share of the
-/// buckets, and give all away before they go.
+/// Generates faults that make the last replica set's worth of instances join late, be expelled, or
+/// both. The replica set receives its share of the buckets when it joins, and is drained before it
+/// leaves.
 pub fn joins_or_leaves(
     topology: &Topology,
     may_leave: bool,
@@ -64,7 +69,7 @@ pub fn joins_or_leaves(
         let earliest_ms = if joins { half_ms } else { 0 };
         faults.extend(leaves.then(|| fault(Kind::Expel, earliest_ms + rng.below(half_ms), None)));
     }
-    // Half of the operators expel the replica set by its name.
+    // In half of the plans, expel the replica set by name instead of one instance at a time.
     let is_expulsion = |fault: &&mut Fault| fault.kind == Kind::Expel;
     let first_ms = faults.iter_mut().find(is_expulsion).map(|fault| fault.at_ms);
     if let Some(at_ms) = first_ms.filter(|at_ms| at_ms % 2 == 0) {
@@ -75,7 +80,8 @@ pub fn joins_or_leaves(
     faults
 }
 
-/// Has instances stand still or die at the steps of what concerns several replica sets, at most `gap_ms` apart.
+/// Generates pauses and crashes at steps of distributed commits and bucket migrations, at most
+/// `gap_ms` apart.
 pub fn steps(topology: &Topology, gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut at_ms = rng.below(1_000);
@@ -91,7 +97,7 @@ pub fn steps(topology: &Topology, gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> 
             amount: rng.below(STEPS_PASSED) + STEPS_PASSED * lives_on_ms,
         };
         if kind == Kind::KillAtStep && lives_on_ms > 0 {
-            // Others hear the step, and the disk has none of what was written for it.
+            // Stall the disk, so that peers receive the step while its writes are not yet durable.
             faults.push(Fault {
                 kind: Kind::DiskStall,
                 for_ms: Some(STALL_MS),
@@ -105,7 +111,8 @@ pub fn steps(topology: &Topology, gap_ms: u64, chaos_ms: u64, rng: &mut Rng) -> 
     faults
 }
 
-/// Has replica sets cut off at a step, one after the other, for longer than a participant waits for its anchor.
+/// Generates consecutive partitions that isolate a replica set at a protocol step, each for longer
+/// than a participant waits for the primary participant.
 pub fn cuts(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut at_ms = rng.below(1_000);

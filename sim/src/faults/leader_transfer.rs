@@ -1,14 +1,16 @@
-//! A link that stays slow while the lead goes to and fro.
+//! A fault sequence that keeps one link slow while leadership alternates between two instances.
 //!
-//! A request that is on its way to a leader is given up when another one leads, and sent again. Here it arrives after
-//! all, when its first receiver leads once more:
+//! When the leader changes, an instance abandons its in-flight request and resends it to the new
+//! leader. In this sequence the original request still arrives, after its recipient has become
+//! leader again:
 //!
 //! ```text
-//!   leads       a ─────────────► b ────► a ─────────────► b ────► a …
+//!   leader      a ─────────────► b ────► a ─────────────► b ────► a …
 //!   from c to a     ══ slow ══════════════►
 //! ```
-//! The leads of `b` last as long as a request to a lost leader is waited for and a little longer, so that there are
-//! transactions with some statements done. Those of `a` last longer than the link takes.
+//!
+//! Instance `b` leads for slightly longer than the timeout for a request to a lost leader, so that
+//! some transactions are partly executed. Instance `a` leads for longer than the link delay.
 
 use basalt_core::runtime::Rng;
 
@@ -16,12 +18,12 @@ use super::Kind;
 use super::budget::shuffle;
 use crate::plan::{Fault, Topology};
 
-/// After a request to a lost leader was sent again, transactions have at least so long to come further, and twice that at
-/// most.
+/// The minimum time that transactions get to make progress after a request is resent to the new
+/// leader. The maximum is twice this.
 const FURTHER_MS: u64 = 120;
 
-/// Draws the faults of such a sequence, which lasts from its beginning to the end of all faults, and gives the instance
-/// whose link is slow. `None` where nobody is left besides the two that lead.
+/// Generates the sequence, which lasts until the end of the fault phase. Returns the instance
+/// behind the slow link and the faults, or `None` if a replica set has fewer than three members.
 pub fn draw(
     topology: &Topology,
     election_ms: u64,
@@ -42,7 +44,7 @@ pub fn draw(
     let mut faults = vec![slow];
     let (mut at_ms, mut to) = (begins_ms, a);
     while at_ms < chaos_ms {
-        // Odd amounts are of the rows, not of the ring.
+        // An odd amount targets the leader of a replica set instead of the ring's.
         faults.push(fault(Kind::HandOver, at_ms, 1, vec![to], Vec::new(), 1));
         at_ms += if to == a { short_ms * 5 / 2 } else { short_ms + rng.below(FURTHER_MS) };
         to = if to == a { b } else { a };

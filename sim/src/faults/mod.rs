@@ -1,15 +1,18 @@
-//! Faults: what can go wrong, how a seed draws its share, and what keeps a run survivable.
+//! Fault definitions, and the generation of a seed's fault schedule.
 //!
-//! - [`kind`]: the table of kinds, with stable ids and names.
-//! - [`struck`]: counts of what each kind did.
-//! - [`swarm`]: each seed picks a subset of kinds and an intensity and duration for each occurrence
-//!   (swarm testing: a run with *everything* hides what a run with two kinds shows).
-//! - [`hand_overs`], [`sequences`]: what shows only when one fault follows another.
-//! - [`several_sets`]: what shows only where rows are in several replica sets.
-//! - [`atlas`]: which occurrences a group can survive; survivable runs never lose a majority of a
+//! - [`kind`]: the catalog of fault kinds, with stable IDs and names.
+//! - [`struck`]: counts of how often each kind took effect.
+//! - [`swarm`]: picks a subset of the kinds for each seed, and an intensity and duration for each
+//!   occurrence. A run with every kind enabled can mask bugs that a run with two kinds exposes
+//!   (Groce et al., "Swarm Testing", 2012).
+//! - [`hand_overs`], [`sequences`]: scripted sequences for bugs that need one fault to follow
+//!   another.
+//! - [`several_sets`]: faults for clusters with several replica sets.
+//! - [`atlas`]: the fault budget, which ensures that a survivable run never loses a majority of a
 //!   group's durable copies.
 //!
-//! What was drawn is data in the plan; the world carries out the plan and draws nothing more.
+//! The generated faults are stored in the plan. The simulator executes them and adds none of its
+//! own.
 
 pub mod budget;
 pub mod coverage;

@@ -1,9 +1,9 @@
-//! Faults that only together show anything, one after the other on the links of one instance that leads.
+//! Scripted fault sequences on a leader's links, for bugs that no single fault exposes.
 //!
 //! ```text
-//!   stale lease     answers to the leader are slow ──► then nobody hears it any more, and it hears them still
-//!   cut off         the leader is alone ═══════════════════════════════► the others have cut their logs meanwhile
-//!   storm           the leader is alone for a moment, again and again, whoever leads
+//!   stale lease   responses to the leader are delayed ──► then its outgoing messages are dropped
+//!   long outage   the leader is isolated ═══════════════► meanwhile the others compact their logs
+//!   storm         the current leader is isolated briefly and repeatedly
 //! ```
 
 use basalt_core::runtime::Rng;
@@ -14,11 +14,12 @@ use crate::plan::{Fault, Topology};
 
 fn fault(kind: Kind, at_ms: u64, for_ms: u64, (nodes, peers): (&[u16], &[u16])) -> Fault {
     let (nodes, peers) = (nodes.to_vec(), peers.to_vec());
-    // Odd amounts are of the rows, not of the ring.
+    // An odd amount targets the leader of a replica set instead of the ring's.
     Fault { kind, at_ms, for_ms: Some(for_ms), nodes, peers, amount: 1 }
 }
 
-/// An instance of a replica set that is to lead, and all others.
+/// Picks an instance to become the leader of a replica set, and returns it with all other
+/// instances.
 fn leader_and_others(topology: &Topology, rng: &mut Rng) -> (u16, Vec<u16>) {
     let mut nodes: Vec<u16> = (0..topology.copies() as u16).collect();
     shuffle(&mut nodes, rng);
@@ -26,8 +27,9 @@ fn leader_and_others(topology: &Topology, rng: &mut Rng) -> (u16, Vec<u16>) {
     (leader, (0..topology.nodes.len() as u16).filter(|node| *node != leader).collect())
 }
 
-/// Has an instance lead whose questions are answered late, and then not heard: how long its lease lasts must follow
-/// from when it asked.
+/// Generates rounds that make an instance leader, delay the responses to it, and then drop its
+/// outgoing messages. This tests that a lease is measured from when the leader sent its request,
+/// not from when the response arrived.
 pub fn stale_lease(
     topology: &Topology,
     election_ms: u64,
@@ -52,7 +54,8 @@ pub fn stale_lease(
     faults
 }
 
-/// Leaves a leader alone for most of the time, so that only a snapshot can bring it back.
+/// Generates a partition that isolates a leader for most of the run, so that it needs a snapshot to
+/// catch up.
 pub fn cut_off(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let (leader, others) = leader_and_others(topology, rng);
     let at_ms = rng.below(chaos_ms / 4 + 1);
@@ -63,10 +66,10 @@ pub fn cut_off(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> 
     ]
 }
 
-/// How often the leader is cut off in a storm.
+/// The interval between leader isolations in a storm.
 const STORM_EVERY_MS: u64 = 500;
 
-/// Cuts off whoever leads the rows, every half second.
+/// Generates a brief isolation of the current replica set leader every `STORM_EVERY_MS`.
 pub fn storm(chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
     let gusts = (1..).map(|k| k * STORM_EVERY_MS).take_while(|at_ms| *at_ms < chaos_ms);
     let gust = |at_ms| {

@@ -1,9 +1,10 @@
-//! Drawing the faults of a seed.
+//! Generates a seed's random faults by swarm testing.
 //!
-//! First the kinds: each allowed kind is in with the seed's own probability, so that some seeds see
-//! two kinds often and others see many. Then occurrences, each with a start, a duration, targets
-//! and an intensity from the kind's range. A stop in good order is often one of a rolling restart, and
-//! who stopped may be late to hear the others again.
+//! The generator first selects the kinds. Each allowed kind is enabled with a probability that
+//! depends on the seed, so that some seeds see a few kinds often and others see many. It then
+//! generates occurrences, each with a start time, a duration, targets and an intensity from the
+//! kind's range. A graceful shutdown often becomes a rolling restart, and messages to the stopping
+//! instance may be delayed.
 
 use basalt_core::runtime::Rng;
 
@@ -11,12 +12,12 @@ use super::budget::{Budget, shuffle};
 use super::kind::{Area, Damage, Kind};
 use crate::plan::{Fault, Topology};
 
-/// What a scenario asks of the draw.
+/// A scenario's parameters for fault generation.
 #[derive(Clone, Copy, Debug)]
 pub struct Swarm<'a> {
     pub allowed: &'a [Kind],
     pub chaos_ms: u64,
-    /// On average, how many occurrences a simulated second brings.
+    /// The average number of faults per simulated second.
     pub rate_per_second: u64,
 }
 
@@ -30,7 +31,7 @@ const PLANNED_ELSEWHERE: &[Kind] = &[
     Kind::CutAtStep,
 ];
 
-/// The kinds of some areas that fit a survivable run, but for those that a scenario has its own plans for.
+/// Returns the survivable fault kinds in `areas`, except those that scenarios schedule separately.
 pub fn survivable(areas: &[Area]) -> Vec<Kind> {
     let fits = |kind: &Kind| {
         areas.contains(&kind.area())
@@ -40,7 +41,7 @@ pub fn survivable(areas: &[Area]) -> Vec<Kind> {
     Kind::ALL.iter().copied().filter(fits).collect()
 }
 
-/// Draws the faults of a run, in order of time.
+/// Generates the faults of a run, ordered by start time.
 pub fn draw(swarm: Swarm<'_>, topology: &Topology, budget: &Budget, rng: &mut Rng) -> Vec<Fault> {
     let kinds = choose_kinds(swarm.allowed, topology, budget, rng);
     let mut faults = Vec::new();
@@ -67,8 +68,8 @@ pub fn draw(swarm: Swarm<'_>, topology: &Topology, budget: &Budget, rng: &mut Rn
     faults
 }
 
-/// Every other stop becomes a rolling restart, as operators do it: of every instance, one after the other,
-/// whoever leads.
+/// With probability 1/2, replaces the shutdown at `faults[first]` with a rolling restart of all
+/// instances in random order.
 fn roll(faults: &mut Vec<Fault>, first: usize, topology: &Topology, rng: &mut Rng) {
     if rng.below(2) != 0 {
         return;
@@ -86,8 +87,8 @@ fn roll(faults: &mut Vec<Fault>, first: usize, topology: &Topology, rng: &mut Rn
     faults.extend(stops);
 }
 
-/// Delays what every other instance hears that is told to stop: the rest have a leader, which may serve, before it
-/// knows that its work is taken over.
+/// Generates delays on the incoming links of about half of the stopping instances. The new leader
+/// may then serve requests before the old one learns that it has been replaced.
 fn late_to_hear(stops: &[Fault], topology: &Topology, rng: &mut Rng) -> Vec<Fault> {
     let mut late = Vec::new();
     for stop in stops {
@@ -106,8 +107,9 @@ fn late_to_hear(stops: &[Fault], topology: &Topology, rng: &mut Rng) -> Vec<Faul
     late
 }
 
-/// An instance that comes back empty is a new one, and the old one a voter that is gone for good:
-/// more than one a machine would cost more than the budget says. Nobody is expelled or comes late twice.
+/// Ensures that no instance is wiped, expelled or joined late more than once. A wiped instance
+/// rejoins under a new identity and leaves a permanently dead voter behind, so a second wipe would
+/// exceed the fault budget.
 fn once_each(faults: &mut Vec<Fault>) {
     let mut done = Vec::new();
     let once = [Kind::ProcessWiped, Kind::Expel, Kind::LateJoin];
@@ -134,7 +136,7 @@ fn choose_kinds(
     if chosen.is_empty() { rng.choose(&possible).copied().into_iter().collect() } else { chosen }
 }
 
-/// Whether a cluster of this shape can show the fault at all.
+/// Returns whether a fault of this kind can have any effect on `topology`.
 fn fits(kind: Kind, topology: &Topology) -> bool {
     let nodes = topology.nodes.len();
     match kind {
@@ -188,11 +190,12 @@ fn occurrences(
     }
 }
 
-/// Which links a network fault hits: from `nodes` to `peers`.
+/// Chooses the links that a network fault affects, which lead from `fault.nodes` to `fault.peers`.
 fn aim_at_links(fault: &mut Fault, mut nodes: Vec<u16>, rng: &mut Rng) {
     let count = nodes.len() as u64;
     match fault.kind {
-        // The whole order matters: the bridge first, then two sides; or around the ring.
+        // These kinds use the order of all nodes: the bridge comes first and is followed by the two
+        // sides, or the nodes form a circle.
         Kind::NetBridge | Kind::NetRing | Kind::NetSwizzle => fault.nodes = nodes,
         Kind::NetHalves => {
             let cut = rng.range(1, count - 1) as usize;
@@ -214,7 +217,7 @@ fn aim_at_links(fault: &mut Fault, mut nodes: Vec<u16>, rng: &mut Rng) {
     }
 }
 
-/// Each instance is clogged a little later than the one before; they clear in another order.
+/// Expands a swizzle fault into one fault per instance, with staggered starts and shuffled ends.
 fn swizzle(fault: Fault, rng: &mut Rng, out: &mut Vec<Fault>) {
     let length = fault.for_ms.unwrap_or(1_000).max(10);
     let count = fault.nodes.len() as u64;
@@ -231,7 +234,8 @@ fn swizzle(fault: Fault, rng: &mut Rng, out: &mut Vec<Fault>) {
     }
 }
 
-/// A data centre goes down or comes back as its kind says, as one fault or one an instance.
+/// Emits a data center fault, either as is or, for staggered outages and restarts, as one fault per
+/// instance.
 fn spread_over_dc(fault: Fault, rng: &mut Rng, out: &mut Vec<Fault>) {
     let length = fault.for_ms.unwrap_or(1_000);
     let staggered = fault.kind == Kind::DcStaggered;
@@ -252,7 +256,7 @@ fn spread_over_dc(fault: Fault, rng: &mut Rng, out: &mut Vec<Fault>) {
     }
 }
 
-/// Mostly short, sometimes past every timeout.
+/// Picks a fault duration. Most are short, but some exceed every timeout.
 fn duration_ms(kind: Kind, rng: &mut Rng) -> u64 {
     let (low, high) = match kind {
         Kind::ProcessPause => (20, 2_500),
@@ -265,15 +269,16 @@ fn duration_ms(kind: Kind, rng: &mut Rng) -> u64 {
     if rng.below(3) == 0 { rng.range(low, high) } else { rng.range(low, low + (high - low) / 4) }
 }
 
-/// The intensity, in the kind's own unit: parts per million for the probabilities, µs for times,
-/// a factor for slowness, a count for the rest.
+/// Picks a fault intensity. The unit depends on the kind: parts per million for probabilities,
+/// microseconds for times, a factor for slowdowns, and otherwise a count.
 fn amount(kind: Kind, rng: &mut Rng) -> u64 {
     use Kind::*;
     let (low, high) = match kind {
         NetDelay | NetJitter | ClientDelay => (1_000, 400_000),
         DcLatency => (5_000, 150_000),
         NetDrop | NetReorder => (10_000, 600_000),
-        // What arrives twice costs nobody time, and only few messages change anything.
+        // Use a high rate, because duplicates do not slow the run down and few of them have any
+        // effect.
         NetDuplicate => (100_000, 900_000),
         NetLateReplay => (5_000, 200_000),
         NetCorrupt | NetTruncate => (1_000, 50_000),
@@ -281,7 +286,7 @@ fn amount(kind: Kind, rng: &mut Rng) -> u64 {
         NetBandwidth => (4_000, 400_000),
         DiskSyncError | DiskReadError | DiskWriteError => (10_000, 500_000),
         DiskMisdirected => (20_000, 400_000),
-        // An instance reads a few times in its life.
+        // Use a high rate, because an instance rarely reads from disk.
         DiskStaleRead => (100_000, 1_000_000),
         DiskBitRot => (1, 4),
         DiskSlow => (3, 100),
@@ -293,7 +298,7 @@ fn amount(kind: Kind, rng: &mut Rng) -> u64 {
         MonoJump => (100_000, 5_000_000),
         _ => (1, 1_000_000),
     };
-    // Even over the orders of magnitude, so that small intensities are as likely as large ones.
+    // Sample roughly on a logarithmic scale, so that small intensities are as likely as large ones.
     let mut top = high;
     while top / 2 > low && rng.below(3) != 0 {
         top /= 2;
@@ -338,7 +343,7 @@ mod tests {
             seen.extend(faults.iter().map(|fault| fault.kind));
         }
         let missing: Vec<_> = allowed.iter().filter(|kind| !seen.contains(kind)).collect();
-        assert!(missing.is_empty(), "never drawn: {missing:?}");
+        assert!(missing.is_empty(), "never generated: {missing:?}");
     }
 
     #[test]
@@ -397,6 +402,6 @@ mod tests {
             }
         }
         assert!(stops > 100 && late * 3 > stops && late * 4 < stops * 3, "{late} of {stops}");
-        assert!(rolling > 10, "{rolling} seeds with a rolling restart");
+        assert!(rolling > 10, "only {rolling} seeds have a rolling restart");
     }
 }

@@ -1,7 +1,8 @@
-//! What a real instance was given, given again: the other end of `basalt run --record`.
+//! Replays the inputs that a real instance recorded with `basalt run --record`.
 //!
-//! A recording is read piece by piece and carried out turn by turn, so its length does not matter.
-//! The replay ends at the first turn that went differently: what comes after follows from that one.
+//! A recording is read in chunks and executed one turn at a time, so its size is not limited by
+//! memory. The replay stops at the first turn that diverges, because all later differences follow
+//! from it.
 
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -13,43 +14,46 @@ use crate::run::guarded;
 #[cfg(test)]
 mod tests;
 
-/// How recordings' file names end.
+/// The file name extension of recordings.
 const EXTENSION: &str = "flight";
 const PIECE_BYTES: usize = 1 << 20;
-/// Most lines that are shown of the turn that went differently.
+/// The maximum number of lines printed for a divergent turn.
 const LINES_MAX: usize = 40;
 const LINE_CHARS_MAX: usize = 300;
 
-/// What a replay came to.
+/// The result of a replay.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Every turn went as recorded.
+    /// Every turn matched the recording.
     Same,
-    /// This turn is the first that went differently: its events and what came of them now.
+    /// `turn` is the first turn that diverged. `lines` lists its events and its replayed effects.
     Differs { turn: u64, lines: Vec<String> },
-    /// The instance panicked in a turn, with these words.
+    /// The instance panicked during `turn`.
     Crashed { turn: u64, message: String },
 }
 
-/// A recording that was replayed as far as it goes.
+/// The outcome and statistics of a replay.
 #[derive(Debug)]
 pub struct Replayed {
     pub outcome: Outcome,
     pub turns: u64,
     pub events: u64,
-    /// The time from its first event to its last.
+    /// The time between the first and the last replayed turn.
     pub nanoseconds: u64,
-    /// The trace hash that came out.
+    /// The trace hash of the replay.
     pub hash: u64,
-    /// Whether the last turn has no end: the process ended in it, or the recording was cut short.
+    /// Whether the last turn is incomplete, because the process died or the recording was
+    /// truncated.
     pub ends_in_a_turn: bool,
-    /// Bytes at the end that are not a whole record: the recording was cut short.
+    /// The number of trailing bytes that do not form a complete record. Nonzero if the recording
+    /// was truncated.
     pub bytes_left: usize,
-    /// The version that was recorded, if it is not this one.
+    /// The program version that made the recording, if it differs from this one.
     pub other_program: Option<String>,
 }
 
-/// Recordings in a directory, in the order of their names, or the one that a path names itself.
+/// Returns the recordings in the directory `path`, sorted by name, or `path` itself if it is a
+/// file.
 pub fn recordings(path: &Path) -> Result<Vec<PathBuf>, String> {
     let told = |error| format!("{}: {error}", path.display());
     if path.is_file() {
@@ -66,10 +70,11 @@ pub fn recordings(path: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(found)
 }
 
-/// Replays a recording; `name` is what to say when asked to repeat it.
+/// Replays a recording. `name` is its path, used to print the command that reproduces a panic.
 ///
 /// # Errors
-/// It cannot be read, is damaged, or is no recording.
+///
+/// Fails if the input cannot be read, is corrupt or is not a recording.
 pub fn replay(name: &str, recording: impl Read) -> Result<Replayed, String> {
     let mut player = Player::new();
     let repeat = format!("basalt-sim replay {name}");
@@ -126,7 +131,7 @@ impl Player {
 
     fn end(&mut self) -> Result<(), String> {
         let Some(program) = self.replay.program() else {
-            return Err("it ends before its start does: not a recording".to_owned());
+            return Err("not a recording: the header is incomplete".to_owned());
         };
         let program = program.to_owned();
         self.so_far.other_program = Some(program).filter(|p| p != env!("CARGO_PKG_VERSION"));
@@ -155,7 +160,7 @@ fn said(error: ReplayError) -> String {
     error.to_string()
 }
 
-/// A turn for people to read.
+/// Formats a turn's events and effects for display, truncating long output.
 fn lines(turn: &Turn) -> Vec<String> {
     let events = turn.events.iter().map(|(_, event)| format!("{event:?}"));
     let effects = turn.effects.iter().map(|effect| format!("=> {effect:?}"));
@@ -172,7 +177,8 @@ fn lines(turn: &Turn) -> Vec<String> {
 }
 
 impl Replayed {
-    /// As of the whole program; see `basalt-sim run`.
+    /// Returns the process exit status, as for `basalt-sim run`: 0 for a match, 1 for a divergence
+    /// and 3 for a panic.
     pub fn exit_status(&self) -> u8 {
         match self.outcome {
             Outcome::Same => 0,
@@ -181,12 +187,12 @@ impl Replayed {
         }
     }
 
-    /// What to print, in lines.
+    /// Returns a multi-line report of the replay.
     pub fn describe(&self) -> String {
         let mut text = match &self.outcome {
             Outcome::Same => "same".to_owned(),
             Outcome::Differs { turn, lines } => {
-                format!("turn {turn} went differently:\n  {}", lines.join("\n  "))
+                format!("turn {turn} diverged:\n  {}", lines.join("\n  "))
             }
             Outcome::Crashed { turn, message } => format!("turn {turn} crashed: {message}"),
         };
@@ -198,11 +204,11 @@ impl Replayed {
             self.hash
         ));
         if self.ends_in_a_turn || self.bytes_left > 0 {
-            text.push_str("\nthe recording has no end: the process died, or it was cut short");
+            text.push_str("\nthe recording has no end: the process died or the file was truncated");
         }
         if let Some(program) = &self.other_program {
             text.push_str(&format!(
-                "\nrecorded by version {program}; this is {}, which may rightly differ",
+                "\nrecorded by version {program}; this is {}, whose behavior may differ",
                 env!("CARGO_PKG_VERSION")
             ));
         }

@@ -1,4 +1,5 @@
-//! Simulated lives, recorded as a real instance's is, are replayed; what was tampered with is found.
+//! Records simulated processes in the same way as real ones, and tests that they replay exactly and
+//! that tampering is detected.
 
 use std::cell::RefCell;
 use std::io::Cursor;
@@ -21,15 +22,15 @@ use crate::workload::PgWire;
 use crate::world::World;
 
 thread_local! {
-    /// Recordings of every process of this thread's world, with the machine's name.
+    /// The machine name and recording of every process in this thread's simulation.
     static TAPES: RefCell<Vec<(String, Vec<u8>)>> = RefCell::default();
 }
 
-/// The database with a flight recorder in it.
+/// A Basalt instance that records its inputs.
 struct Taped {
     inner: Basalt<PgWire>,
     writer: RecordingWriter,
-    /// Its place in `TAPES`.
+    /// The index of this process's recording in `RECORDINGS`.
     tape: usize,
 }
 
@@ -62,7 +63,7 @@ impl Node for Taped {
 
     fn end_turn(&mut self, now: Now, effects: &mut Effects<Msg>) {
         self.inner.end_turn(now, effects);
-        // The world gives each turn an empty list.
+        // `effects` holds only this turn's effects, because the simulator clears it between turns.
         self.writer.end_turn(now, effects);
         self.save();
     }
@@ -110,11 +111,12 @@ impl Inspectable for Taped {
     }
 }
 
-/// Every life of every instance in one simulated cluster, kills and power failures among them.
+/// Runs a seed and returns the recording of every process, including those ended by kills and power
+/// failures.
 fn lives(scenario: &str, seed: u64) -> Vec<(String, Vec<u8>)> {
     let scenario = Scenario::by_name(scenario).unwrap();
     let mut plan = plan(scenario, seed, crate::run::subject("basalt").unwrap());
-    // Its draws are the world's, not the instance's.
+    // Disable `buggify!`, because its random choices come from the simulator and are not recorded.
     plan.buggify = false;
     TAPES.take();
     let finished = World::<Taped>::new(&plan, None).run(&|| "a panic".to_owned());
@@ -126,7 +128,7 @@ fn play(bytes: &[u8]) -> Result<Replayed, String> {
     replay("test", Cursor::new(bytes))
 }
 
-/// The life in which most was asked.
+/// Returns the recording with the most client input from a fixed seed.
 fn eventful() -> Vec<u8> {
     let lives = lives("net", 1).into_iter().map(|(_, bytes)| bytes);
     lives.max_by_key(|bytes| statements(bytes)).unwrap()
@@ -146,10 +148,11 @@ fn is_statement(event: &Event<Msg>) -> bool {
     matches!(event, Event::Bytes { .. })
 }
 
-/// What is done to the events of a turn.
+/// A function that modifies the events of a turn.
 type Change<'a> = &'a dyn Fn(Now, &mut Vec<(Now, Event<Msg>)>);
 
-/// The recording, but with the events of one turn changed. What came of them is what came then.
+/// Returns a copy of a recording in which `change` has modified the events of turn `target`. The
+/// recorded effects stay the same.
 fn rewritten(bytes: &[u8], target: u64, change: Change<'_>) -> Vec<u8> {
     let mut reader = RecordingReader::new();
     reader.feed(bytes);
@@ -168,7 +171,7 @@ fn rewritten(bytes: &[u8], target: u64, change: Change<'_>) -> Vec<u8> {
     writer.bytes().to_vec()
 }
 
-/// The first turn behind so many that has an event of this kind.
+/// Returns the number of the first turn after `after` that has an event matching the predicate.
 fn turn_with(bytes: &[u8], after: u64, is_it: &dyn Fn(&Event<Msg>) -> bool) -> u64 {
     let mut replay = Replay::new();
     replay.feed(bytes);
@@ -197,7 +200,7 @@ fn every_life_of_a_simulated_instance_is_repeated() {
             }
         }
     }
-    assert!(restarts > 10, "{restarts} restarts in {processes} lives");
+    assert!(restarts > 10, "{restarts} restarts in {processes} processes");
     assert!(turns > 50_000, "{turns} turns");
 }
 
@@ -283,7 +286,7 @@ fn a_damaged_or_foreign_file_is_refused_with_the_place() {
     assert!(said.contains("missing field"), "{said}");
 }
 
-/// Gives some bytes, then panics.
+/// A reader that returns the given bytes and then panics.
 struct Trap<'a>(&'a [u8]);
 
 impl Read for Trap<'_> {

@@ -1,4 +1,4 @@
-//! The toys' client protocol: one line a request, one line an answer.
+//! The toy systems' client protocol, with one line per request and one line per response.
 //!
 //! ```text
 //!   hello → ready        w KEY VALUE → ok | refused        r KEY → value KEY VALUE | refused
@@ -6,7 +6,7 @@
 
 use crate::workload::{Answer, Extra, Manner, Op, REGISTERS, Request, Said, Wire};
 
-/// The client's side of the line protocol.
+/// The client side of the line protocol.
 #[derive(Default)]
 pub struct LineWire {
     buffer: Vec<u8>,
@@ -33,7 +33,7 @@ impl Wire for LineWire {
         let line = match request {
             Request::Op(Op::Write { key, value }) => format!("w {key} {value}\n"),
             Request::Op(Op::Read { key }) => format!("r {key}\n"),
-            other => panic!("a toy cannot do {other:?}"),
+            other => panic!("the toy protocol does not support {other:?}"),
         };
         out.extend_from_slice(line.as_bytes());
     }
@@ -48,7 +48,7 @@ impl Wire for LineWire {
     }
 }
 
-/// Takes the first whole line, without its end.
+/// Removes the first complete line from `buffer` and returns it without the newline.
 pub fn take_line(buffer: &mut Vec<u8>) -> Option<String> {
     let end = buffer.iter().position(|b| *b == b'\n')?;
     let line: Vec<u8> = buffer.drain(..=end).collect();
@@ -70,8 +70,8 @@ fn understand(line: &str) -> Result<Said, String> {
         }
         ["value", key, value] => match (key.parse(), value.parse()) {
             (Ok(key), Ok(value)) => Ok(Said::Answer(Answer::Rows(vec![(key, Some(value))]))),
-            _ => Err(format!("not a value: {line}")),
+            _ => Err(format!("invalid value: {line}")),
         },
-        _ => Err(format!("not understood: {line}")),
+        _ => Err(format!("invalid response: {line}")),
     }
 }

@@ -1,8 +1,9 @@
-//! Toys: small machines behind the same seam, to test the simulator itself.
+//! Toy systems: small state machines on the same runtime interface, used to test the simulator
+//! itself.
 //!
-//! - [`Quorum`]: replicated registers that survive everything a survivable run does, with bugs that
-//!   can be planted; the checks must find each.
-//! - [`Clockwork`]: does nothing but wake up, to measure the event loop.
+//! - [`Quorum`]: replicated registers that tolerate every survivable fault. The checks must detect
+//!   each of the bugs that can be planted in them.
+//! - [`NoopNode`]: only sets timers, to measure the overhead of the event loop.
 
 mod line;
 mod noop;

@@ -1,4 +1,5 @@
-//! A machine that wakes up every microsecond and does nothing: the cost of the world itself.
+//! A node that wakes up every microsecond and does nothing, to measure the simulator's own
+//! overhead.
 
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use bytes::Bytes;
 use super::line::LineWire;
 use crate::node::{Identity, Inspectable, Node};
 
+/// The empty message type of [`NoopNode`].
 #[derive(Debug)]
 pub struct Nothing;
 
@@ -18,6 +20,7 @@ impl Traced for Nothing {
     }
 }
 
+/// A node that only sets timers and replies `ready` to any client input.
 pub struct Clockwork;
 
 impl Inspectable for Clockwork {}

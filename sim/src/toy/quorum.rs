@@ -1,15 +1,16 @@
-//! Replicated registers with majorities (Attiya, Bar-Noy and Dolev, 1995), on a log that is synced
-//! before anything is confirmed.
+//! Quorum-replicated registers (Attiya, Bar-Noy and Dolev, 1995), backed by a log that is synced
+//! before any acknowledgment.
 //!
-//! Any instance serves any request: it asks a majority for the newest stamp, then stores the value
-//! under a newer one (a write) or the same one (a read) at a majority. No leader, no terms.
+//! Any instance can serve any request, and there are no leaders or terms. The instance queries a
+//! majority for the newest timestamp, and then stores the value on a majority, under a newer
+//! timestamp for a write or the same one for a read.
 //!
 //! ```text
 //!   client   A            B            C
 //!     w 5 ──► Query ─────► Found
-//!             Query ──────────────────► Found        a majority: newest stamp is 7
+//!             Query ──────────────────► Found        majority: the newest timestamp is 7
 //!             Store 8:5 ─► append, sync, Stored
-//!     ok ◄──  append, sync: a majority holds it
+//!     ok ◄──  append, sync: durable on a majority
 //! ```
 
 use std::collections::BTreeMap;
@@ -26,7 +27,7 @@ use bytes::Bytes;
 use super::line::{LineWire, take_line};
 use crate::node::{Identity, Inspectable, Node};
 
-/// Bugs that can be planted, and the check that fits.
+/// The bugs that can be planted, each with the checks that are expected to detect it.
 pub const BUGS: &[(&str, &str)] = &[
     ("toy-ack-before-sync", "linearizability"),
     ("toy-minority-write", "linearizability"),
@@ -38,10 +39,10 @@ pub const BUGS: &[(&str, &str)] = &[
     ("toy-panic-on-link-down", "crash"),
 ];
 
-/// Orders writes: counter, then a number no other process ever has.
+/// A logical timestamp that orders writes: a counter, with a unique process tag as the tiebreaker.
 type Stamp = (u64, u64);
 
-/// Between instances.
+/// A message between instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     Query { request: u64, key: u64 },
@@ -102,15 +103,15 @@ enum State {
     Serving,
 }
 
-/// A client's request under way.
+/// A client request in progress.
 #[derive(Debug)]
 struct Pending {
     conn: ConnId,
     key: u64,
-    /// What to write; `None` for a read.
+    /// The value to write, or `None` for a read.
     write: Option<i64>,
     phase: Phase,
-    /// Who answered in this phase, one bit an instance.
+    /// A bitmask of the instances that have responded in the current phase.
     answered: u64,
     resend_at: Mono,
     give_up_at: Mono,
@@ -122,21 +123,22 @@ enum Phase {
     Store { stamp: Stamp, value: i64 },
 }
 
-/// Who hears that a record is durable.
+/// The requester to notify once a log record is durable.
 #[derive(Debug)]
 enum Waiting {
     Own { request: u64 },
     Peer { to: PeerAddr, request: u64 },
 }
 
-/// One instance.
+/// One instance of the replicated register store.
 pub struct Quorum {
     identity: Identity,
-    /// Unique to this process: the low part of its stamps and the high part of its request ids.
+    /// A value unique to this process, used as the tiebreaker in its timestamps and as the high
+    /// bits of its request IDs.
     tag: u64,
     state: State,
     log_len: u64,
-    /// An earlier process wrote to the disk.
+    /// Whether the log held records from an earlier process at startup.
     is_restarted: bool,
     store: BTreeMap<u64, (Stamp, i64)>,
     next_id: u64,
@@ -290,7 +292,7 @@ impl Quorum {
         }
     }
 
-    /// Takes records up to the first that is not whole; what follows it was never confirmed.
+    /// Replays the log up to the first invalid record. Later records were never acknowledged.
     fn recover(&mut self, bytes: &[u8]) {
         let mut len = 0;
         for record in bytes.chunks_exact(RECORD_BYTES) {
@@ -312,7 +314,7 @@ impl Quorum {
         }
     }
 
-    /// Appends a record; `waiting` hears of it once it is durable.
+    /// Appends a record to the log, and notifies the waiter once it is durable.
     fn append(
         &mut self,
         now: Now,
@@ -402,7 +404,7 @@ impl Quorum {
         write: Option<i64>,
         effects: &mut Effects<Message>,
     ) {
-        // The tag makes an answer to an earlier process' request miss.
+        // Include the process tag, so that responses to an earlier process's requests do not match.
         let request = (self.tag << 20) | self.next_id;
         self.next_id += 1;
         let newest = self.store.get(&key).copied().unwrap_or_default();
@@ -420,7 +422,7 @@ impl Quorum {
         self.found_by(now, usize::from(self.identity.node), request, newest, effects);
     }
 
-    /// Sends the present phase's question to everyone who has not answered it.
+    /// Sends the current phase's request to every peer that has not yet responded.
     fn broadcast(&mut self, request: u64, effects: &mut Effects<Message>) {
         let Some(pending) = self.pending.get(&request) else { return };
         let key = pending.key;
@@ -518,7 +520,8 @@ fn number(word: &str) -> i64 {
     word.parse().unwrap_or(0)
 }
 
-/// Key, counter, tag and value, eight bytes each, then their CRC-32.
+/// Encodes a log record: the key, counter, tag and value as eight bytes each, followed by their
+/// CRC-32.
 fn record(key: u64, stamp: Stamp, value: i64) -> Bytes {
     let mut w = Writer::new();
     w.u64(key);

@@ -1,4 +1,5 @@
-//! A transaction of several statements over thousands of rows: it changes all rows of its client twice and counts them.
+//! A large multi-statement transaction, which updates all of its client's rows twice and then
+//! counts them.
 
 use basalt_core::pgwire::client::Reply;
 
@@ -9,13 +10,13 @@ use super::pg::{Value, rows};
 pub const UPDATE: &str = "UPDATE bulk SET n = n + 1 WHERE c = $1";
 pub const READ: &str = "SELECT c, count(*), sum(n) FROM bulk WHERE c = $1 GROUP BY c";
 
-/// `client` is whose rows they are.
+/// The script of a bulk transaction on the rows that belong to `client`.
 #[derive(Debug)]
 pub struct BulkBlock {
     client: u16,
-    /// The end of the first update.
+    /// The command tag of the first `UPDATE`, which the second must match.
     updated: Option<String>,
-    /// What was counted in the end.
+    /// The result of the final `SELECT`.
     seen: Rows,
 }
 
@@ -45,7 +46,10 @@ impl Script for BulkBlock {
         match at {
             1 => self.updated = tag,
             2 if tag != self.updated => {
-                return Err(format!("{:?}, and then {tag:?} of the same rows", self.updated));
+                return Err(format!(
+                    "two updates of the same rows returned {:?} and {tag:?}",
+                    self.updated
+                ));
             }
             3 => self.seen = rows(reply)?,
             _ => {}

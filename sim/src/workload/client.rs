@@ -1,13 +1,15 @@
-//! One client: a small state machine with the retry logic an application would have.
+//! A simulated client: a small state machine with the retry logic of a typical application.
 //!
 //! ```text
-//!   Away ──connect──► Greeting ──ready──► Idle ──ask──► Waiting ──answer──► Idle …
-//!     ▲                  │                                 │
-//!     └──── refused, closed, timed out ◄───────────────────┘   (a write in flight: outcome unknown)
+//!   Disconnected ──connect──► Handshake ──ready──► Idle ──request──► Waiting ──response──► Idle …
+//!        ▲                        │                                     │
+//!        └──── rejected, closed or timed out ◄──────────────────────────┘
 //! ```
-//! A refusal that may pass is tried again a few times with a growing pause; an unknown outcome never
-//! is, and the client goes on as a new process. Some clients ask several things at once, each as a
-//! process of its own, and try none of them again.
+//!
+//! A transient error is retried a few times with exponential backoff. A write that is in flight
+//! when the connection is lost has an unknown outcome. A worker never retries such a write, and
+//! continues under a new process ID, as in Jepsen. Some clients pipeline requests, each under its
+//! own process ID, and do not retry them.
 
 use std::collections::VecDeque;
 
@@ -19,50 +21,51 @@ use super::op::Op;
 use super::transaction::ATTEMPTS_MAX;
 use super::wire::{Answer, Manner, Request, Said, Wire};
 
-/// A request that waits for its answer.
+/// A request that is awaiting its response.
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     request: Request,
     process: u32,
 }
 
-/// What a client is for.
+/// The purpose of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// Makes the tables; repeats each step until it succeeds.
+    /// Creates the tables, retrying each step until it succeeds.
     Setup,
-    /// Carries out its part of the plan.
+    /// Executes its operations from the plan.
     Worker,
-    /// Reads what another client has just begun to write, on the instance where it writes it: who
-    /// sees more than is certain sees it there and then.
+    /// Reads each row that the client `of` has just started to write, on the same instance, because
+    /// that is where a dirty read would be visible.
     Follower { of: u16 },
-    /// Reads everything at the end; repeats each read until it succeeds.
+    /// Runs the final reads or writes, retrying each one until it succeeds.
     Auditor,
 }
 
-/// What a client wants done.
+/// An action that a client asks its driver to perform.
 #[derive(Debug)]
 pub enum Move {
-    /// Over the network with a password, or over the local socket.
+    /// Connect to `node`: over TCP if `has_password` is set, and otherwise over the admin socket.
     Connect {
         node: u16,
         has_password: bool,
     },
     Send(Vec<u8>),
     Close,
-    /// Call `on_timer` then; replaces an earlier one.
+    /// Call [`Client::on_timer`] at this time, in nanoseconds. Replaces any earlier timer.
     WakeAt(u64),
 }
 
-/// What a client may know of the world.
+/// The simulator state that is visible to a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Situation<'a> {
     pub now_ns: u64,
-    /// Instances it may connect to.
+    /// The instances that the client may connect to.
     pub reachable: &'a [u16],
-    /// Faults are over: no more pauses for thought.
+    /// Whether the fault phase is over, so that the client skips its think time.
     pub hurry: bool,
-    /// Everything is well, or well again: an answer is waited for until its delay is a failure.
+    /// Whether the cluster is fully healthy. The client then waits long enough for a slow response
+    /// to fail the response time check.
     pub is_whole: bool,
 }
 
@@ -78,61 +81,63 @@ enum State {
 
 const CONNECT_TIMEOUT_NS: u64 = 2_000_000_000;
 const ANSWER_TIMEOUT_NS: u64 = 5_000_000_000;
-/// Once everything is healed, every answer comes within this time.
+/// The maximum response time in a fully healed cluster, in nanoseconds.
 pub const ANSWER_NS_MAX: u64 = 10_000_000_000;
 const RETRIES: u32 = 6;
-const _: () = assert!(RETRIES < ATTEMPTS_MAX, "no transaction has elements for so many attempts");
-/// Who is refused for want of room tries once more, and then does something else.
+const _: () = assert!(RETRIES < ATTEMPTS_MAX, "each attempt needs its own list elements");
+/// The number of retries after a resource limit error, before the client moves on.
 const ROOM_RETRIES: u32 = 1;
-/// Who pipelines asks so many things at once, at most; and more than one every so many times. The others
-/// go at once, or each within so long after the one before.
+/// The maximum pipeline depth. A pipelining client starts a pipeline for one in `PIPELINES_EVERY`
+/// requests, and sends the additional requests either at once or at most `PIPELINE_PAUSE_NS` apart.
 const PIPELINE_MAX: u64 = 4;
 const PIPELINES_EVERY: u64 = 4;
 const PIPELINE_PAUSE_NS: u64 = 250_000_000;
-/// A follower reads within this time of the write.
+/// The maximum delay between a write and a follower client's read, in nanoseconds.
 const FOLLOWS_WITHIN_NS: u64 = 16 << 20;
 
-/// One client.
+/// A simulated client that uses the protocol `W`.
 pub struct Client<W> {
     pub id: u16,
     pub dc: u8,
     pub role: Role,
     requests: Vec<Request>,
-    /// The request to send, or the first in flight.
+    /// The index of the oldest request in flight, or of the next request to send if none is.
     at: usize,
-    /// Requests that are not answered yet, in the order of their answers.
+    /// The requests that are awaiting a response, oldest first.
     in_flight: VecDeque<InFlight>,
-    /// More than one was, when it last asked.
+    /// Whether the latest request was part of a pipeline.
     pipelined: bool,
-    /// How many more it sends before it has its answers, and when the next of them.
+    /// The number of additional requests to pipeline. The next one is due at `next_send_ns`.
     more: u64,
     more_at_ns: u64,
-    /// When the next statement of its transaction is due.
+    /// The time at which the transaction's next statement is due, or `u64::MAX` if none is.
     goes_on_ns: u64,
-    /// When it gives up waiting.
+    /// The time at which the wait for a response times out.
     give_up_ns: u64,
-    /// When it last asked or heard anything.
+    /// The time at which the current wait for a response began.
     asked_ns: u64,
     attempt: u32,
     process: u32,
     think_ns: u64,
     state: State,
-    /// When the present state is given up or the next step is due.
+    /// The time at which the current state times out or the next step is due.
     deadline_ns: u64,
     wire: Option<W>,
     connection_failures: u32,
-    /// Connections made, which makes each one's nonce its own.
+    /// The number of connection attempts, which makes each connection's authentication nonce
+    /// unique.
     connections: u32,
     manner: Manner,
-    /// The write it has just begun.
+    /// The write that was most recently started, until [`Client::take_started_write`] takes it.
     begun: Option<Op>,
-    /// For a follower: it goes once it has its answer.
+    /// Whether this follower client should disconnect once its pending response arrives.
     leaves: bool,
     rng: Rng,
 }
 
 impl<W: Wire> Client<W> {
-    /// `manner`: but who makes the tables comes over the local socket.
+    /// Creates a disconnected client. The setup client always uses the admin socket, and only
+    /// workers use the timeouts in the session options.
     pub fn new(
         id: u16,
         dc: u8,
@@ -173,12 +178,14 @@ impl<W: Wire> Client<W> {
         }
     }
 
-    /// Since when it waits for an answer.
+    /// Returns the time at which the client began waiting for a response, or `None` if it is not
+    /// waiting.
     pub fn waits_since(&self) -> Option<u64> {
         (self.state == State::Waiting && self.goes_on_ns == u64::MAX).then_some(self.asked_ns)
     }
 
-    /// Whether nothing is left to do; whoever follows another is done between two cues, too.
+    /// Returns whether the client has no work left. A follower client also counts as done between
+    /// reads.
     pub fn is_done(&self) -> bool {
         self.state == State::Done || (self.follows() && self.at == self.requests.len())
     }
@@ -191,13 +198,14 @@ impl<W: Wire> Client<W> {
         matches!(self.role, Role::Follower { .. })
     }
 
-    /// The write it has begun since the last call.
+    /// Takes the write that the client has started since the last call, if any.
     pub fn take_begun(&mut self) -> Option<Op> {
         self.begun.take()
     }
 
-    /// For a follower: the client it follows begins this write. `beside`: on the instance where this
-    /// one is connected, too.
+    /// Notifies a follower client that the client it follows has started `write`. If both are on
+    /// the same instance, this schedules a read of the written row. Otherwise the follower
+    /// reconnects.
     pub fn cue(&mut self, now_ns: u64, write: Op, beside: bool, moves: &mut Vec<Move>) {
         if self.state != State::Idle || self.at < self.requests.len() {
             return;
@@ -210,21 +218,22 @@ impl<W: Wire> Client<W> {
             self.requests = vec![Request::Op(read)];
             self.at = 0;
             self.attempt = 0;
-            // From behind its heels to some way behind, each as likely.
+            // Choose the delay on a logarithmic scale, so that very short delays are as likely as
+            // long ones.
             let doublings = self.rng.below(u64::from(FOLLOWS_WITHIN_NS.ilog2()));
             let pause_ns = self.rng.below(2 << doublings);
             self.due_in(now_ns, pause_ns, moves);
         }
     }
 
-    /// Cuts its work short: so many requests more, and it is done.
+    /// Limits a worker to `more` requests beyond those in flight.
     pub fn shorten(&mut self, more: usize) {
         if self.role == Role::Worker {
             self.requests.truncate(self.at + self.in_flight.len() + more);
         }
     }
 
-    /// For a follower: whom it follows is done.
+    /// Tells a follower client to disconnect, because the client that it follows has finished.
     pub fn leave(&mut self, moves: &mut Vec<Move>) {
         self.leaves = true;
         if self.state != State::Waiting {
@@ -238,19 +247,21 @@ impl<W: Wire> Client<W> {
         self.state = State::Done;
     }
 
-    /// What it is at, for the story of a cluster that does not heal.
+    /// Describes the client's state and current request, for liveness failure messages.
     pub fn describe(&self) -> String {
         let request = self.requests.get(self.at);
         format!("client c{} ({:?}) is {:?} at {request:?}", self.id, self.role, self.state)
     }
 
-    /// Asks to be woken soon; the first call, and the one when faults are over.
+    /// Schedules a wakeup in 1 ms if the client is disconnected or idle. Called at startup and when
+    /// the fault phase ends.
     pub fn start(&mut self, now_ns: u64, moves: &mut Vec<Move>) {
         if matches!(self.state, State::Away | State::Idle) {
             self.due_in(now_ns, 1_000_000, moves);
         }
     }
 
+    /// Handles the timer: connects, sends the next request or times out, depending on the state.
     pub fn on_timer(&mut self, s: Situation<'_>, history: &mut History, moves: &mut Vec<Move>) {
         if s.now_ns < self.deadline_ns {
             return;
@@ -289,7 +300,11 @@ impl<W: Wire> Client<W> {
         self.lost(now_ns, "connection closed", history, moves);
     }
 
-    /// Bytes from the server. `Err` is a breach of the protocol by the server.
+    /// Handles bytes received from the server.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server violated the protocol or sent a response that the request cannot have.
     pub fn on_bytes(
         &mut self,
         s: Situation<'_>,
@@ -307,7 +322,7 @@ impl<W: Wire> Client<W> {
             match said {
                 Said::Ready { warned: true } if self.role == Role::Auditor => {
                     moves.push(Move::Close);
-                    self.lost(s.now_ns, "may know old things", history, moves);
+                    self.lost(s.now_ns, "the instance may be stale", history, moves);
                     return Ok(());
                 }
                 Said::Ready { .. } if self.state == State::Greeting => {
@@ -320,12 +335,12 @@ impl<W: Wire> Client<W> {
                     self.answered(s, answer, history, moves)?;
                 }
                 Said::Answer(answer) => {
-                    return Err(format!("an answer nobody asked for: {answer:?}"));
+                    return Err(format!("unsolicited response: {answer:?}"));
                 }
                 Said::Pausing { us } => self.pause_within(s, u64::from(us) * 1_000, moves),
                 Said::Goodbye { why, undone } => {
                     moves.push(Move::Close);
-                    // What came behind it was not done either.
+                    // None of the pipelined requests was executed either.
                     while undone && let Some(of) = self.in_flight.pop_front() {
                         self.ended(s.now_ns, of, Outcome::Fail(why.clone()), history);
                         self.go_on();
@@ -372,16 +387,17 @@ impl<W: Wire> Client<W> {
         self.wait(s.now_ns, moves);
     }
 
-    /// Begins to wait for an answer at a time.
+    /// Starts the response timeout at `at_ns`.
     fn waits_from(&mut self, at_ns: u64, s: Situation<'_>) {
-        // A follower's connection may have been lost while it was idle, and nobody tells it.
+        // Follower clients keep the short timeout, because their connection may have died unnoticed
+        // while it was idle.
         let is_answered = s.is_whole && !self.follows();
         let patience_ns = if is_answered { 2 * ANSWER_NS_MAX } else { ANSWER_TIMEOUT_NS };
         self.asked_ns = at_ns;
         self.give_up_ns = at_ns + patience_ns;
     }
 
-    /// Thinks between two statements of a transaction.
+    /// Starts a random think time between two statements of a transaction.
     fn pause_within(&mut self, s: Situation<'_>, average_ns: u64, moves: &mut Vec<Move>) {
         let pause_ns = if s.hurry { 0 } else { self.rng.below(average_ns * 2 + 1) };
         self.goes_on_ns = s.now_ns + pause_ns;
@@ -398,11 +414,12 @@ impl<W: Wire> Client<W> {
         }
     }
 
-    /// For an answer, or for the time to ask more.
+    /// Sets the timer for the next pipelined request, the next statement or the response timeout,
+    /// whichever is first.
     fn wait(&mut self, now_ns: u64, moves: &mut Vec<Move>) {
         let more_at_ns = if self.more > 0 { self.more_at_ns } else { u64::MAX };
         let until_ns = more_at_ns.min(self.goes_on_ns).min(self.give_up_ns);
-        // Where turns take their time, an answer comes late, too: then it is time at once.
+        // The deadline may have passed already, because slow turns delay responses.
         self.due_in(now_ns, until_ns.saturating_sub(now_ns), moves);
     }
 
@@ -423,7 +440,8 @@ impl<W: Wire> Client<W> {
         self.in_flight.push_back(InFlight { request, process: self.process });
     }
 
-    /// Draws how many of the next requests are sent before the answers come, and when.
+    /// Randomly decides whether to pipeline further requests after the current one, how many, and
+    /// when.
     fn draw_pipeline(&mut self, now_ns: u64, history: &mut History, bytes: &mut Vec<u8>) {
         if self.rng.below(PIPELINES_EVERY) != 0 {
             return;
@@ -438,7 +456,7 @@ impl<W: Wire> Client<W> {
         }
     }
 
-    /// Sends the next request behind those in flight, if there is one.
+    /// Sends the next pipelined request, or ends the pipeline if that request cannot be pipelined.
     fn send_more(&mut self, now_ns: u64, history: &mut History, bytes: &mut Vec<u8>) {
         let next = self.requests.get(self.at + self.in_flight.len()).copied();
         let is_one_request = |next: &Request| matches!(next, Request::Op(op) if !op.is_talk());
@@ -455,7 +473,8 @@ impl<W: Wire> Client<W> {
         self.send(now_ns, next, history, bytes);
     }
 
-    /// A request has its outcome. After an unknown one the client goes on as another process.
+    /// Records the outcome of a request. After an unknown outcome, the client switches to a new
+    /// process ID.
     fn ended(&mut self, now_ns: u64, of: InFlight, outcome: Outcome, history: &mut History) {
         if matches!(outcome, Outcome::Info(_)) {
             self.process += 1_000;
@@ -472,7 +491,7 @@ impl<W: Wire> Client<W> {
         history: &mut History,
         moves: &mut Vec<Move>,
     ) -> Result<(), String> {
-        let of = self.in_flight.pop_front().ok_or("an answer to nothing")?;
+        let of = self.in_flight.pop_front().ok_or("response without a request")?;
         let request = of.request;
         let refused = match &answer {
             Answer::Refused { retry, .. } => Some(*retry),
@@ -484,15 +503,16 @@ impl<W: Wire> Client<W> {
             let outcome = outcome(op, answer)?;
             self.ended(s.now_ns, of, outcome, history);
         } else if refused == Some(false) {
-            return Err(format!("setup was refused: {answer:?}"));
+            return Err(format!("setup failed: {answer:?}"));
         }
         let gives_up = no_room && self.may_lack_room(request);
         let must_succeed = self.must_succeed() && !gives_up;
         let retry = match refused {
-            // The moment to follow has passed.
+            // A follower's read would come too late, and pipelined requests are never retried.
             Some(_) if self.follows() || self.pipelined => false,
             Some(_) if no_room && self.role == Role::Worker => self.attempt < ROOM_RETRIES,
-            // The data refuses what an attempt of unknown outcome has done.
+            // Do not retry permanent errors, which an earlier attempt with an unknown outcome can
+            // cause.
             Some(retry) => retry && (must_succeed || self.attempt < RETRIES),
             None => unknown && must_succeed,
         };
@@ -507,13 +527,14 @@ impl<W: Wire> Client<W> {
             return Ok(());
         }
         self.state = State::Idle;
-        // Another instance may know better, or should say the same.
+        // Reconnect after some schema operations, to check that other instances have the same
+        // catalog.
         let elsewhere = match request {
             Request::Op(Op::CatalogRead) => true,
             Request::Op(Op::Schema { .. }) => self.at.is_multiple_of(2),
             _ => false,
         };
-        // As often as not it goes on where it is: an error ends no connection.
+        // Often keep the connection, to test that it remains usable after an error.
         let leaves =
             if unknown { self.at.is_multiple_of(2) } else { retry && self.attempt % 3 == 2 };
         let is_in_block = (unknown || refused.is_some()) && !retry && leaves_block(request);
@@ -537,7 +558,8 @@ impl<W: Wire> Client<W> {
         Ok(())
     }
 
-    /// The connection is gone; a request in flight may or may not be carried out.
+    /// Handles a lost connection: records the outcome of the requests in flight, which is usually
+    /// unknown, and reconnects with exponential backoff.
     fn lost(&mut self, now_ns: u64, why: &str, history: &mut History, moves: &mut Vec<Move>) {
         if self.state == State::Done {
             return;
@@ -564,7 +586,8 @@ impl<W: Wire> Client<W> {
         self.due_in(now_ns, pause_ns / 2 + jitter, moves);
     }
 
-    /// A request has failed, or nobody knows: to the next, or once more.
+    /// Handles a failed or indeterminate request, by retrying it if it must succeed and skipping it
+    /// otherwise.
     fn go_on(&mut self) {
         if self.must_succeed() {
             self.attempt += 1;
@@ -577,7 +600,8 @@ impl<W: Wire> Client<W> {
         matches!(self.role, Role::Setup | Role::Auditor)
     }
 
-    /// Whether there may be no room for it at the end, either, when nothing goes away any more.
+    /// Returns whether the plan's resource limit may reject `request` even in an idle cluster, so
+    /// that retrying is futile.
     fn may_lack_room(&self, request: Request) -> bool {
         let Request::Op(op) = request else { return false };
         self.manner.tight.is_some_and(|tight| tight.lasts(op))
@@ -615,7 +639,7 @@ impl<W: Wire> Client<W> {
     }
 }
 
-/// What an answer means for the operation. `Err`: an answer no such operation can have.
+/// Converts the response to `op` into a history outcome. Fails if `op` cannot have such a response.
 fn outcome(op: Op, answer: Answer) -> Result<Outcome, String> {
     match answer {
         Answer::Rows(rows) if op.gives_rows() => Ok(Outcome::Ok(rows)),
@@ -625,10 +649,11 @@ fn outcome(op: Op, answer: Answer) -> Result<Outcome, String> {
         }
         Answer::Refused { code, message, .. } => Ok(Outcome::Fail(format!("{code} {message}"))),
         Answer::Unknown { code, message } => Ok(Outcome::Info(format!("{code} {message}"))),
-        other => Err(format!("{op:?} was answered by {other:?}")),
+        other => Err(format!("unexpected response to {op:?}: {other:?}")),
     }
 }
-/// Whether a request can leave a failed block behind, in which nothing else succeeds.
+/// Returns whether `request` can leave the session in an aborted transaction block, in which later
+/// statements fail.
 fn leaves_block(request: Request) -> bool {
     let message = Message::FailsBehindCommit;
     matches!(request, Request::Op(Op::Message { message: said, .. }) if said == message)

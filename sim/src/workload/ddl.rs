@@ -1,17 +1,17 @@
-//! A transaction on the table that comes and goes: it reads it, adds a row and reads it again, while others may empty,
-//! change or drop it.
+//! A transaction that reads the `scratch` table, inserts a row and reads it again, while another
+//! client may truncate, alter or drop the table.
 
 use basalt_core::pgwire::client::Reply;
 
 use super::history::Rows;
 use super::multi_statement::{Script, Statement};
 
-/// `id` is what it adds.
+/// The script of a transaction that inserts the row `id` into `scratch`.
 #[derive(Debug)]
 pub struct ScratchBlock {
     id: i64,
     pause_us: u32,
-    /// What the first read gave.
+    /// The row IDs returned by the first read.
     seen: Vec<i64>,
 }
 
@@ -43,7 +43,7 @@ impl Script for ScratchBlock {
                 expected.push(self.id);
                 expected.sort_unstable();
                 if again != expected {
-                    return Err(format!("the table held {expected:?}, and then {again:?}"));
+                    return Err(format!("expected rows {expected:?}, but read {again:?}"));
                 }
             }
             _ => {}

@@ -1,4 +1,4 @@
-//! What clients asked and saw, in order of true time.
+//! The history of client operations: invocations and completions in simulated time order.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -8,24 +8,24 @@ use basalt_core::runtime::Trace;
 use super::op::{Item, ItemChange, Op};
 use super::transaction::{Fact, Transaction};
 
-/// Keys and values of rows read, in order of keys; a row of several values is so many entries. For a
-/// write that may touch several rows, their number is the only key.
+/// The result of a read as (key, value) pairs in key order. A row with several values has one pair
+/// per value. For a write with a variable row count, the only key is that count.
 pub type Rows = Vec<(i64, Option<i64>)>;
 
-/// Where an operation stands.
+/// The type of a history entry, following Jepsen's `:invoke`, `:ok`, `:fail` and `:info`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Invoked,
-    /// Done; the rows of a read, or the number of rows written where it may vary.
+    /// The operation succeeded. Holds the rows that it read, or its row count if that can vary.
     Ok(Rows),
-    /// Certainly not done, and why.
+    /// The operation definitely had no effect. Holds the error.
     Fail(String),
-    /// Nobody told, and why.
+    /// The operation may or may not have taken effect. Holds the reason.
     Info(String),
 }
 
 impl Outcome {
-    /// Makes it a part of the trace.
+    /// Mixes this outcome into the trace hash.
     pub fn add_to(&self, trace: &mut Trace) {
         match self {
             Outcome::Invoked => trace.number(0),
@@ -50,24 +50,25 @@ impl Outcome {
     }
 }
 
-/// One line of the history.
+/// An invocation or completion in the history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
     pub time_ns: u64,
-    /// One invocation at a time; after an `Info` the client goes on as another process.
+    /// The logical process, which has at most one operation in flight. A client switches to a new
+    /// process after an unknown outcome.
     pub process: u32,
     pub client: u16,
     pub op: Op,
     pub outcome: Outcome,
 }
 
-/// Both ends of an operation, with their places in the history, counted from 1: real time, without
-/// ties.
+/// An invocation paired with its completion. Their one-based history positions give the real-time
+/// order without ties.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation<'a> {
     pub begun: &'a Entry,
     pub begun_at: u64,
-    /// `None`: nobody ever heard of it again.
+    /// The completion and its position, or `None` if the operation never completed.
     pub ended: Option<(&'a Entry, u64)>,
 }
 
@@ -77,7 +78,7 @@ impl<'a> Operation<'a> {
     }
 }
 
-/// All entries of a run.
+/// All history entries of a run, in time order.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub entries: Vec<Entry>,
@@ -88,7 +89,7 @@ impl History {
         self.entries.push(entry);
     }
 
-    /// Operations that each began when the one before had ended: who asked, what, and the outcome.
+    /// Builds a history of non-overlapping operations from (client, operation, outcome) tuples.
     #[cfg(test)]
     pub fn one_by_one(operations: impl IntoIterator<Item = (u16, Op, Outcome)>) -> History {
         let mut history = History::default();
@@ -101,7 +102,7 @@ impl History {
         history
     }
 
-    /// Each operation once, in order of invocation.
+    /// Pairs each invocation with its completion, and returns the operations in invocation order.
     pub fn operations(&self) -> Vec<Operation<'_>> {
         let mut open = BTreeMap::<u32, usize>::new();
         let mut operations: Vec<Operation<'_>> = Vec::new();
@@ -116,12 +117,12 @@ impl History {
         operations
     }
 
-    /// How many operations ended well.
+    /// Returns the number of operations that succeeded.
     pub fn ok_count(&self) -> u64 {
         self.entries.iter().filter(|e| matches!(e.outcome, Outcome::Ok(_))).count() as u64
     }
 
-    /// Jepsen's form, one map a line.
+    /// Formats the history in Jepsen's EDN format, with one map per line.
     pub fn to_edn(&self) -> String {
         let mut out = String::new();
         for (index, entry) in self.entries.iter().enumerate() {

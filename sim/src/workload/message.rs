@@ -1,7 +1,7 @@
-//! Several statements in one text, or before one `Sync`.
+//! Several statements sent in one simple query, or before one `Sync`.
 //!
-//! They are one transaction, unless they say otherwise: if one fails, nothing of the others stands but what was
-//! committed by its own words before.
+//! The statements form an implicit transaction unless they include transaction control. If one
+//! fails, the others are rolled back, except those that an explicit `COMMIT` has already committed.
 
 use basalt_core::pgwire::client::{self, BindRequest, Reply, ResultEnd};
 use bytes::BytesMut;
@@ -10,20 +10,22 @@ use serde::{Deserialize, Serialize};
 use super::multi_statement::{PASSING, UNKNOWN};
 use super::wire::{Answer, Tight};
 
+/// A pattern of statements that are sent together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Message {
-    /// Adds three rows.
+    /// Inserts three rows.
     Whole,
-    /// Adds two rows, and then one statement fails.
+    /// Inserts two rows and then runs a failing statement.
     FailsLast,
-    /// One statement fails between two that add a row.
+    /// Runs a failing statement between two inserts.
     FailsBetween,
-    /// Adds a row in a block of its own and commits it; then it adds another one, and one statement fails.
+    /// Inserts a row in an explicit transaction and commits it, then inserts another row and runs a
+    /// failing statement.
     FailsBehindCommit,
 }
 
-/// Ids that one message uses, from its first on.
+/// The number of consecutive row IDs reserved for one message.
 pub const MESSAGE_IDS: i64 = 3;
 
 const FAILS: &str = "SELECT 1 / 0";
@@ -32,7 +34,8 @@ impl Message {
     pub const ALL: [Message; 4] =
         [Message::Whole, Message::FailsLast, Message::FailsBetween, Message::FailsBehindCommit];
 
-    /// Ids of `first` and those after it that are there together, if the message is carried out.
+    /// Returns the row IDs that the message commits atomically if it is executed, given its first
+    /// ID.
     pub fn added(self, first: i64) -> Vec<i64> {
         match self {
             Message::Whole => (first..first + MESSAGE_IDS).collect(),
@@ -50,13 +53,15 @@ impl Message {
             Message::FailsBetween => vec![insert(0), fails(), insert(1)],
             Message::FailsBehindCommit => {
                 let [leave, begin, commit] = ["ROLLBACK", "BEGIN", "COMMIT"].map(str::to_owned);
-                // An attempt before it may have left its block behind.
+                // Roll back first, because an earlier attempt may have left its transaction block
+                // open.
                 vec![leave, begin, insert(0), commit, insert(1), fails()]
             }
         }
     }
 
-    /// Writes the statements in one text, or each for itself before one `Sync`.
+    /// Encodes the statements, either as one simple query or as extended protocol messages followed
+    /// by a single `Sync`.
     pub fn say(self, first: i64, is_one_text: bool, out: &mut BytesMut) {
         let texts = self.texts(first);
         if is_one_text {
@@ -70,15 +75,16 @@ impl Message {
         client::sync(out);
     }
 
-    /// What the reply says of the rows.
+    /// Interprets the server's reply to this message.
     ///
     /// # Errors
-    /// No server may reply so.
+    ///
+    /// Fails if a correct server cannot send this reply.
     pub fn answer(self, reply: &Reply, tight: Option<Tight>) -> Result<Answer, String> {
         let Some(error) = &reply.error else {
             return match self {
                 Message::Whole => Ok(Answer::Rows(Vec::new())),
-                _ => Err("a statement that fails did not".to_owned()),
+                _ => Err("a statement that must fail succeeded".to_owned()),
             };
         };
         let (code, message) = (error.code().to_owned(), error.message().to_owned());
@@ -88,7 +94,7 @@ impl Message {
             .any(|result| matches!(&result.end, ResultEnd::Complete(tag) if tag == "COMMIT"));
         match code.as_str() {
             "22012" if self != Message::Whole => Ok(Answer::Rows(Vec::new())),
-            // What follows has failed, whatever the reason.
+            // The explicit transaction committed, and the rest was meant to fail anyway.
             _ if has_committed => Ok(Answer::Rows(Vec::new())),
             _ if UNKNOWN.contains(&code.as_str()) => Ok(Answer::Unknown { code, message }),
             "53200" | "54000" if tight.is_some() => {
@@ -97,7 +103,7 @@ impl Message {
             _ if PASSING.contains(&code.as_str()) => {
                 Ok(Answer::Refused { code, message, retry: true })
             }
-            _ => Err(format!("{self:?} was refused: {error}")),
+            _ => Err(format!("{self:?} failed: {error}")),
         }
     }
 }

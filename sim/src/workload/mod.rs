@@ -1,11 +1,11 @@
-//! Simulated clients: operations, the retry logic of an application, and what they saw.
+//! Simulated clients: their operations, retry logic and history.
 //!
-//! - [`Op`]: one operation as the plan holds it.
-//! - [`Wire`]: how operations become bytes and bytes become answers; PostgreSQL's protocol for the
-//!   database, a line protocol for the toys.
-//! - [`Transaction`]: an operation of several statements.
-//! - [`Client`]: connects, asks, waits, gives up, goes elsewhere.
-//! - [`History`]: every operation's invocation and outcome, for the checks and as EDN.
+//! - [`Op`]: an operation, as stored in a plan.
+//! - [`ClientProtocol`]: encodes operations and decodes responses. The database uses the PostgreSQL
+//!   protocol, and the toy systems use a line protocol.
+//! - [`Transaction`]: a multi-statement list-append operation.
+//! - [`Client`]: connects, sends requests, times out, retries and fails over.
+//! - [`History`]: the invocation and outcome of every operation, for the checks and for EDN export.
 
 mod bulk;
 mod client;

@@ -1,4 +1,4 @@
-//! Operations of several statements, said one after the other on one connection.
+//! Operations that consist of several statements, sent one at a time on one connection.
 
 use std::fmt::Debug;
 
@@ -8,7 +8,7 @@ use super::history::Rows;
 use super::pg::Value;
 use super::wire::{Answer, Tight};
 
-/// One statement, with `$n` for its parameters.
+/// A SQL statement with `$n` placeholders, and its parameters.
 #[derive(Debug)]
 pub struct Statement {
     pub sql: &'static str,
@@ -17,27 +17,29 @@ pub struct Statement {
 }
 
 impl Statement {
-    /// One without parameters and rows.
+    /// Creates a statement that has no parameters and is not treated as a read.
     pub fn plain(sql: &'static str) -> Statement {
         Statement { sql, parameters: Vec::new(), is_read: false }
     }
 }
 
-/// An operation of several statements under way.
+/// The state machine of a multi-statement operation.
 pub trait Talk: Debug {
-    /// What to say now, once for each reply.
+    /// Returns the next statement to send. Must be called once per reply.
     fn statement(&mut self) -> Statement;
 
-    /// Takes in the reply to the statement. `None`: there is another one to say.
+    /// Processes the reply to the last statement. Returns the operation's result, or `None` if more
+    /// statements follow.
     ///
     /// # Errors
-    /// No server may reply so.
+    ///
+    /// Fails if a correct server cannot send this reply.
     fn hear(&mut self, reply: &Reply, tight: Option<Tight>) -> Result<Option<Answer>, String>;
 
-    /// Whether nothing of it will be done if the connection breaks now.
+    /// Returns whether the operation is certain to have no effect if the connection is lost now.
     fn leaves_nothing(&self) -> bool;
 
-    /// Average pause before the next statement.
+    /// Returns the average pause before the next statement, in microseconds.
     fn pause_us(&self) -> u32 {
         0
     }
@@ -45,48 +47,52 @@ pub trait Talk: Debug {
 
 const COMMIT: &str = "COMMIT";
 
-/// SQLSTATEs after which the same may succeed as a new transaction. The last two are of a statement whose
-/// temporary files a disk would not take or give back.
+/// The SQLSTATEs of transient errors, after which a retry in a new transaction may succeed. The
+/// last two report disk errors on temporary files.
 pub const PASSING: &[&str] = &["40001", "40P01", "55P03", "57014", "57P03", "53100", "58030"];
-/// SQLSTATEs after which nobody knows whether a statement was committed.
+/// The SQLSTATEs after which it is unknown whether the statement committed.
 pub const UNKNOWN: &[&str] = &["08006", "08007", "40003", "57P01"];
 
-/// A block whose statements all have one expected reply; after any error it is rolled back.
+/// A transaction block that runs a fixed [`Script`].
 ///
-/// The error is the answer. What the statements read is kept by who hears them.
+/// On any error, the block is rolled back and the error becomes the operation's result. The script
+/// stores the rows that it reads.
 #[derive(Debug)]
 pub struct Block<S> {
     script: S,
-    /// The statement that waits for its reply, or is said next.
+    /// The index of the statement that is in flight or will be sent next.
     at: usize,
     refusal: Option<Answer>,
 }
 
-/// The statements of a [`Block`], from `BEGIN` to `COMMIT`.
+/// The statements of a [`ScriptedTransaction`], from `BEGIN` to `COMMIT`, and the checks on their
+/// results.
 pub trait Script: Debug {
-    /// `None` behind the last.
+    /// Returns the statement at index `at`, or `None` after the last one.
     fn statement(&self, at: usize) -> Option<Statement>;
 
-    /// Takes in what a statement gave.
+    /// Processes the successful reply to the statement at index `at`.
     ///
     /// # Errors
-    /// It cannot be so.
+    ///
+    /// Fails if the reply is inconsistent with the earlier ones.
     fn done(&mut self, at: usize, reply: &Reply) -> Result<(), String>;
 
-    /// Whether the data or the schema may be such that it is refused so.
+    /// Returns whether some state of the data or the schema makes the script fail with this
+    /// SQLSTATE.
     fn may_be_refused(&self, _code: &str) -> bool {
         false
     }
 
-    /// Whether the statement, once it is done, leaves something.
+    /// Returns whether the statement at index `at` commits the transaction.
     fn commits(&self, at: usize) -> bool {
         self.statement(at).is_some_and(|statement| statement.sql == COMMIT)
     }
 
-    /// What it read.
+    /// Takes the rows that the script has read.
     fn seen(&mut self) -> Rows;
 
-    /// As [`Talk::pause_us`].
+    /// Returns the average pause between statements, in microseconds.
     fn pause_us(&self) -> u32 {
         0
     }
@@ -126,7 +132,7 @@ impl<S: Script> Talk for Block<S> {
     fn statement(&mut self) -> Statement {
         match &self.refusal {
             Some(_) => Statement::plain("ROLLBACK"),
-            None => self.script.statement(self.at).expect("the last one gave the answer"),
+            None => self.script.statement(self.at).expect("the script has not finished"),
         }
     }
 
@@ -141,9 +147,9 @@ impl<S: Script> Talk for Block<S> {
             return self.fails(error, reply.status != b'I', tight);
         }
         self.script.done(self.at, reply)?;
-        // A block that had failed answers ROLLBACK.
+        // `COMMIT` returns the tag `ROLLBACK` if the transaction was aborted.
         if self.script.commits(self.at) && reply.tag() != Some(COMMIT) {
-            return Err(format!("COMMIT gave {:?}", reply.tag()));
+            return Err(format!("COMMIT returned {:?}", reply.tag()));
         }
         self.at += 1;
         let is_over = self.script.statement(self.at).is_none();

@@ -1,4 +1,4 @@
-//! Operations.
+//! The operations that simulated clients perform.
 
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
@@ -9,33 +9,34 @@ use super::message::Message;
 use super::settings::SettingSteps;
 use super::transaction::Transaction;
 
-/// Rows of the register table: keys `0..REGISTERS`, all 0 at first.
+/// The number of rows in the `registers` table. Keys start at 0, and every value is initially 0.
 pub const REGISTERS: u64 = 12;
-/// Pairs of rows that are only ever written together: pair `p` is rows `2p` and `2p + 1`.
+/// The number of row pairs, which are always written together. Pair `p` is rows `2p` and `2p + 1`.
 pub const PAIRS: u64 = 4;
-/// Accounts of the bank and what each starts with.
+/// The number of bank accounts. Each starts with a balance of `ACCOUNT_START`.
 pub const ACCOUNTS: u64 = 6;
 pub const ACCOUNT_START: i64 = 100;
-/// Rows that belong to one client count in this ring.
+/// The modulus for arithmetic on a client's private rows.
 pub const OWN_MODULUS: i64 = 1_000_003;
-/// Rows of `items` that belong to one client.
+/// The number of `items` rows that each client owns.
 pub const ITEM_ROWS: usize = 4;
-/// Rows of a batch, at most.
+/// The maximum number of rows in a batch insert.
 pub const BATCH_ROWS_MAX: u64 = 100_000;
-/// Values of `u` and `g` in `items`: from 0 up to these, or NULL.
+/// The number of distinct non-NULL values of `items.u`. `GROUPS` is the same for `items.g`.
 pub const UNIQUES: i64 = 16;
 pub const GROUPS: i64 = 4;
-/// Texts grow up to this; a text is told by its number, see [`text`].
+/// The maximum length of a text value. Texts are identified by a number; see [`text`].
 pub const TEXT_BYTES_MAX: u64 = 200_000;
 const TEXT_LENGTH_SHIFT: u32 = 24;
-/// A retried write writes `value + (attempt << ATTEMPT_SHIFT)`, so that each attempt is told apart.
+/// A retried write uses `value + (attempt << ATTEMPT_SHIFT)`, so that each attempt writes a
+/// distinct value.
 pub const ATTEMPT_SHIFT: u32 = 40;
 
-/// One operation: one statement, or one transaction.
+/// A client operation: a single statement or a whole transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "kebab-case")]
 pub enum Op {
-    /// Sets a register; no two writes of a run set the same value.
+    /// Writes a register. Every write in a run has a unique value.
     Write {
         key: u64,
         value: i64,
@@ -43,17 +44,17 @@ pub enum Op {
     Read {
         key: u64,
     },
-    /// Adds a row under an id never used before.
+    /// Inserts a row with a new ID into the insert-only table.
     Insert {
         id: i64,
     },
-    /// All ids inserted.
+    /// Reads all IDs in the insert-only table.
     ReadInserted,
-    /// Whether one id was inserted.
+    /// Looks up one ID in the insert-only table.
     ReadOneInserted {
         id: i64,
     },
-    /// Sets both rows of a pair in one statement; values are unique as for `Write`.
+    /// Writes both rows of a pair in one statement. Values are unique, as for `Write`.
     PairWrite {
         pair: u64,
         value: i64,
@@ -61,14 +62,14 @@ pub enum Op {
     PairRead {
         pair: u64,
     },
-    /// Moves money between two accounts in one statement.
+    /// Transfers money between two accounts in one statement.
     Transfer {
         from: u64,
         to: u64,
         amount: i64,
     },
     BankRead,
-    /// `v = (v * factor + add) % OWN_MODULUS` on a row only this client uses.
+    /// Sets `v = (v * factor + add) % OWN_MODULUS` on one of the client's private rows.
     OwnUpdate {
         row: u64,
         factor: i64,
@@ -77,9 +78,10 @@ pub enum Op {
     OwnRead {
         row: u64,
     },
-    /// The rows of all clients, for the last reads.
+    /// Reads the private rows of all clients, as part of the final reads.
     OwnReadAll,
-    /// Adds one of the client's rows to `items`; another client may have its `u`.
+    /// Inserts one of the client's rows into `items`. Its `u` may conflict with another client's
+    /// row.
     ItemInsert {
         row: usize,
         item: Item,
@@ -91,96 +93,100 @@ pub enum Op {
     ItemDelete {
         row: usize,
     },
-    /// Deletes the client's rows of one `g`.
+    /// Deletes the client's `items` rows that have this value of `g`.
     ItemDeleteGroup {
         g: i64,
     },
     ItemRead {
         by: ItemKey,
     },
-    /// Adds many rows, at most [`BATCH_ROWS_MAX`], in one statement, all with the number of this batch, never used before.
+    /// Inserts up to [`BATCH_ROWS_MAX`] rows in one statement, all tagged with the unique number
+    /// `batch`.
     BatchInsert {
         batch: i64,
         rows: u64,
     },
-    /// How many rows there are of each batch.
+    /// Counts the rows of each batch.
     BatchRead,
-    /// Adds many rows of the client's own in one statement, with ids from `first` on.
+    /// Inserts `rows` rows for this client into `bulk` in one statement, with IDs that follow
+    /// `first`.
     BulkInsert {
         first: i64,
         rows: u64,
     },
-    /// Changes all rows that the client has added so.
+    /// Increments the counter in all of the client's `bulk` rows.
     BulkUpdate,
-    /// Deletes them.
+    /// Deletes all of the client's `bulk` rows.
     BulkDelete,
-    /// How many they are, and how often all of them together were changed.
+    /// Reads the count of the client's `bulk` rows and the sum of their counters.
     BulkRead,
-    /// The same of all clients, for the last reads.
+    /// Reads the `bulk` count and sum of every client, as part of the final reads.
     BulkReadAll,
-    /// Changes them twice and counts them, in one transaction.
+    /// Updates the client's `bulk` rows twice and then counts them, in one transaction.
     BulkBlock,
-    /// Takes the next number of a sequence.
+    /// Calls `nextval` on a sequence.
     TakeNumber,
-    /// Changes one of two tables with a foreign key between them.
+    /// Modifies one of two tables that are linked by a foreign key.
     Family {
         change: FamilyChange,
     },
-    /// How many children have no parent.
+    /// Counts the child rows that have no parent row.
     Orphans,
-    /// Reads the bank twice in a transaction that only reads.
+    /// Reads all accounts twice in a read-only transaction.
     Snapshot,
-    /// Changes tables or indexes; only one client of a run does.
+    /// Runs a DDL statement. Only one client in a run does this.
     Schema {
         change: SchemaChange,
     },
-    /// Adds a row to the table that comes and goes, under an id never used before.
+    /// Inserts a row with a new ID into `scratch`, the table that DDL creates and drops.
     ScratchInsert {
         id: i64,
     },
-    /// All rows of the table that comes and goes.
+    /// Reads all rows of `scratch`.
     ScratchRead,
-    /// Reads that table, adds a row and reads it again, in one transaction.
+    /// Reads `scratch`, inserts a row and reads it again, in one transaction.
     ScratchBlock {
         id: i64,
-        /// Average pause between its statements.
+        /// The average pause between the statements, in microseconds.
         pause_us: u32,
     },
-    /// Whether PostgreSQL's catalog has that table.
+    /// Checks whether `pg_class` lists the `scratch` table.
     ScratchListed,
-    /// Several statements in one message; ids are used once, as for `Insert`.
+    /// Sends several statements in one message. Row IDs are unique, as for `Insert`.
     Message {
         first: i64,
         message: Message,
     },
-    /// What the session has set, across transactions.
+    /// Changes and shows a session setting across transactions and savepoints.
     Settings {
         steps: SettingSteps,
     },
-    /// Cancels what a part of all sessions are at, wherever they are, or ends them.
+    /// Cancels the statements of all other sessions in the cluster with `pid % 3 == part`, or
+    /// terminates those sessions if `ends` is set.
     Cancel {
         part: u8,
         ends: bool,
     },
-    /// What the catalog says of the tables.
+    /// Reads the ID and schema version of every table from the catalog.
     CatalogRead,
-    /// Appends to lists and reads them, in several statements.
+    /// Runs a list-append transaction.
     Transaction(Transaction),
 }
 
-/// The values of a row of `items` besides its key.
+/// The non-key columns of an `items` row.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
 pub struct Item {
-    /// Unique over all rows.
+    /// The column with a unique constraint.
     pub u: Option<i64>,
-    /// Under an index.
+    /// The column with a secondary index.
     pub g: Option<i64>,
-    /// The number of a text, see [`text`].
+    /// The ID of the text column's value; see [`text`].
     pub t: Option<i64>,
 }
 
+/// An assignment to one column of an `items` row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ItemChange {
@@ -189,21 +195,21 @@ pub enum ItemChange {
     T(Option<i64>),
 }
 
-/// Which rows of `items` a read wants, and by which way.
+/// The predicate and access path of a read of `items`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ItemKey {
-    /// One of the client's rows, by the primary key.
+    /// Looks up one of the client's rows by primary key.
     Row(usize),
     U(i64),
     Group(i64),
-    /// The rows of a group, by a look at every row.
+    /// Finds the rows with this `g` by a full scan instead of the index.
     GroupByScan(i64),
     All,
 }
 
 impl ItemKey {
-    /// Whether a row is wanted, whoever's it is.
+    /// Returns whether a row matches the predicate, regardless of which client owns it.
     pub fn takes(self, row: usize, item: Item) -> bool {
         match self {
             ItemKey::Row(wanted) => row == wanted,
@@ -214,7 +220,7 @@ impl ItemKey {
     }
 }
 
-/// A change of the schema.
+/// A DDL statement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SchemaChange {
@@ -222,29 +228,30 @@ pub enum SchemaChange {
     DropScratch,
     TruncateScratch,
     AddColumn,
-    /// The index of `items` on `g`.
+    /// Creates the index on `items (g)`.
     CreateIndex,
     DropIndex,
-    /// A unique index of `items` that no row can be against, for its first column is the key.
+    /// Creates a unique index on `items` that no row can violate, because it includes the primary
+    /// key.
     CreateUnique,
     DropUnique,
-    /// A unique index of `items` on `g`, which rows may be against.
+    /// Creates a unique index on `items (g)`, which existing rows may violate.
     CreateOnce,
     DropOnce,
-    /// Adds a column to the table of transactions, or drops it.
+    /// Adds a column to `lists`. `AlterListsBack` drops it.
     AlterLists,
     AlterListsBack,
-    /// Gives `inserted` a primary key, if it has none: most rows belong elsewhere then.
+    /// Adds a primary key to `inserted` if it has none, which moves most rows to another bucket.
     KeyInserted,
 }
 
-/// A change of parents, or of children, each of which has one of them.
+/// A write to `parents` or to `children`, whose rows each reference a parent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FamilyChange {
     AddParent(i64),
     RemoveParent(i64),
-    /// Under an id never used before.
+    /// Inserts a child row with a new ID that references the parent `p`.
     AddChild {
         id: i64,
         p: i64,
@@ -252,20 +259,21 @@ pub enum FamilyChange {
     RemoveChildren(i64),
 }
 
-/// The text with this number: the number itself, then so many bytes as its upper bits say.
+/// Returns the text with the ID `number`. It starts with the ID and is padded to the length in the
+/// ID's upper bits.
 pub fn text(number: i64) -> String {
     let length = (number >> TEXT_LENGTH_SHIFT) as usize;
     let mut text = format!("{number}:");
     text.reserve(length);
     while text.len() < length {
         let word = text.len() as i64 ^ number;
-        write!(text, "{word:x}.").expect("a string takes what is written to it");
+        write!(text, "{word:x}.").expect("writing to a String cannot fail");
     }
     text.truncate(length.max(text.find(':').map_or(0, |at| at + 1)));
     text
 }
 
-/// The number of a text of about so many bytes; the lower bits are `mark`.
+/// Returns the ID of a text of about `bytes` bytes, with `mark` in the lower bits.
 pub fn text_number(bytes: u64, mark: u64) -> i64 {
     let length = bytes.min(TEXT_BYTES_MAX) << TEXT_LENGTH_SHIFT;
     let mark = mark % (1 << TEXT_LENGTH_SHIFT);
@@ -273,7 +281,8 @@ pub fn text_number(bytes: u64, mark: u64) -> i64 {
 }
 
 impl Op {
-    /// The operation as its `attempt`-th retry sends it.
+    /// Returns the operation to send for retry number `attempt`, with values unique to that
+    /// attempt.
     pub fn attempt(self, attempt: u32) -> Op {
         let mark = i64::from(attempt) << ATTEMPT_SHIFT;
         match self {
@@ -289,7 +298,8 @@ impl Op {
         }
     }
 
-    /// Whether it leaves the data as it is, so that an unknown outcome is as good as none.
+    /// Returns whether the operation leaves the data unchanged, so that an unknown outcome is
+    /// harmless.
     pub fn is_read(self) -> bool {
         if let Op::Transaction(transaction) = self {
             return !transaction.appends();
@@ -317,7 +327,7 @@ impl Op {
         )
     }
 
-    /// Whether it takes several requests, each with a reply of its own.
+    /// Returns whether the operation takes several round trips.
     pub fn is_talk(self) -> bool {
         matches!(
             self,
@@ -329,12 +339,12 @@ impl Op {
         )
     }
 
-    /// Whether what it gives is told as rows: a read, or a write that reads besides.
+    /// Returns whether the operation's result is reported as rows rather than as a row count.
     pub fn gives_rows(self) -> bool {
         self.is_read() || self.is_talk() || matches!(self, Op::Message { .. } | Op::TakeNumber)
     }
 
-    /// Whether it takes rows away and adds none.
+    /// Returns whether the operation only deletes rows.
     pub fn deletes(self) -> bool {
         use FamilyChange::{RemoveChildren, RemoveParent};
         matches!(
@@ -346,7 +356,8 @@ impl Op {
         )
     }
 
-    /// Whether it needs room for rows: an update does for the row's new version.
+    /// Returns whether the operation needs additional row memory. Updates do, for the new row
+    /// version.
     pub fn adds(self) -> bool {
         match self {
             Op::Schema { change } => {
@@ -356,7 +367,7 @@ impl Op {
                         | SchemaChange::CreateUnique
                         | SchemaChange::CreateOnce
                         | SchemaChange::AlterLists
-                        // It writes all rows anew.
+                        // Dropping a column rewrites every row.
                         | SchemaChange::AlterListsBack
                         | SchemaChange::KeyInserted
                 )
@@ -365,7 +376,8 @@ impl Op {
         }
     }
 
-    /// The read that shows what this write did, where any client may know what it must show.
+    /// Returns the read with which any client can observe this write, or `None` if the checks could
+    /// not verify such a read.
     pub fn shown_by(self) -> Option<Op> {
         match self {
             Op::Write { key, .. } => Some(Op::Read { key }),
@@ -375,8 +387,8 @@ impl Op {
         }
     }
 
-    /// How many rows a write may report; where that is not one number, what it reports is an
-    /// outcome.
+    /// Returns the range of row counts that this write may report. If the range has several values,
+    /// the count is recorded in the history.
     pub fn rows_written(self) -> RangeInclusive<u64> {
         match self {
             Op::Write { .. }
@@ -400,7 +412,7 @@ impl Op {
         }
     }
 
-    /// How many rows it may add to a table.
+    /// Returns the maximum number of rows that the operation adds to a table.
     pub fn rows_added(self) -> u64 {
         match self {
             Op::Insert { .. }
@@ -414,7 +426,7 @@ impl Op {
         }
     }
 
-    /// Bytes of the text it may leave in a table.
+    /// Returns the length of the text that the operation may store, in bytes.
     pub fn text_bytes(self) -> u64 {
         match self {
             Op::ItemInsert { item: Item { t: Some(text), .. }, .. }
@@ -425,7 +437,7 @@ impl Op {
         }
     }
 
-    /// Whether it is one of those over thousands of rows of the client's own.
+    /// Returns whether the operation uses the `bulk` table.
     pub fn is_bulk(self) -> bool {
         matches!(
             self,
@@ -438,13 +450,13 @@ impl Op {
         )
     }
 
-    /// Whether it is one of those that need a sequence or a foreign key.
+    /// Returns whether the operation needs the sequence or the foreign key tables.
     pub fn is_of_visitor(self) -> bool {
         matches!(self, Op::TakeNumber | Op::Family { .. } | Op::Orphans)
     }
 
-    /// Whether the data or the schema may be such that this is refused with the SQLSTATE; whether it
-    /// was so is for the checks to say.
+    /// Returns whether some state of the data or the schema makes this operation fail with SQLSTATE
+    /// `code`. The checks verify whether that state was possible.
     pub fn may_be_refused(self, code: &str) -> bool {
         match self {
             Op::ItemInsert { .. }
@@ -457,18 +469,19 @@ impl Op {
             Op::Schema { change: SchemaChange::CreateOnce } if code == "23505" => true,
             Op::Schema { change } => code == change.refusal(),
             Op::Transaction(transaction) => transaction.may_be_refused(code),
-            // Its statements are one transaction.
+            // The statements run as one transaction, which can conflict.
             Op::Message { .. } => matches!(code, "40001" | "40P01"),
             _ => false,
         }
     }
 }
 
-/// A table has a primary key already.
+/// The SQLSTATE for adding a primary key to a table that already has one.
 pub const HAS_KEY: &str = "42P16";
 
 impl SchemaChange {
-    /// The SQLSTATE when what is made is there already, or what is changed is not.
+    /// Returns the SQLSTATE that this statement fails with if the object to create already exists
+    /// or the object to change does not.
     pub fn refusal(self) -> &'static str {
         match self {
             SchemaChange::CreateScratch
@@ -482,7 +495,7 @@ impl SchemaChange {
     }
 }
 
-/// The value of a client's own row after an update.
+/// Returns the value of a private row after an [`Op::OwnUpdate`].
 pub fn own_row_next(value: i64, factor: i64, add: i64) -> i64 {
     (value * factor + add) % OWN_MODULUS
 }

@@ -1,21 +1,22 @@
-//! Operations as SQL over PostgreSQL's protocol.
+//! Translates operations to SQL and sends them over the PostgreSQL wire protocol.
 //!
-//! | table | rows | what it is for |
+//! | table | initial rows | purpose |
 //! |---|---|---|
-//! | `registers` | `k` 0.., `v` 0 | single-row writes and reads |
-//! | `inserted` | none at first | rows added once and never changed |
-//! | `pairs` | `k` 0.., `v` 0 | two rows in one statement |
-//! | `accounts` | `k` 0.., `v` 100 | a sum that never changes |
-//! | `own` | `k` = client · 1,000 + row, `v` 0 | rows of one client, for the model |
-//! | `items` | `k` as in `own`; none at first | a unique column, an indexed one, a text; in one replica set or in all |
-//! | `batches` | none at first | many rows in one statement |
-//! | `bulk` | none at first | thousands of rows of one client, all changed at once; only where clients do that |
-//! | `parents`, `children` | none at first | a foreign key |
-//! | `scratch` | is not there at first | a table that comes and goes |
-//! | `lists` | `id` 0.., `items` empty | transactions of several statements; more rows come |
+//! | `registers` | `k` from 0, `v` = 0 | single-row writes and reads |
+//! | `inserted` | none | insert-only rows |
+//! | `pairs` | `k` from 0, `v` = 0 | two rows written by one statement |
+//! | `accounts` | `k` from 0, `v` = 100 | a constant total balance |
+//! | `own` | `k` = client · 1,000 + row, `v` = 0 | each client's private rows, checked against a model |
+//! | `items` | none; keys as in `own` | unique, indexed and text columns; in one replica set or sharded |
+//! | `batches` | none | many rows inserted by one statement |
+//! | `bulk` | none | thousands of rows per client, updated together; created only if needed |
+//! | `parents`, `children` | none | a foreign key |
+//! | `scratch` | does not exist | a table that is created and dropped during the run |
+//! | `lists` | `id` from 0, `items` empty | list-append transactions, which also add rows |
 //!
-//! Of four clients one speaks the simple protocol, the others the extended one: one with statements it
-//! prepared once, whose rows it fetches in two parts, and one now and then in a pipeline.
+//! One client in four uses the simple query protocol, and the other three use the extended
+//! protocol. One of those three reuses named prepared statements and fetches each result in two
+//! parts, and another sometimes pipelines its requests.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::LazyLock;
@@ -37,47 +38,51 @@ use super::snapshot::Snapshot;
 use super::transaction::{Conversation, LISTS_OF_SETUP, Step, Transaction, group_of};
 use super::wire::{Answer, Extra, Manner, Request, Said, Tight, Wire};
 
-/// Clients with rows of their own, at most.
+/// The maximum number of clients that have private rows.
 const CLIENTS_MAX: u64 = 40;
 pub const OWN_ROWS: u64 = 3;
 
-/// Rows of the largest table before clients add any.
+/// The number of rows in the largest table after setup.
 pub const ROWS_OF_SETUP: u64 = CLIENTS_MAX * OWN_ROWS;
-/// Keys of a client's rows start at its number times this.
+/// The size of each client's key range. A client's keys start at its ID times this value.
 pub const KEYS_PER_CLIENT: i64 = 1_000;
-/// Instances that a last look at the catalog is likely to come by, if it is repeated so often.
+/// The number of final catalog reads. Each uses a new connection, so together they are likely to
+/// reach several instances.
 const CATALOG_READS: usize = 4;
 
-/// List elements of the final writes start here, above those of any plan; each client has so many for its attempts.
+/// The first list element of the final writes, which is above all elements in any plan. Each client
+/// reserves `ELEMENTS_PER_CLIENT` elements for its retries.
 const FIRST_FINAL_ELEMENT: u32 = 1_000_000;
 const ELEMENTS_A_CLIENT: u32 = 40_000;
 
-/// PostgreSQL's protocol, from the client's side.
+/// The client side of one PostgreSQL protocol connection.
 #[derive(Debug)]
 pub struct PgWire {
     client: PgClient,
-    /// Each with the bytes it took.
+    /// The requests that are awaiting a reply, each with its encoded size in bytes.
     in_flight: VecDeque<(Request, u64)>,
     prepared: Prepared,
-    /// The client and its operation of several statements under way, alone in flight.
+    /// The client ID and the multi-statement operation in progress, which is never pipelined.
     talk: Option<(u16, Box<dyn Talk>)>,
     manner: Manner,
-    /// The greeting is over, and the session is being given its timeouts: whether the greeting warned.
+    /// `Some` while the session's timeouts are being set after the handshake. Holds whether the
+    /// handshake included a warning.
     greeted: Option<bool>,
 }
 
-/// The statements a client prepared on its connection, by their text.
+/// The named prepared statements of one connection, keyed by SQL text.
 #[derive(Debug, Default)]
 struct Prepared {
     names: BTreeMap<&'static str, String>,
-    /// The one that is being prepared.
+    /// The statement that the latest request prepared, if it prepared one.
     fresh: Option<&'static str>,
-    /// How many were prepared, for a name of its own each.
+    /// The number of statements prepared so far, used to generate unique names.
     made: u32,
 }
 
 impl Prepared {
-    /// Sends a statement, prepared if it is not yet; what a read finds comes in two parts.
+    /// Encodes the execution of a statement, preparing it first if necessary. A read fetches its
+    /// result in two parts, to exercise suspended portals.
     fn ask(
         &mut self,
         (sql, parameters): (&'static str, Vec<Value>),
@@ -102,7 +107,8 @@ impl Prepared {
         client::sync(out);
     }
 
-    /// An error came: whether the fresh statement was prepared before is not known.
+    /// Forgets the most recently prepared statement after an error, because its `Parse` may have
+    /// failed.
     fn failed(&mut self) {
         if let Some(sql) = self.fresh.take() {
             self.names.remove(sql);
@@ -110,10 +116,10 @@ impl Prepared {
     }
 }
 
-/// Rows of the first part of a result that is fetched in two.
+/// The row limit for the first part of a result that is fetched in two parts.
 const FIRST_PART_ROWS: i32 = 2;
 
-/// A parameter.
+/// The value of a statement parameter.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Value {
     Null,
@@ -187,7 +193,7 @@ impl Wire for PgWire {
 
     fn final_writes(client: u32, key: u64, value: i64, changes_schema: bool) -> Vec<Op> {
         let (from, to) = (key % ACCOUNTS, (key + 1) % ACCOUNTS);
-        // Of these none is in anybody's way.
+        // NULL values cannot violate a unique constraint.
         let item = Item { u: None, g: None, t: None };
         let append = Step::Append((key % u64::from(LISTS_OF_SETUP)) as u8);
         let append = Transaction::alone(FIRST_FINAL_ELEMENT + client * ELEMENTS_A_CLIENT, append);
@@ -251,7 +257,7 @@ impl Wire for PgWire {
         let mut buffer = BytesMut::new();
         self.client
             .receive(Bytes::copy_from_slice(bytes), &mut buffer)
-            .map_err(|error| format!("the server breaks the protocol: {error}"))?;
+            .map_err(|error| format!("protocol violation by the server: {error}"))?;
         out.extend_from_slice(&buffer);
         let mut said = Vec::new();
         while let Some(event) = self.client.event() {
@@ -282,7 +288,7 @@ impl Wire for PgWire {
 }
 
 impl PgWire {
-    /// Sends a statement in the client's way.
+    /// Encodes a statement in the protocol variant that belongs to this client ID.
     fn say(&mut self, client: u16, statement: Statement, out: &mut BytesMut) {
         let Statement { sql, parameters, is_read } = statement;
         match client % 4 {
@@ -303,13 +309,13 @@ impl PgWire {
                 Some(error) if error.code() == CANCELLED && self.manner.is_interrupted => {
                     Ok(Said::Goodbye { why: error.to_string(), undone: true })
                 }
-                Some(error) => Err(format!("no timeout could be set: {error}")),
+                Some(error) => Err(format!("could not set the timeouts: {error}")),
             };
         }
         if let Some(error) = &reply.error {
             self.prepared.failed();
             if error.code() == CANCELLED && !self.may_be_cancelled() {
-                return Err(format!("nobody cancelled it: {error}"));
+                return Err(format!("unexpected cancellation: {error}"));
             }
         }
         if let Some((_, talk)) = &mut self.talk {
@@ -321,7 +327,7 @@ impl PgWire {
             return Ok(Said::Answer(answer));
         }
         let Some((request, _)) = self.in_flight.pop_front() else {
-            return Err(format!("a reply to nothing: {reply:?}"));
+            return Err(format!("reply without a request: {reply:?}"));
         };
         Ok(Said::Answer(answer(request, reply, self.manner.tight)?))
     }
@@ -330,14 +336,15 @@ impl PgWire {
         self.manner.is_interrupted || self.manner.timeout_ms.is_some()
     }
 
-    /// Whether a message may have been too long: nothing of it is looked at, nor what comes behind it.
+    /// Returns whether a request in flight exceeds the message size limit. The server executes
+    /// neither that request nor any later one.
     fn asked_too_long(&self) -> bool {
         let Some(Tight::Message { bytes }) = self.manner.tight else { return false };
         self.in_flight.iter().any(|(_, asked)| *asked > bytes)
     }
 }
 
-/// SQLSTATE of a statement that was cancelled or took too long.
+/// The SQLSTATE of a statement that was canceled or timed out.
 const CANCELLED: &str = "57014";
 
 fn set_timeouts(ms: u64) -> String {
@@ -347,7 +354,7 @@ fn set_timeouts(ms: u64) -> String {
     )
 }
 
-/// An operation of several statements, at its beginning.
+/// Creates the state machine for a multi-statement operation.
 fn talk_of(client: u16, op: Op) -> Box<dyn Talk> {
     match op {
         Op::Transaction(transaction) => Box::new(Conversation::new(transaction)),
@@ -355,20 +362,22 @@ fn talk_of(client: u16, op: Op) -> Box<dyn Talk> {
         Op::BulkBlock => Box::new(Block::new(BulkBlock::new(client))),
         Op::Snapshot => Box::new(Block::new(Snapshot::default())),
         Op::Settings { steps } => Box::new(SettingsTalk::new(steps)),
-        other => unreachable!("{other:?} is one request"),
+        other => unreachable!("{other:?} is a single request"),
     }
 }
 
 /// The superuser's password in every simulated cluster.
 pub const PASSWORD: &str = "Simulated1";
 
-/// Keys of `own` before any client begins, in order; all rows hold 0 then, and none comes or goes.
+/// Returns the keys of the `own` table in ascending order. Setup creates these rows with the value
+/// 0, and the set of keys never changes.
 pub fn own_keys() -> impl Iterator<Item = i64> {
     let of_client = |client| (0..OWN_ROWS).map(move |row| client * KEYS_PER_CLIENT + row as i64);
     (1..=CLIENTS_MAX as i64).flat_map(of_client)
 }
 
-/// Statements that make the tables, with what they are for; each may be sent again.
+/// The setup statements, each with the option that enables it, or `None` if it always runs. Every
+/// statement is safe to retry.
 static SETUP: LazyLock<Vec<(Option<Extra>, String)>> = LazyLock::new(setup);
 
 fn setup() -> Vec<(Option<Extra>, String)> {
@@ -411,13 +420,13 @@ fn setup() -> Vec<(Option<Extra>, String)> {
             Extra::Visitors,
             "CREATE TABLE IF NOT EXISTS children (id BIGINT PRIMARY KEY, p BIGINT NOT NULL REFERENCES parents)",
         ),
-        // They move more often, with more going on between.
+        // Smaller batches mean more migrations, with more client activity between them.
         (Extra::MovingBuckets, "ALTER SYSTEM SET governor_buckets_at_once = 100"),
         (Extra::MovingBuckets, "ALTER SYSTEM SET governor_balance_leaders_period = 1"),
         (Extra::FixedLeaders, "ALTER SYSTEM SET governor_balance_leaders_period = 0"),
     ];
     let always = always.into_iter().map(|step| (None, step));
-    // They come first: the usual tables are not made then.
+    // These run first, so that `IF NOT EXISTS` skips the default definitions.
     let instead = [
         (Extra::Keyless, "CREATE TABLE IF NOT EXISTS inserted (id BIGINT NOT NULL)"),
         (Extra::SpreadItems, items),
@@ -427,7 +436,8 @@ fn setup() -> Vec<(Option<Extra>, String)> {
     instead.chain(always).chain(some).collect()
 }
 
-/// The statement of an operation with `$n` for its parameters.
+/// Returns the SQL text of a single-statement operation, with `$n` placeholders, and its
+/// parameters.
 fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
     let first_key = i64::from(client) * KEYS_PER_CLIENT;
     let own = |row: u64| first_key + row as i64;
@@ -444,7 +454,7 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
             vec![pair as i64 * 2, pair as i64 * 2 + 1, value],
         ),
         Op::PairRead { pair } => (
-            // Where they differ, it fails.
+            // The scalar subquery raises an error if the two values differ.
             "SELECT k, v FROM pairs WHERE v = (SELECT DISTINCT v FROM pairs WHERE k IN ($1, $2)) \
              AND k IN ($1, $2) ORDER BY k",
             vec![pair as i64 * 2, pair as i64 * 2 + 1],
@@ -509,13 +519,13 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
         | Op::BulkBlock
         | Op::Snapshot
         | Op::Settings { .. }
-        | Op::Message { .. } => unreachable!("it has statements of its own"),
+        | Op::Message { .. } => unreachable!("not a single-statement operation"),
         Op::CatalogRead => ("SELECT id, schema_version FROM _pico_table ORDER BY id", vec![]),
     };
     (sql, parameters.into_iter().map(Value::from).collect())
 }
 
-/// A batch's rows have ids from its number times this.
+/// The size of each batch's ID range. A batch's row IDs start at its number times this value.
 const BATCH_IDS: i64 = BATCH_ROWS_MAX as i64 + 1;
 
 fn insert_item(key: i64, Item { u, g, t }: Item) -> (&'static str, Vec<Value>) {
@@ -578,7 +588,8 @@ fn schema(change: SchemaChange) -> &'static str {
     }
 }
 
-/// Puts parameters into the text, the last first, so that `$1` does not eat the head of `$10`.
+/// Substitutes literals for the placeholders in `sql`. It starts with the last one, so that `$1`
+/// does not match the beginning of `$10`.
 fn inline(sql: &str, parameters: &[Value]) -> String {
     let mut text = sql.to_owned();
     for (k, value) in parameters.iter().enumerate().rev() {
@@ -606,7 +617,8 @@ fn answer(request: Request, reply: &Reply, tight: Option<Tight>) -> Result<Answe
     }
 }
 
-/// Keys and values: a row of several values becomes so many entries.
+/// Converts a reply to (key, value) pairs, with one pair per non-key column. Fails if a row is
+/// malformed or the keys are not sorted.
 pub fn rows(reply: &Reply) -> Result<super::Rows, String> {
     let mut rows = Vec::new();
     for row in reply.rows() {
@@ -627,22 +639,23 @@ pub fn rows(reply: &Reply) -> Result<super::Rows, String> {
     Ok(rows)
 }
 
-/// The number of a column; for a text, the one it was made of.
+/// Parses a column as an integer. For a generated text, verifies its contents and returns its ID.
 fn number(value: &Option<Bytes>) -> Result<Option<i64>, String> {
     let Some(bytes) = value else { return Ok(None) };
     let read = std::str::from_utf8(bytes).map_err(|_| format!("not text: {bytes:?}"))?;
     let (head, is_text) = read.split_once(':').map_or((read, false), |(head, _)| (head, true));
     let number = head.parse().map_err(|_| format!("not a number: {head}"))?;
     if is_text && text(number) != read {
-        return Err(format!("text {number} came back as another one of {} bytes", read.len()));
+        return Err(format!("text {number} was returned corrupted, with {} bytes", read.len()));
     }
     Ok(Some(number))
 }
 
-/// Whether room that is `tight` explains an error.
+/// Returns whether the plan's low resource limit explains `error`.
 fn has_no_room(request: Request, error: &ServerError, tight: Tight) -> bool {
     match request {
-        // Each of them fits; it may come while another one is not confirmed.
+        // Every setup statement fits within the limits, but it may arrive while an earlier one is
+        // still replicating.
         Request::Setup(_) => tight == Tight::Unconfirmed && error.code() == "53200",
         Request::Op(op) if tight == Tight::Rows && op.deletes() => {
             let detail = error.fields.get(&b'D').map_or("", String::as_str);
@@ -652,17 +665,18 @@ fn has_no_room(request: Request, error: &ServerError, tight: Tight) -> bool {
     }
 }
 
-/// What an instance says that refuses a delete.
+/// The end of the error detail with which an instance rejects a delete for lack of memory.
 const DELETES_STOP: &str = "more exceed 95 %";
 
-/// What an error says of the statement's fate. Errors that no such statement can have are a failure.
+/// Classifies an error as a definite failure or an unknown outcome. Returns `Err` if the request
+/// cannot legitimately cause this error.
 fn refusal(request: Request, error: &ServerError, tight: Option<Tight>) -> Result<Answer, String> {
     let (code, message) = (error.code().to_owned(), error.message().to_owned());
     let has_no_room = tight.is_some_and(|tight| has_no_room(request, error, tight));
     let passes = has_no_room || PASSING.contains(&code.as_str());
     let unknown = UNKNOWN.contains(&code.as_str());
     match request {
-        // The rows of a step that was done already.
+        // An earlier attempt at this setup step already inserted the rows.
         Request::Setup(_) if code == "23505" => Ok(Answer::Done { rows: 0 }),
         Request::Op(Op::Schema { change: SchemaChange::KeyInserted }) if code == HAS_KEY => {
             Ok(Answer::Done { rows: 0 })
@@ -672,7 +686,7 @@ fn refusal(request: Request, error: &ServerError, tight: Option<Tight>) -> Resul
         }
         _ if unknown => Ok(Answer::Unknown { code, message }),
         _ if passes => Ok(Answer::Refused { code, message, retry: true }),
-        _ => Err(format!("{request:?} was refused: {error}")),
+        _ => Err(format!("{request:?} failed: {error}")),
     }
 }
 
@@ -700,8 +714,8 @@ mod tests {
         assert!(matches!(error("08007"), Ok(Answer::Unknown { .. })));
         assert!(error("XX000").is_err(), "an internal error is a failure");
         assert!(error("42601").is_err(), "and so is a syntax error");
-        assert!(error("23505").is_err(), "and a key that is taken, where nothing is added");
-        assert!(error("53200").is_err(), "and too little room where there is enough");
+        assert!(error("23505").is_err(), "and a unique violation in a read");
+        assert!(error("53200").is_err(), "and a memory error without a low limit");
     }
 
     #[test]

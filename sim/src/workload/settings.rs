@@ -1,7 +1,7 @@
-//! What a session has set, across commits, rollbacks and savepoints, against a plain model.
+//! Checks a session setting against a simple model across commits, rollbacks and savepoints.
 //!
 //! ```text
-//!   SET a   BEGIN   SET LOCAL b   SHOW → b   SAVEPOINT   SET c   ROLLBACK TO   SHOW → b   COMMIT   SHOW → a
+//!   SET a  BEGIN  SET LOCAL b  SHOW → b  SAVEPOINT  SET c  ROLLBACK TO  SHOW → b  COMMIT  SHOW → a
 //! ```
 
 use basalt_core::pgwire::client::Reply;
@@ -11,9 +11,11 @@ use serde::{Deserialize, Serialize};
 use super::multi_statement::{PASSING, Statement, Talk, UNKNOWN};
 use super::wire::{Answer, Tight};
 
-/// Steps of one operation, at most. It begins with `RESET`, and what block is open at the end is rolled back.
+/// The maximum number of steps in one operation, not counting its initial `RESET` and final
+/// `ROLLBACK`.
 pub const SETTING_STEPS_MAX: usize = 10;
 
+/// One statement of a settings operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SettingStep {
@@ -23,13 +25,13 @@ pub enum SettingStep {
     Savepoint,
     RollBackTo,
     Release,
-    /// One of the [`VALUES`].
+    /// Runs `SET` with the value at this index in [`VALUES`].
     Set(u8),
     SetLocal(u8),
     Show,
 }
 
-/// Values, with the statements that set them.
+/// The test values, each with its `SET` and `SET LOCAL` statements.
 const VALUES: [(&str, &str, &str); 3] = [
     ("a", "SET application_name = 'a'", "SET LOCAL application_name = 'a'"),
     ("b", "SET application_name = 'b'", "SET LOCAL application_name = 'b'"),
@@ -38,7 +40,7 @@ const VALUES: [(&str, &str, &str); 3] = [
 
 pub type SettingSteps = [Option<SettingStep>; SETTING_STEPS_MAX];
 
-/// Mostly within a block, with a look at the value after every second step.
+/// Generates a valid sequence of steps, with frequent `SHOW` steps to observe the value.
 pub fn draw_settings(rng: &mut Rng) -> SettingSteps {
     let mut steps = [None; SETTING_STEPS_MAX];
     let mut model = Model::default();
@@ -62,13 +64,13 @@ pub fn draw_settings(rng: &mut Rng) -> SettingSteps {
     steps
 }
 
-/// The value of the session, and that of the transaction where it is another one.
+/// The session value and the `SET LOCAL` override, as indexes into `VALUES`.
 type Given = (Option<u8>, Option<u8>);
 
 #[derive(Clone, Debug, Default)]
 struct Model {
     given: Given,
-    /// What was given before the block, and at each of its savepoints.
+    /// The values saved at `BEGIN` and at each savepoint, or `None` outside a transaction block.
     block: Option<(Given, Vec<Given>)>,
 }
 
@@ -107,11 +109,11 @@ impl Model {
     }
 }
 
-/// The steps under way on a connection.
+/// The state of a settings operation in progress on a connection.
 #[derive(Debug)]
 pub struct SettingsTalk {
     steps: SettingSteps,
-    /// The step that waits for its reply; `None` for the `RESET` before all.
+    /// The index of the current step, or `None` for the initial `RESET`.
     at: Option<usize>,
     model: Model,
     refusal: Option<Answer>,
@@ -152,7 +154,7 @@ impl Talk for SettingsTalk {
                 return Err(format!("{:?} of {:?} failed: {error}", self.at, self.steps));
             }
             self.refusal = Some(Answer::Refused { code, message, retry: false });
-            // A roll back follows.
+            // Skip to the final `ROLLBACK`.
             self.at = Some(SETTING_STEPS_MAX);
             return Ok(if is_last { self.refusal.take() } else { None });
         }
@@ -175,7 +177,7 @@ impl Talk for SettingsTalk {
         Ok(None)
     }
 
-    /// It reads and writes no rows.
+    /// Returns `true`, because this operation writes no rows.
     fn leaves_nothing(&self) -> bool {
         true
     }

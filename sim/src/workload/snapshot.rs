@@ -1,4 +1,4 @@
-//! A transaction that only reads: it sees the bank twice, and nothing has changed in between.
+//! A read-only transaction that reads all accounts twice and checks that both reads match.
 
 use basalt_core::pgwire::client::Reply;
 
@@ -8,9 +8,10 @@ use super::pg::rows;
 
 const READ: &str = "SELECT k, v FROM accounts ORDER BY k";
 
+/// The script of the read-only transaction.
 #[derive(Debug, Default)]
 pub struct Snapshot {
-    /// What the first read gave.
+    /// The result of the first read.
     seen: Rows,
 }
 
@@ -27,7 +28,7 @@ impl Script for Snapshot {
             2 => {
                 let again = rows(reply)?;
                 if again != self.seen {
-                    return Err(format!("the bank held {:?}, and then {again:?}", self.seen));
+                    return Err(format!("nonrepeatable read: {:?}, then {again:?}", self.seen));
                 }
             }
             _ => {}

@@ -1,79 +1,81 @@
-//! Between operations and bytes.
+//! The interface between client operations and a wire protocol.
 
 use super::history::Rows;
 use super::op::Op;
 
-/// What only some plans need besides the usual tables.
+/// An optional table or setting that only some plans need during setup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Extra {
-    /// A table for statements over thousands of rows.
+    /// Creates the table for bulk statements.
     Bulk,
-    /// A sequence, and two tables with a foreign key.
+    /// Creates a sequence and two tables linked by a foreign key.
     Visitors,
-    /// The table of rows that are added once has no primary key.
+    /// Creates the insert-only table without a primary key.
     Keyless,
-    /// The table with a unique column has its rows in all replica sets.
+    /// Shards the `items` table across all replica sets.
     SpreadItems,
-    /// Buckets move to replica sets with too few.
+    /// Makes the governor migrate buckets in small batches and balance leaders often.
     MovingBuckets,
-    /// Leaders stay where they are, so that none changes without a fault.
+    /// Disables leader balancing, so that leaders change only because of faults.
     FixedLeaders,
 }
 
-/// What a client asks.
+/// A request that a client sends.
 #[derive(Clone, Copy, Debug)]
 pub enum Request {
-    /// The k-th step of making the tables and their first rows; safe to repeat.
+    /// The setup step with this index, which creates a table or its initial rows. It is safe to
+    /// retry.
     Setup(usize),
     Op(Op),
 }
 
-/// What came back.
+/// The server's response to a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// A write was done on so many rows.
+    /// A write succeeded and affected `rows` rows.
     Done { rows: u64 },
-    /// A read: key and value of each row, in order of keys. A NULL value is `None`.
+    /// A read succeeded. Holds (key, value) pairs in key order, with `None` for NULL.
     Rows(Rows),
-    /// Refused: nothing of it will ever be visible. `retry`: the same may succeed later.
+    /// The request failed and had no effect. `retry` is whether the error is transient.
     Refused { code: String, message: String, retry: bool },
-    /// The server does not know whether it was done.
+    /// The server reported that the outcome is unknown.
     Unknown { code: String, message: String },
 }
 
 impl Answer {
-    /// Whether an instance had no room for it.
+    /// Returns whether the request failed because of a resource limit.
     pub fn has_no_room(&self) -> bool {
         matches!(self, Answer::Refused { code, .. } if NO_ROOM.contains(&code.as_str()))
     }
 }
 
-/// What instances have too little room for. A statement they refuse for that does nothing.
+/// A resource limit that a plan sets low on purpose. A statement that it rejects has no effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tight {
-    /// Rows: what adds to them is refused; a delete is only where next to nothing is left.
+    /// Row memory. Writes that add data are rejected, and deletes only when memory is nearly
+    /// exhausted.
     Rows,
-    /// Writes that are not confirmed: all others wait, and are refused when that takes too long.
+    /// The volume of unreplicated writes. Further writes wait, and are rejected after a timeout.
     Unconfirmed,
-    /// A message: one longer than this ends its connection.
+    /// The message size. A message longer than `bytes` closes its connection.
     Message { bytes: u64 },
-    /// What a statement keeps while it runs, and its result.
+    /// The memory for a statement's execution and its result.
     Statement,
 }
 
 impl Tight {
-    /// Whether it is a reason to refuse the operation with the SQLSTATE.
+    /// Returns whether this limit can make `op` fail with SQLSTATE `code`.
     pub fn refuses(self, op: Op, code: &str) -> bool {
         match self {
             Tight::Rows => code == "53200" && (op.adds() || op.deletes()),
             Tight::Unconfirmed => code == "53200" && !op.is_read(),
-            // Those behind the long one fail with it.
+            // Requests pipelined after the oversized message fail with it.
             Tight::Message { .. } => code == "08P01",
             Tight::Statement => NO_ROOM.contains(&code),
         }
     }
 
-    /// Whether it still may be once nobody else asks for anything.
+    /// Returns whether this limit can still reject `op` when the cluster is otherwise idle.
     pub fn lasts(self, op: Op) -> bool {
         match self {
             Tight::Rows => op.adds(),
@@ -83,43 +85,46 @@ impl Tight {
     }
 }
 
-/// What bytes from the server amount to.
+/// An event decoded from the server's bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Said {
-    /// The greeting is over: requests may be sent. `warned`: what the server knows of the cluster may be old.
+    /// The handshake is complete and requests may be sent. `warned` is whether the server warned
+    /// that its view of the cluster may be stale.
     Ready {
         warned: bool,
     },
     Answer(Answer),
-    /// A statement of a transaction is done; the next is due after a pause of this average.
+    /// A statement of a transaction has completed. The next one is due after a pause that averages
+    /// `us` microseconds.
     Pausing {
         us: u32,
     },
-    /// The server will not serve this connection. `undone`: the requests that wait for their answers were not
-    /// carried out.
+    /// The server is closing the connection. `undone` is whether the requests in flight are known
+    /// to have had no effect.
     Goodbye {
         why: String,
         undone: bool,
     },
 }
 
-/// How a client comes in, and what it may be told.
+/// A client's connection options, and the conditions that determine which errors it must expect.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Manner {
-    /// Over the network; otherwise over the local socket, as the superuser.
+    /// Whether the client connects over TCP with a password, instead of over the admin socket as
+    /// the superuser.
     pub has_password: bool,
-    /// Instances refuse what they have no room for.
+    /// The resource limit that the plan sets low, if any.
     pub tight: Option<Tight>,
-    /// Its statements, its waits for locks and its pauses within a transaction may take so long.
+    /// The statement, lock and idle-in-transaction timeout, or `None` for no timeout.
     pub timeout_ms: Option<u64>,
-    /// Its statements may be cancelled.
+    /// Whether another client may cancel this client's statements.
     pub is_interrupted: bool,
 }
 
-/// SQLSTATEs of an instance that has no room for a statement.
+/// The SQLSTATEs for a statement that exceeds a resource limit.
 const NO_ROOM: &[&str] = &["53200", "54000"];
 
-/// Clients that have nothing to say.
+/// A protocol that sends nothing, for runs without client traffic.
 #[derive(Debug)]
 pub struct NoWire;
 
@@ -145,32 +150,40 @@ impl Wire for NoWire {
     }
 }
 
-/// One connection's protocol, from the client's side. Makes bytes, holds no socket.
+/// The client side of one connection's protocol. It encodes and decodes bytes but performs no I/O.
 pub trait Wire {
     fn new(client: &str, manner: Manner) -> Self;
-    /// The steps that make the tables.
+    /// Returns the indexes of the setup steps to run for the given options.
     fn setup_steps(extras: &[Extra]) -> Vec<usize>;
-    /// Reads that cover everything the clients may have written.
+    /// Returns the final reads, which cover all data that clients may have written.
     fn audit(extras: &[Extra]) -> Vec<Op>;
-    /// What must succeed through one instance once everything is healed. `client` is who asks; no two writes of a run set
-    /// `value`. The schema is changed by one of them.
+    /// Returns the operations that must succeed through each instance after healing. `value` must
+    /// be unique in the run, and exactly one of the clients sets `changes_schema`.
     fn final_writes(_client: u32, key: u64, value: i64, _changes_schema: bool) -> Vec<Op> {
         vec![Op::Write { key, value }, Op::Read { key }]
     }
-    /// The first bytes on a connection.
+    /// Appends the first bytes of the handshake to `out`.
     fn greet(&mut self, out: &mut Vec<u8>);
-    /// `client` tells apart the rows that belong to one client only.
+    /// Appends the encoding of `request` to `out`. `client` is the client ID, which selects its
+    /// private rows.
     fn ask(&mut self, client: u16, request: Request, out: &mut Vec<u8>);
-    /// Whether `client` may ask again before it has its answers, which come in the order of its requests.
+    /// Returns whether `client` may pipeline requests. Responses arrive in request order.
     fn pipelines(_client: u16) -> bool {
         false
     }
-    /// Says the next statement of a transaction, after [`Said::Pausing`].
+    /// Appends the next statement of a transaction to `out`, after a
+    /// [`ServerEvent::StatementDone`].
     fn go_on(&mut self, _out: &mut Vec<u8>) {}
-    /// Whether nothing of what waits for an answer will be done if the connection breaks now.
+    /// Returns whether the request in flight is certain to have no effect if the connection is lost
+    /// now.
     fn leaves_nothing(&self) -> bool {
         false
     }
-    /// Takes bytes in any pieces; may answer into `out`. An error is a breach of the protocol.
+    /// Decodes bytes from the server, which may be split anywhere, and appends any protocol replies
+    /// to `out`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server violated the protocol or sent an invalid response.
     fn feed(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Vec<Said>, String>;
 }

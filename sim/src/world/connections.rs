@@ -1,4 +1,4 @@
-//! Client connections: byte streams with latency that arrive in odd pieces and break.
+//! Simulated client connections: ordered byte streams with latency, fragmentation and resets.
 
 use std::collections::VecDeque;
 
@@ -13,37 +13,38 @@ use crate::faults::Kind;
 use crate::node::Node;
 use crate::workload::{Move, Op, Role, Situation};
 
-/// One direction: what is on its way, in order.
+/// One direction of a connection: the chunks in transit with their arrival times, in order.
 #[derive(Default)]
 struct Stream {
     pieces: VecDeque<(u64, Bytes)>,
     last_ns: u64,
 }
 
-/// One connection of a client to an instance.
+/// A connection from a client to an instance.
 pub(super) struct Connection {
     client: u16,
     node: u16,
     kind: ConnKind,
-    /// The process it was accepted by.
+    /// The incarnation of the process that accepted the connection.
     incarnation: u32,
     client_open: bool,
     node_open: bool,
-    /// The instance wants no more bytes for now.
+    /// Whether the instance has paused reading to apply backpressure.
     throttled: bool,
-    /// A cut swallowed bytes: nothing arrives any more, either way.
+    /// Whether a partition has dropped bytes, after which nothing is delivered in either direction.
     is_broken: bool,
     to_node: Stream,
     to_client: Stream,
-    /// Bytes that have left and that the instance has not been told of.
+    /// The number of delivered bytes not yet reported to the instance with `Event::Flushed`.
     unreported_bytes: usize,
     rng: Rng,
 }
 
-/// Bytes that may leave a connection before the instance is told without a tick, as in the production shell.
+/// The number of flushed bytes at which the instance is notified immediately instead of at its next
+/// tick, as in the production host.
 const FLUSHED_BYTES_MIN: usize = 16 << 10;
 
-/// Tells a process of everything that has left its connections.
+/// Queues an `Event::Flushed` for each of the process's connections that has unreported bytes.
 pub(super) fn report_flushed<N: Node>(connections: &mut [Connection], process: &mut Process<N>) {
     for connection in process.owed.drain(..) {
         let held = &mut connections[connection as usize];
@@ -76,7 +77,7 @@ impl<N: Node> World<'_, N> {
         });
     }
 
-    /// Lets a client act, then does what it wants.
+    /// Calls `act` on a client, and then performs the actions that the client requested.
     fn with_client(
         &mut self,
         client: u16,
@@ -116,7 +117,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// A client begins a write, or is done with all it had to do.
+    /// Notifies the follower clients of client `of` that it has started a write or, given `None`,
+    /// that it has finished.
     fn tell_followers(&mut self, of: u16, begun: Option<Op>) {
         let there = self.connected_to(of);
         for follower in 0..self.clients.len() as u16 {
@@ -136,7 +138,7 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// The instance a client is connected to.
+    /// Returns the instance that `client` is connected to, if any.
     fn connected_to(&self, client: u16) -> Option<u16> {
         let connection = self.client_connection[usize::from(client)]?;
         Some(self.connections[connection as usize].node)
@@ -209,7 +211,8 @@ impl<N: Node> World<'_, N> {
             self.give(node, Event::Accepted { conn, kind, remote });
             self.queue.push(self.now_ns + latency_ns, Happening::Dialled { connection });
         } else if host.held_down == 0 {
-            // The operating system refuses; a machine without power says nothing.
+            // The operating system refuses the connection. A machine that is powered off does not
+            // respond at all.
             self.queue.push(self.now_ns + latency_ns, Happening::ClientClosed { connection });
         }
     }
@@ -249,7 +252,7 @@ impl<N: Node> World<'_, N> {
         let host = &self.hosts[usize::from(held.node)];
         let lives = host.incarnation == held.incarnation;
         if !lives && !held.is_broken && host.is_running() {
-            // Its operating system knows nothing of a connection from before, and says so.
+            // The operating system resets a connection that belonged to an earlier process.
             let at_ns = now_ns + self.path_ns(connection);
             self.queue.push(at_ns, Happening::ClientClosed { connection });
         }
@@ -303,7 +306,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Bytes have left an instance, which is told at once or at its next tick.
+    /// Records that `bytes` bytes were flushed. The instance is notified immediately above a
+    /// threshold, and otherwise at its next tick.
     fn bytes_left(&mut self, connection: u32, bytes: usize) {
         let held = &mut self.connections[connection as usize];
         let is_owed = held.unreported_bytes > 0;
@@ -317,7 +321,7 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// The instance closes: everything written goes first.
+    /// Closes a connection from the instance's side, after all written bytes have been delivered.
     pub(super) fn node_closes(&mut self, host: u16, at_ns: u64, conn: ConnId) {
         let Some(connection) = self.own_connection(host, conn) else { return };
         let latency_ns = self.path_ns(connection);
@@ -358,7 +362,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// The process behind these connections is gone.
+    /// Closes the connections of the process that exited on `host`. Clients are not notified if the
+    /// machine lost `power`.
     pub(super) fn connections_of_ended(&mut self, host: u16, power: bool) {
         for connection in 0..self.connections.len() as u32 {
             let held = &mut self.connections[connection as usize];
@@ -372,7 +377,7 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Breaks connections to an instance, each with this probability.
+    /// Resets each client connection to `host` with probability `ppm`, in parts per million.
     pub(super) fn reset_connections(&mut self, host: u16, ppm: u32) {
         for connection in 0..self.connections.len() as u32 {
             let held = &mut self.connections[connection as usize];
@@ -384,7 +389,7 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Clients go elsewhere.
+    /// Closes all client connections to `host`, so that the clients reconnect elsewhere.
     pub(super) fn break_connections(&mut self, host: u16) {
         for (held, connection) in self.connections.iter().zip(0..) {
             if held.node == host && held.client_open {
@@ -416,7 +421,7 @@ impl<N: Node> World<'_, N> {
         self.network.latency_ns(from, to) + u64::from(extra_us) * 1_000
     }
 
-    /// Whether a cut data centre lies between the client and its instance.
+    /// Returns whether a data center partition separates the connection's client from its instance.
     fn path_is_cut(&self, connection: u32) -> bool {
         let held = &self.connections[connection as usize];
         let from = self.clients[usize::from(held.client)].dc;
@@ -433,7 +438,7 @@ impl<N: Node> World<'_, N> {
             })
     }
 
-    /// The sum of the amounts of active client faults of a kind on the connection's instance.
+    /// Returns the total amount of the active faults of `kind` on the connection's instance.
     fn client_fault(&self, connection: u32, kind: Kind) -> u32 {
         let node = self.connections[connection as usize].node;
         let amounts = self
@@ -445,7 +450,8 @@ impl<N: Node> World<'_, N> {
     }
 }
 
-/// Adds bytes to a stream, cut at random places; gives the times at which pieces arrive.
+/// Adds bytes to a stream, splitting them at random with probability `split_ppm`. Returns the
+/// arrival time of each chunk.
 fn push_pieces(
     stream: &mut Stream,
     at_ns: u64,

@@ -1,6 +1,8 @@
-//! Instances that stop, or are cut off with their replica set, right after they have said a step of what concerns several replica sets.
+//! Crash points: faults that pause, crash or partition an instance just after it sends a step of a
+//! distributed commit or a bucket migration.
 //!
-//! Such a fault lies in wait on its instances until they say one, and lasts from then on.
+//! Such a fault is armed when it starts and triggers on a later step. Its duration is measured from
+//! the moment when it takes effect.
 
 use basalt_core::base::GroupId;
 
@@ -11,13 +13,13 @@ use crate::faults::cross_shard::STEPS_PASSED;
 use crate::node::Node;
 use crate::plan::Fault;
 
-/// Stops an instance at a step.
+/// An armed crash point on one instance.
 #[derive(Clone, Copy, Debug)]
 pub struct StepTrap {
     fault: u32,
-    /// Steps that are still let pass.
+    /// The number of steps still to skip before triggering.
     passes: u64,
-    /// The step was said, and the instance lives on for a moment.
+    /// Whether the triggering step has been sent. The fault takes effect after a short delay.
     is_sprung: bool,
 }
 
@@ -28,14 +30,15 @@ impl<N: Node> World<'_, N> {
         self.hosts[usize::from(node)].step_traps.push(trap);
     }
 
-    /// Takes a trap away; `false` where the instance has stopped in it.
+    /// Disarms crash point `index` on `node`. Returns `false` if it has already taken effect.
     pub(super) fn take_step_trap(&mut self, node: u16, index: u32) -> bool {
         let traps = &mut self.hosts[usize::from(node)].step_traps;
         let at = traps.iter().position(|trap| trap.fault == index);
         at.map(|at| traps.remove(at)).is_some()
     }
 
-    /// An instance has said a step.
+    /// Handles a protocol step sent by `host` at `at_ns`, which may trigger its first armed crash
+    /// point.
     pub(super) fn step_said(&mut self, host: u16, at_ns: u64) {
         if self.phase.is_over_with_faults() {
             return;
@@ -65,18 +68,19 @@ impl<N: Node> World<'_, N> {
             Kind::CutAtStep => self.cut_off_replica_set(host, index),
             _ => {
                 machine.held_down += 1;
-                // It loses its power: what it has just said must be on its disk already.
+                // Cut the power, to check that the state behind the sent step was already durable.
                 self.kill(host, Some(loss_of(&fault)));
             }
         }
         self.struck.note_if(ran, fault.kind);
-        self.tell(format!("n{} has said a step: fault {index} strikes", host + 1));
+        self.tell(format!("n{} reached a crash point: fault {index} triggers", host + 1));
         self.fault_lasts(index, &fault);
     }
 
-    /// Turns an active fault into a partition between the replica set of `host` and all other instances.
+    /// Converts the active fault `index` into a partition between the replica set of `host` and all
+    /// other instances.
     fn cut_off_replica_set(&mut self, host: u16, index: u32) {
-        // Who is down is known by the groups that it was in.
+        // A stopped instance counts as a member of the groups that it last belonged to.
         let set_of = |node: u16| {
             let electorates = self.hosts[usize::from(node)].electorates();
             electorates.into_iter().map(|(group, _)| group).find(|group| *group != GroupId::RING)

@@ -1,20 +1,23 @@
-//! The core of a cluster: who has to live once faults are over.
+//! Healing: chooses the *core*, the instances that must be live after the fault phase.
 //!
-//! Mostly everything heals, and the core is every instance that is not lost for good. In some plans only a
-//! core heals: the first instances in the plan's order that hold a quorum of every group that keeps rows (or
-//! the ring), and of every other one that has a member among them. What was broken
-//! on them, between them and on the clients' way to them is sound from then on; everything else stays as
-//! it is for good. The core must then do what a whole cluster does, whatever the others say or hold back.
+//! Usually all faults heal, and the core is every instance that is not permanently lost. Some plans
+//! heal only a subset, as TigerBeetle's liveness mode does. The core is then the shortest prefix of
+//! the plan's order that holds a quorum of the ring, of every group that owns buckets, and of every
+//! other group with a member in the prefix. Faults on those instances, between them and on their
+//! client connections end, and all other faults become permanent. The core must then provide full
+//! service, regardless of how the other instances behave.
 //!
 //! ```text
-//!   chaos:   n1 ══╳══ n2 ─ n3(paused)        core n1, n2:   n1 ───── n2 ─ n3(paused)
+//!   faults:  n1 ══╳══ n2 ─ n3(paused)        core n1, n2:   n1 ───── n2 ─ n3(paused)
 //!            ║ lossy  ║                                     ║ lossy   ║
 //!            n4 ══╳══ n5(disk is full)                      n4 ══╳══ n5(disk is full)
 //! ```
-//! A quorum is one of what *anybody* knows or last knew of who votes, so that a change of membership that
-//! is under way can end; and more than half of the instances, so that one about to begin can. Copies that
-//! were damaged do not count: they may start over. Whoever has not joined yet is not part of it. Where only all instances are enough, and where nothing
-//! would stay broken, everything heals.
+//!
+//! The core must hold a majority of every voter set that *any* instance knows or last knew, so that
+//! a membership change in progress can finish. It must also contain more than half of all
+//! instances, so that a new change can start. Replicas with damaged disks do not count, because
+//! they may have to discard their data, and instances that have not joined cannot be in the core.
+//! Everything heals if the core would need all instances, or if no fault would remain outside it.
 
 use basalt_core::base::{GroupId, InstanceId};
 
@@ -24,13 +27,14 @@ use crate::faults::{Area, Kind};
 use crate::node::Node;
 use crate::plan::Fault;
 
-/// Whether a fault breaks links, and so heals link by link rather than on its instances.
+/// Returns whether a fault affects links, and therefore heals per link rather than per instance.
 pub(super) fn breaks_links(kind: Kind) -> bool {
     kind.area() == Area::Network || kind == Kind::DcCut
 }
 
 impl<N: Node> World<'_, N> {
-    /// The instances that heal, where the plan heals only a core. `None`: everything heals.
+    /// Returns the instances to heal if the plan asks for partial healing, or `None` to heal
+    /// everything.
     pub(super) fn choose_core(&self) -> Option<Vec<u16>> {
         let order = &self.plan.core;
         let count = (1..order.len()).find(|count| self.suffices(&order[..*count]))?;
@@ -38,14 +42,15 @@ impl<N: Node> World<'_, N> {
         self.stays_broken(outsiders).then(|| core.to_vec())
     }
 
-    /// Whether anything is wrong with these instances, or between them and others.
+    /// Returns whether any of `nodes` is down or paused, or is affected by an active fault on
+    /// itself or its links.
     fn stays_broken(&self, nodes: &[u16]) -> bool {
         let stands_still = |node: &u16| {
             let host = &self.hosts[usize::from(*node)];
             !host.is_running() || host.paused > 0
         };
         let is_struck = |(_, fault, leader): &(u32, Fault, Option<u16>)| match fault.kind {
-            // Who has stopped at its step stands still.
+            // A triggered crash point is already covered by the down or paused test.
             Kind::DcLatency | Kind::PauseAtStep | Kind::KillAtStep | Kind::CutAtStep => false,
             kind if breaks_links(kind) => self.network.touches(fault, *leader, nodes),
             _ => fault.nodes.iter().any(|node| nodes.contains(node)),
@@ -53,7 +58,7 @@ impl<N: Node> World<'_, N> {
         nodes.iter().any(stands_still) || self.active.iter().any(is_struck)
     }
 
-    /// Whether these instances can do without all others.
+    /// Returns whether the instances in `core` can make progress without any of the others.
     fn suffices(&self, core: &[u16]) -> bool {
         let sound = |node: &&u16| !self.hosts[usize::from(**node)].is_damaged;
         let names = |node: &u16| self.members_on(*node);
@@ -64,33 +69,35 @@ impl<N: Node> World<'_, N> {
                 !self.keeps_state(group) && voters.iter().all(|id| !members.contains(id));
             is_outside || is_majority(&voters, |id| voting.contains(id))
         };
-        // One that has not joined may be given a place in a group that does not heal.
+        // An instance that has not joined could be assigned to a replica set that never heals.
         core.iter().all(|node| !self.members_on(*node).is_empty())
             && core.len() * 2 > self.hosts.len()
             && self.hosts.iter().flat_map(Host::electorates).all(can_do)
     }
 
-    /// Whether a group may own buckets: nobody knows that it has none, or a fault has sent it some, which the catalog
-    /// need not show yet.
+    /// Returns whether `group` may own buckets. This is true unless an instance knows that it has
+    /// none, and always if a fault has sent it buckets, which the catalog may not reflect yet.
     fn keeps_state(&self, group: GroupId) -> bool {
         let mut processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
         self.bucket_takers.contains(&group)
             || processes.all(|process| process.node.keeps_state(group))
     }
 
-    /// The names under which an instance is a member of groups, or was when it last ran.
+    /// Returns the member IDs of `node` in its groups, or those of its last process if it has none
+    /// now.
     fn members_on(&self, node: u16) -> Vec<InstanceId> {
         let host = &self.hosts[usize::from(node)];
         let now: Vec<InstanceId> = host.views.iter().map(|view| view.member).collect();
         if now.is_empty() { host.last_members.clone() } else { now }
     }
 
-    /// Whether an instance heals with all that touches it.
+    /// Returns whether the faults on `node` heal, which is true for every instance unless healing
+    /// is partial.
     pub(super) fn heals(&self, node: u16) -> bool {
         self.chosen_core.as_ref().is_none_or(|core| core.contains(&node))
     }
 
-    /// Instances that nobody counts on once faults are over.
+    /// Returns the instances that are not required to be live after the fault phase.
     pub(super) fn lost(&self) -> Vec<u16> {
         match &self.chosen_core {
             Some(core) => {
@@ -100,8 +107,9 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// What of a fault stays when the core heals. Links of the core are sound in any case, and distance is
-    /// one for all data centres.
+    /// Returns the part of `fault` that remains after partial healing, if any. Link faults remain
+    /// unchanged, because the network exempts the core's links. Latency jumps always end, because
+    /// they affect all data centers.
     pub(super) fn what_stays(&self, fault: &Fault) -> Option<Fault> {
         if breaks_links(fault.kind) {
             return Some(fault.clone());
@@ -112,8 +120,8 @@ impl<N: Node> World<'_, N> {
         is_something.then_some(stays)
     }
 
-    /// The first thing that a live cluster needs and this one has not: a quorum that runs and hears each
-    /// other, a leader, its lease, a way for clients.
+    /// Diagnoses a liveness failure by returning the first unmet precondition: a connected quorum,
+    /// a leader, a lease, or an instance that accepts clients.
     pub(super) fn missing_precondition(&self) -> Option<String> {
         let groups = self.core().flat_map(|host| &host.views).map(|view| view.group);
         let mut groups: Vec<GroupId> = groups.collect();
@@ -124,7 +132,7 @@ impl<N: Node> World<'_, N> {
             let deaf = self.core().find(|host| {
                 !host.process.as_ref().is_some_and(|process| process.node.is_healthy())
             })?;
-            Some(format!("{} takes no clients", deaf.identity.name))
+            Some(format!("{} does not accept clients", deaf.identity.name))
         };
         of_groups.or_else(of_clients)
     }
@@ -145,7 +153,8 @@ impl<N: Node> World<'_, N> {
         view.lease_until.is_none().then(|| format!("{name} leads group {group} without a lease"))
     }
 
-    /// Whether an instance runs and hears, and is heard by, a majority of those it knows to vote.
+    /// Returns whether `host` is running and has two-way connectivity to a majority of each voter
+    /// set that it knows for `group`.
     fn hears_a_quorum(&self, host: &Host<N>, group: GroupId) -> bool {
         let here = host.identity.node;
         let hears = |other: &Host<N>| {
@@ -170,7 +179,8 @@ impl<N: Node> World<'_, N> {
 }
 
 impl<N: Node> Host<N> {
-    /// Each set of voters of which a group needs a majority, as the instance knows it, or last knew it.
+    /// Returns every voter set in which one of the instance's groups needs a majority, falling back
+    /// to those known by its last process.
     pub(super) fn electorates(&self) -> Vec<Electorate> {
         let mut known = Vec::new();
         if let Some(process) = &self.process {
@@ -179,7 +189,7 @@ impl<N: Node> Host<N> {
         if known.is_empty() { self.last_electorates.clone() } else { known }
     }
 
-    /// Keeps what the process knows of its groups, before it goes.
+    /// Saves the voter sets and member IDs of the current process before it exits.
     pub(super) fn remember_groups(&mut self) {
         let known = self.electorates();
         self.last_electorates = known;
@@ -188,7 +198,8 @@ impl<N: Node> Host<N> {
         }
     }
 
-    /// Who it was goes with its disk.
+    /// Forgets the saved voter sets and member IDs, because a wiped disk erases the instance's
+    /// identity.
     pub(super) fn forget_groups(&mut self) {
         self.last_electorates.clear();
         self.last_members.clear();
@@ -207,7 +218,7 @@ mod tests {
     use crate::run::{Verdict, run, subject};
     use crate::scenario::{Scenario, plan};
 
-    /// Five instances of the database in one place, and these faults.
+    /// Runs five Basalt instances in one data center with the given faults and healing order.
     fn five(faults: Vec<Fault>, core: &[u16]) -> Verdict {
         let net = Scenario::by_name("net").expect("a scenario");
         let mut plan = plan(net, 2, subject("basalt").expect("the database"));
@@ -238,8 +249,8 @@ mod tests {
         let verdict = five(faults, &[2, 0, 1, 4, 3]);
         assert_eq!(verdict.failure, None, "{:#?}", verdict.story);
         assert!(told(&verdict, "only a core heals: n3,n1,n2"), "{:#?}", verdict.story);
-        assert!(told(&verdict, "fault 0 stays for good: process.pause on n5,"));
-        assert!(told(&verdict, "fault 1 stays for good: net.halves on n1,n4 against n2,n3,n5"));
+        assert!(told(&verdict, "fault 0 is now permanent: process.pause on n5,"));
+        assert!(told(&verdict, "fault 1 is now permanent: net.halves on n1,n4 against n2,n3,n5"));
     }
 
     #[test]
@@ -281,7 +292,7 @@ mod tests {
             ..fault(Kind::NetHalves, nodes, peers)
         };
         let apart = vec![for_good(&[0, 1], &[2, 3, 4]), for_good(&[2, 3], &[0, 1, 4])];
-        let failure = five(apart, &[]).failure.expect("three parts, and none has a quorum");
+        let failure = five(apart, &[]).failure.expect("none of the three partitions has a quorum");
         assert_eq!(failure.check, Check::Liveness);
         let missing = "missing: no quorum of group 0 is connected";
         assert!(failure.message.contains(missing), "{}", failure.message);

@@ -1,4 +1,4 @@
-//! One machine: its configuration, disk, clocks and the process on it, if one runs.
+//! A simulated machine: its configuration, disk, clocks and current process.
 
 use basalt_core::base::{GroupId, InstanceId};
 use basalt_core::runtime::{Event, Mono, PeerAddr, StopReason};
@@ -10,49 +10,51 @@ use crate::clock::Clock;
 use crate::disk::{Disk, Image};
 use crate::node::{GroupView, Identity, Node};
 
-/// A group, and voters of which it needs a majority.
+/// A Raft group and one set of voters in which it needs a majority.
 pub type Electorate = (GroupId, Vec<InstanceId>);
 
-/// One machine.
+/// A simulated machine, whose state outlives the processes that run on it.
 pub struct Host<N: Node> {
     pub identity: Identity,
     pub clock: Clock,
     pub disk: Disk,
     pub process: Option<Process<N>>,
-    /// How many processes ran here; part of every event on its way to one.
+    /// A counter that increases when a process starts or exits. Scheduled events carry it, so that
+    /// events for an earlier process are discarded.
     pub incarnation: u32,
-    /// Active faults that keep the machine off.
+    /// The number of active faults that keep the machine off.
     pub held_down: u32,
-    /// Active faults that keep the process from running.
+    /// The number of active faults that keep the process paused.
     pub paused: u32,
-    /// How many times slower its CPU is while a fault lasts.
+    /// The CPU slowdown factor from an active fault, or 1.
     pub cpu_factor: u64,
-    /// And always.
+    /// The CPU slowdown factor for the whole run, or 1.
     pub times_slower: u64,
     pub kill_switch: Option<KillSwitch>,
-    /// Active faults, by index, that will take its power and have not yet.
+    /// The plan indexes of the deferred power failures that have not yet happened.
     pub doomed: Vec<u32>,
-    /// Active faults that stop it at a step and have not yet.
+    /// The armed crash points that have not yet stopped the instance.
     pub step_traps: Vec<StepTrap>,
-    /// Why the last process ended itself.
+    /// The reason why the last process stopped itself, if it did.
     pub stopped: Option<StopReason>,
-    /// The operator's message that has the instance expelled, as bytes.
+    /// The encoded operator message that expels this instance, saved for use while it is down.
     pub expulsion: Option<Bytes>,
-    /// Taken at the start of an old-image fault.
+    /// The disk image saved at the start of a `process.old-image` fault.
     pub saved_image: Option<Image>,
-    /// Whether its durable copy was damaged, so that it may refuse to run.
+    /// Whether a fault has damaged the durable data, in which case the instance may refuse to
+    /// start.
     pub is_damaged: bool,
-    /// Members of groups as of the last turn.
+    /// The instance's Raft group views as of its last turn.
     pub views: Vec<GroupView>,
-    /// What the last process knew of who votes, and the names it went by.
+    /// The voter sets known to the last process. `last_members` holds its member IDs.
     pub last_electorates: Vec<Electorate>,
     pub last_members: Vec<InstanceId>,
 }
 
-/// What waits for a process' next turn.
+/// An input that is waiting for a process's next turn.
 pub enum Arrival<M> {
     Event(Event<M>),
-    /// A message as it came over the wire.
+    /// A peer message that has not been decoded yet.
     Message {
         from: PeerAddr,
         wire: Bytes,
@@ -65,15 +67,15 @@ pub struct Process<N: Node> {
     pub inbox: Vec<Arrival<N::Msg>>,
     pub turn_scheduled: bool,
     pub busy_until_ns: u64,
-    /// The time it asked to be woken at.
+    /// The wakeup time that the process requested, on its monotonic clock.
     pub wake: Option<Mono>,
-    /// When the world will look at `wake` next; `u64::MAX` when not at all.
+    /// The simulated time at which `wake` is next checked, or `u64::MAX` if no check is scheduled.
     pub wake_check_ns: u64,
-    /// Its next turn begins though nothing has come: it asked to be woken.
+    /// Whether the wakeup time has passed, so that a turn runs even if the inbox is empty.
     pub is_woken: bool,
-    /// Connections that may have bytes that left and are not reported.
+    /// The connections that may have flushed bytes not yet reported to the process.
     pub owed: Vec<u32>,
-    /// What the world promised it.
+    /// The checker that verifies that the simulator obeys the runtime interface's contract.
     #[cfg(test)]
     pub contract: basalt_core::runtime::contract::Contract,
 }
@@ -94,7 +96,7 @@ impl<N: Node> Process<N> {
         }
     }
 
-    /// Whether nothing waits for its next turn.
+    /// Returns whether the process has no pending input and no scheduled turn.
     pub fn rests(&self) -> bool {
         self.inbox.is_empty() && !self.turn_scheduled
     }

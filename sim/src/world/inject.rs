@@ -1,4 +1,4 @@
-//! Faults at work: what each kind does when it begins and when it ends.
+//! Fault injection: the actions taken when each kind of fault starts and ends.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,14 +15,14 @@ use crate::faults::{Area, Damage, Kind};
 use crate::node::{GroupView, Node};
 use crate::plan::Fault;
 
-/// Whether the fault strikes at a step of a distributed commit or a bucket move.
+/// Returns whether the fault triggers at a step of a distributed commit or a bucket migration.
 pub(super) fn is_step_fault(kind: Kind) -> bool {
     matches!(kind, Kind::PauseAtStep | Kind::KillAtStep | Kind::CutAtStep)
 }
 
-/// The address an operator's command comes from.
+/// The source address of operator commands.
 const OPERATOR: &str = "operator:3301";
-/// A replica set is asked to give away one of so many equal parts of its buckets.
+/// A migration fault splits a replica set's buckets into this many equal parts and moves one.
 const BUCKET_PARTS: usize = 3;
 
 impl<N: Node> World<'_, N> {
@@ -42,12 +42,13 @@ impl<N: Node> World<'_, N> {
             self.begin_on(node, index, &fault);
         }
         self.active_changed();
-        // What lies in wait lasts from when it strikes.
+        // The duration of a deferred fault starts only when it triggers.
         if !lies_in_wait(fault.kind) && !is_step_fault(fault.kind) {
             self.fault_lasts(index, &fault);
         }
     }
 
+    /// Schedules the end of fault `index` after its planned duration, unless it is permanent.
     pub(super) fn fault_lasts(&mut self, index: u32, fault: &Fault) {
         if let Some(for_ms) = fault.for_ms {
             let at_ns = self.now_ns + for_ms * 1_000_000;
@@ -56,13 +57,13 @@ impl<N: Node> World<'_, N> {
     }
 
     pub(super) fn fault_ends(&mut self, index: u32) {
-        // What did not heal with the core stays as it is.
+        // After partial healing, the remaining faults are permanent.
         if self.chosen_core.is_none() {
             self.heal(index);
         }
     }
 
-    /// Ends a fault on all instances that heal.
+    /// Ends fault `index` on the instances that heal, and leaves it active on any others.
     fn heal(&mut self, index: u32) {
         let Some(at) = self.active.iter().position(|(active, _, _)| *active == index) else {
             return;
@@ -71,7 +72,7 @@ impl<N: Node> World<'_, N> {
         let stays = if self.chosen_core.is_some() { self.what_stays(&fault) } else { None };
         match &stays {
             Some(stays) => {
-                self.tell(format!("fault {index} stays for good: {}", stays.describe()));
+                self.tell(format!("fault {index} is now permanent: {}", stays.describe()));
                 self.active[at].1 = stays.clone();
             }
             None => {
@@ -86,7 +87,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Everything that can heal heals now, or only what the core needs.
+    /// Ends all temporary faults or, with partial healing, their effects on the core. Also resets
+    /// the clocks of the healed machines and restarts their processes.
     pub(super) fn heal_all(&mut self) {
         if let Some(core) = &self.chosen_core {
             self.network.heal_between(core);
@@ -112,8 +114,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// The instance that led a group as of its last turn, by the highest term: a replica set, or, for
-    /// every other fault, the ring.
+    /// Returns the leader that `fault` targets: the ring's if its amount is even, and otherwise a
+    /// replica set's. If several instances claim leadership, the highest term wins.
     fn leader_meant(&self, fault: &Fault) -> Option<u16> {
         let leaders = self.hosts.iter().flat_map(|host| {
             let node = host.identity.node;
@@ -121,12 +123,12 @@ impl<N: Node> World<'_, N> {
         });
         let of_ring = fault.amount.is_multiple_of(2);
         let wanted = leaders.filter(|(view, _)| (view.group == GroupId::RING) == of_ring);
-        // Of the replica sets it is the first that holds the rows.
+        // Prefer the replica set with the lowest ID, which is the first to own buckets.
         let chosen = wanted.max_by_key(|(view, node)| (Reverse(view.group), view.term, *node));
         chosen.map(|(_, node)| node)
     }
 
-    /// Lasting conditions of network and disks follow from the list of active faults.
+    /// Recomputes the network and disk conditions from the list of active faults.
     pub(super) fn active_changed(&mut self) {
         let active: Vec<(Fault, Option<u16>)> =
             self.active.iter().map(|(_, fault, leader)| (fault.clone(), *leader)).collect();
@@ -157,7 +159,8 @@ impl<N: Node> World<'_, N> {
                     faults.stalled_until_ns = faults.stalled_until_ns.max(self.ends_at_ns(*index));
                 }
                 Kind::DiskFull => faults.full = true,
-                // What waits for the disk is written at once, in one write that can be torn.
+                // Stall the disk, so that pending writes are batched into one write that can be
+                // torn.
                 Kind::DiskTornSector | Kind::DiskTornPages => {
                     let until_ns = self.gathers_until_ns(host, *index);
                     faults.stalled_until_ns = faults.stalled_until_ns.max(until_ns);
@@ -205,7 +208,7 @@ impl<N: Node> World<'_, N> {
             Kind::ProcessPause => machine.paused += 1,
             Kind::ProcessSlow => machine.cpu_factor = fault.amount,
             Kind::ProcessKillIo => self.set_kill_switch(node, index, fault),
-            // What an instance reads, it reads when it starts.
+            // Restart the instance, because it reads its disk mainly during recovery.
             Kind::DiskStaleRead => self.start_again(node),
             Kind::DiskReadError if fault.amount.is_multiple_of(2) => self.start_again(node),
             Kind::ProcessStop => {
@@ -233,7 +236,7 @@ impl<N: Node> World<'_, N> {
                 machine.disk.wipe();
                 machine.forget_groups();
                 machine.identity.may_bootstrap = false;
-                // Alone, it would have nobody to join: it stays off.
+                // Keep a single instance off, because it would have no cluster to rejoin.
                 machine.held_down += u32::from(machine.identity.peers.len() == 1);
             }
             Kind::ProcessKill | Kind::PermanentLoss => {
@@ -313,18 +316,19 @@ impl<N: Node> World<'_, N> {
         for _ in 0..bits {
             if let Some(place) = self.hosts[usize::from(node)].disk.rot_a_bit(N::LOG_DIR) {
                 self.struck.note(Kind::DiskBitRot);
-                self.tell(format!("n{} rots: {place}", node + 1));
+                self.tell(format!("bit rot on n{}: {place}", node + 1));
             }
         }
     }
 
-    /// Asks an instance that runs to expel another, as the operator's command does.
+    /// Sends the operator command that expels `victim` to another running instance.
     fn expel(&mut self, victim: u16) {
         let machine = &mut self.hosts[usize::from(victim)];
         if let Some(process) = &machine.process {
             machine.expulsion = process.node.expulsion().or(machine.expulsion.take());
         }
-        // Nobody will look for it any more: it learns of its end from the peers that it is started with.
+        // Give the victim a peer list, because the cluster will stop contacting it and it must ask
+        // its peers to learn that it was expelled.
         machine.identity.may_bootstrap = false;
         let of_instance = machine.expulsion.clone();
         let Some(bytes) = self.replicaset_expulsion(victim).or(of_instance) else { return };
@@ -332,11 +336,12 @@ impl<N: Node> World<'_, N> {
             .filter(|host| *host != victim && self.hosts[usize::from(*host)].is_running());
         let others: Vec<u16> = others.collect();
         let Some(through) = others.get(self.samples as usize % others.len().max(1)) else { return };
-        let msg = N::decode(bytes).expect("what was just encoded can be read");
+        let msg = N::decode(bytes).expect("a freshly encoded message decodes");
         self.give(*through, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
     }
 
-    /// The message that expels the replica set of `victim`, if the plan wants that and the set is just those who are to go.
+    /// Returns the message that expels the whole replica set of `victim`, if the plan asks for that
+    /// and the replica set consists of exactly the instances to be expelled.
     fn replicaset_expulsion(&self, victim: u16) -> Option<Bytes> {
         let set_of = |host: u16| {
             let mut groups = self.hosts[usize::from(host)].views.iter().map(|view| view.group);
@@ -352,7 +357,7 @@ impl<N: Node> World<'_, N> {
         process.node.replicaset_expulsion().filter(|_| is_whole)
     }
 
-    /// Asks the leader that the fault means to hand its lead over, as the governor does.
+    /// Asks the leader that `fault` targets to transfer leadership to `to`, as the governor would.
     fn hand_over(&mut self, fault: &Fault, to: u16) {
         let Some(leader) = self.leader_meant(fault).filter(|leader| *leader != to) else { return };
         let views = |host: u16| self.hosts[usize::from(host)].views.iter();
@@ -363,11 +368,12 @@ impl<N: Node> World<'_, N> {
         let request = process.node.hand_over(self.now_ns, heir.group, heir.member);
         let Some(bytes) = request else { return };
         self.struck.note(fault.kind);
-        let msg = N::decode(bytes).expect("what was just encoded can be read");
+        let msg = N::decode(bytes).expect("a freshly encoded message decodes");
         self.give(leader, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
     }
 
-    /// Asks the leader of a replica set to give a third of its buckets to another one, as the governor does.
+    /// Asks the leader of a replica set to migrate a third of its buckets to another replica set,
+    /// as the governor would.
     fn move_buckets(&mut self, fault: &Fault) {
         let mut leaders: BTreeMap<GroupId, (Term, u16)> = BTreeMap::new();
         for host in &self.hosts {
@@ -387,7 +393,7 @@ impl<N: Node> World<'_, N> {
         let Some(to) = others.get(to % others.len().max(1)) else { return };
         let Some(process) = &self.hosts[usize::from(leader)].process else { return };
         let mut owned = process.node.ownership().map_or(Vec::new(), |owned| owned.buckets);
-        // The governor alone moves the global tables.
+        // Only the governor may migrate the bucket of the global tables.
         owned.retain(|bucket| *bucket != BucketId::GLOBAL);
         let Some(buckets) = owned.chunks(owned.len().div_ceil(BUCKET_PARTS).max(1)).nth(part)
         else {
@@ -398,11 +404,11 @@ impl<N: Node> World<'_, N> {
         };
         self.bucket_takers.insert(*to);
         self.struck.note(fault.kind);
-        let msg = N::decode(bytes).expect("what was just encoded can be read");
+        let msg = N::decode(bytes).expect("a freshly encoded message decodes");
         self.give(leader, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
     }
 
-    /// Operators repeat themselves until the instance is gone.
+    /// Repeats the expel command for every victim that has not yet stopped, as an operator would.
     pub(super) fn expel_on(&mut self) {
         let expelling = self.active.iter().filter(|(_, fault, _)| fault.kind == Kind::Expel);
         let victims: Vec<u16> = expelling.flat_map(|(_, fault, _)| fault.nodes.clone()).collect();
@@ -413,7 +419,7 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Whether an instance that was to be expelled has stopped because it is.
+    /// Returns whether the instance has stopped because it was expelled.
     pub(super) fn is_expelled(&self, host: u16) -> bool {
         self.hosts[usize::from(host)].stopped == Some(StopReason::Expelled)
     }

@@ -1,16 +1,17 @@
-//! The world: machines, network and clients under one clock of true time.
+//! The discrete-event simulator, which runs machines, the network and clients in simulated time.
 //!
 //! ```text
-//!            ┌────────────── queue: (time, sequence) → happening ◄─────────────┐
+//!            ┌────────────── queue: (time, sequence) → event ◄─────────────────┐
 //!            ▼                                                                 │
 //!   pop the earliest ──► link │ disk │ timer │ client bytes │ fault │ phase    │
-//!            │                └──► event into a process' inbox ──► turn        │
+//!            │                └──► event into a process's inbox ──► turn       │
 //!            │                                                      │          │
-//!            └── checks look at the members of groups ◄── step …, end_turn     │
+//!            └── checks inspect the Raft groups ◄────────── step …, end_turn   │
 //!                                                           └── effects ───────┘
 //! ```
-//! A process works in turns: everything in its inbox, then `end_turn`, under one reading of its
-//! clocks, as the production shell does. Time between happenings costs nothing.
+//!
+//! As in the production host, a process runs in turns: it handles everything in its inbox and then
+//! calls `end_turn`, all with a single clock reading. Idle time between events is skipped.
 
 mod connections;
 mod crash_points;
@@ -43,7 +44,7 @@ use connections::Connection;
 use host::Host;
 use phases::{Phase, Recovery};
 
-/// Something due at a time.
+/// An event in the simulator's queue.
 #[derive(Debug)]
 pub enum Happening {
     Turn {
@@ -65,7 +66,7 @@ pub enum Happening {
         op: OpId,
         token: u64,
     },
-    /// A client's dial reaches its instance.
+    /// A client's connection attempt reaches its instance.
     Dial {
         connection: u32,
     },
@@ -94,12 +95,12 @@ pub enum Happening {
     FaultEnds {
         fault: u32,
     },
-    /// A power failure that found nothing to strike at waits no longer.
+    /// A deferred power failure times out without having found unsynced changes.
     PowerFails {
         host: u16,
         fault: u32,
     },
-    /// An instance has said a step at which it is to stop.
+    /// A triggered crash point takes effect.
     StopsAtStep {
         host: u16,
         fault: u32,
@@ -112,15 +113,17 @@ pub enum Happening {
     PhaseCheck,
 }
 
-/// How often samples of state are taken.
+/// The interval between periodic state checks, in nanoseconds.
 const SAMPLE_NS: u64 = 250_000_000;
-/// Trace digests are kept every so many events and effects.
+/// The number of traced events and effects between trace checkpoints.
 pub const CHECKPOINT_EVERY: u64 = 4_096;
 
-/// Takes one line for each event and effect: true time, instance, text.
+/// A callback that receives each event and effect as (simulated time in nanoseconds, instance,
+/// text).
 pub type Recorder<'a> = &'a mut (dyn FnMut(u64, u16, String) + 'a);
 
-/// Where each machine is reached, in their order: few, so they are looked through.
+/// The current address of each machine, in index order. Lookups are linear, because clusters are
+/// small.
 struct Addresses(Vec<(PeerAddr, u16)>);
 
 impl Addresses {
@@ -129,18 +132,19 @@ impl Addresses {
     }
 
     fn get(&self, address: &PeerAddr) -> Option<u16> {
-        // An address comes from here nearly always.
+        // Compare pointers first, because almost every address is a clone of one in this list.
         let same = self.0.iter().find(|(known, _)| Arc::ptr_eq(&known.0, &address.0));
         same.or_else(|| self.0.iter().find(|(known, _)| known == address)).map(|(_, host)| *host)
     }
 }
 
-/// A cluster, its clients and everything that can go wrong with them.
+/// A running simulation: the cluster, its clients and the active faults.
 pub struct World<'a, N: Node> {
     plan: &'a Plan,
     now_ns: u64,
     queue: Queue<Happening>,
-    /// Whose turn begins at once: most arrivals find a process that rests.
+    /// The host and incarnation whose turn runs immediately. This bypasses the queue, because most
+    /// inputs arrive at an idle process.
     turn_now: Option<(u16, u32)>,
     root: Rng,
     trace: Trace,
@@ -152,22 +156,23 @@ pub struct World<'a, N: Node> {
     effects: Effects<N::Msg>,
     encoded: Vec<u8>,
     clients: Vec<Client<N::Wire>>,
-    /// When each client wants to be woken.
+    /// The wakeup time that each client requested, or `u64::MAX` if none.
     client_wake_ns: Vec<u64>,
     client_connection: Vec<Option<u32>>,
-    /// Clients that know one instance only.
+    /// The clients that may connect to only one instance, mapped to that instance.
     stays_with: BTreeMap<u16, u16>,
     connections: Vec<Connection>,
     history: History,
-    /// Who alone has healed, once faults are over; `None` where everything has.
+    /// The instances chosen for partial healing, or `None` if everything heals or the fault phase
+    /// is not over.
     chosen_core: Option<Vec<u16>>,
-    /// The replica sets to which a fault has sent buckets.
+    /// The replica sets that a fault has migrated buckets to.
     bucket_takers: BTreeSet<GroupId>,
-    /// Faults at work, and the leader at their start.
+    /// The active faults, each with its plan index and the leader that it targeted when it started.
     active: Vec<(u32, Fault, Option<u16>)>,
     phase: Phase,
     recovery: Recovery,
-    /// True time at which faults may begin.
+    /// The simulated time at which the fault phase started.
     chaos_begins_ns: u64,
     monitor: Monitor,
     excuses: Excuses,
@@ -178,19 +183,20 @@ pub struct World<'a, N: Node> {
     struck: Struck,
 }
 
-/// Everything a run leaves behind.
+/// The raw results of a simulation, before the history is checked.
 #[derive(Debug)]
 pub struct Finished {
     pub failure: Option<Failure>,
     pub trace_hash: u64,
     pub checkpoints: Vec<u64>,
-    /// Happenings taken from the queue, and events and effects that crossed the seam.
+    /// The number of simulator events processed. `events` counts the events and effects that
+    /// crossed the runtime interface.
     pub happenings: u64,
     pub events: u64,
     pub simulated_ns: u64,
-    /// The time from which on no bucket has moved.
+    /// The simulated time of the last change of bucket ownership.
     pub buckets_at_rest_ns: u64,
-    /// How often a fault of each kind did something.
+    /// The number of times that each kind of fault took effect.
     pub struck: Struck,
     pub history: History,
     pub story: Vec<String>,
@@ -252,10 +258,11 @@ impl<'a, N: Node> World<'a, N> {
         }
     }
 
-    /// Carries out the plan to its end or to the first failure. `last_panic` tells what the panic
-    /// just caught said.
+    /// Executes the plan until it ends or a check fails. `last_panic` returns the message of a
+    /// panic that was just caught.
     pub fn run(mut self, last_panic: &dyn Fn() -> String) -> Finished {
-        // After a panic only what the world itself wrote down is looked at.
+        // After a panic, only the simulator's own records are used, because node state may be
+        // inconsistent.
         if catch_unwind(AssertUnwindSafe(|| self.run_to_end())).is_err() {
             self.fail(Check::Crash, last_panic());
         }
@@ -266,7 +273,7 @@ impl<'a, N: Node> World<'a, N> {
         self.begin();
         while self.failure.is_none() && self.phase != Phase::Over {
             let Some((at_ns, happening)) = self.queue.pop() else {
-                self.fail(Check::Liveness, "nothing will ever happen again".to_owned());
+                self.fail(Check::Liveness, "the event queue is empty".to_owned());
                 return;
             };
             self.now_ns = at_ns;
@@ -320,8 +327,8 @@ impl<'a, N: Node> World<'a, N> {
         }
     }
 
-    /// The first failure counts; what comes after may be its consequence. One that a lie of the
-    /// hardware excuses does not count, and the run goes on.
+    /// Records a check failure, which ends the run. Only the first failure is kept, because later
+    /// ones may be its consequences. A waived failure is ignored.
     fn fail(&mut self, check: Check, message: String) {
         if self.failure.is_none() && !self.excuses.cover(check) {
             self.tell(format!("FAILED {}: {message}", check.name()));
@@ -335,6 +342,7 @@ impl<'a, N: Node> World<'a, N> {
         }
     }
 
+    /// Appends a timestamped line to the event log.
     fn tell(&mut self, what: String) {
         let (s, us) = (self.now_ns / 1_000_000_000, self.now_ns / 1_000 % 1_000_000);
         self.story.push(format!("{s:>4}.{us:06} {what}"));

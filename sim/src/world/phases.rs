@@ -1,15 +1,18 @@
-//! The phases of a run: setup, chaos, heal, final writes, audit, rest.
+//! The phases of a run.
 //!
 //! ```text
-//!   Setup ──tables made──► Chaos ──time is up──► Heal ──clients done──► FinalWrites ──written──► Audit ──read──► Rest ──► Over
+//!   Setup ──► Chaos ──► Heal ──► FinalWrites ──► Audit ──► Quiesce ──► Over
 //! ```
-//! Each phase but `Chaos` has a deadline, and missing it is a failure of liveness. Beyond-budget runs
-//! end quietly when they miss one.
 //!
-//! The *core* of a cluster ([`healing`](super::healing)) is every instance that is not lost for good, or those
-//! that alone heal. Once they are healed all of it has to run, be healthy and vote ([`Recovery`]); a
-//! client on each of its instances writes to every kind of table, and one changes the schema; and at the end of the
-//! rest all members of a group are at one index.
+//! `Setup` forms the cluster and creates the tables, `Chaos` injects faults for a fixed time, and
+//! `Heal` lets the clients finish. Every phase except `Chaos` has a deadline, and missing it is a
+//! liveness failure. A beyond-budget run that misses one ends without a failure.
+//!
+//! The *core* (see [`healing`](super::healing)) is every instance that is not permanently lost, or
+//! the subset chosen for partial healing. After healing, every core instance must be running,
+//! healthy and a voter ([`Recovery`]). In `FinalWrites`, a client on each core instance writes to
+//! every kind of table, and one changes the schema. `Audit` reads all data. By the end of
+//! `Quiesce`, all members of a group must have applied the same index.
 
 use std::collections::BTreeMap;
 
@@ -37,13 +40,14 @@ pub(super) enum Phase {
     Over,
 }
 
-/// How the cluster comes back once everything is healed.
+/// The progress of the cluster's recovery after healing.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Recovery {
     healed_ns: u64,
-    /// When the core was first seen whole.
+    /// The time at which the core was first seen fully recovered.
     whole_ns: Option<u64>,
-    /// Clients with slow links were told to come to an end.
+    /// Whether the clients' remaining operations were cut short, so that clients on slow links
+    /// finish in time.
     hurried: bool,
 }
 
@@ -59,30 +63,38 @@ impl Phase {
 const SETUP_NS: u64 = 60_000_000_000;
 const RECOVERY_MS: u64 = 12_000;
 const RECOVERY_ELECTIONS: u64 = 20;
-/// A replica set ends when nobody can ask any more what it has decided: twice the patience of statements after the last
-/// time.
+/// How long an expelled replica set must stay available for queries about its commit decisions:
+/// twice the statement timeout after the last query.
 const DECISIONS_ASKED_MS: u64 = 25_000;
-/// Before that it gives its buckets away, between the schema changes of clients.
+/// The time allowed for an expelled replica set to migrate its buckets away, interleaved with the
+/// clients' schema changes.
 const DRAIN_MS: u64 = 20_000;
-/// An instance may stop so long after everything healed because of what went wrong before.
+/// The grace period after healing during which an instance may still stop because of an earlier
+/// fault.
 const LAST_STOP_NS: u64 = 2_000_000_000;
-/// Each client asks a core that heals alone so often, and so often at the end: every answer may take some
-/// timeouts where what an outsider that leads sends is mostly lost. As often does one whose own link is slow, once half
-/// the time for healing is over.
+/// The number of remaining requests per client after partial healing, or once half of the healing
+/// time has passed. `READS_PER_AUDITOR` is the equivalent for the final reads.
+///
+/// The counts are low because each response may take several timeouts if the leader is outside the
+/// core and most of its messages are lost.
 const REQUESTS_TO_CORE: usize = 6;
 const READS_OF_CORE: usize = 3;
 const CORE_AUDIT_NS: u64 = 600_000_000_000;
 const AUDIT_NS: u64 = 30_000_000_000;
-/// At least so long, and until what was kept for the clients is let go.
+/// The minimum duration of the quiesce phase, which then continues until all resources are
+/// released.
 const REST_NS: u64 = 1_000_000_000;
-/// Longer than anything may wait for an instance that does not answer.
+/// The maximum duration of the quiesce phase, which exceeds every timeout for an unresponsive
+/// instance.
 const REST_MAX_NS: u64 = 20_000_000_000;
-/// Two instances share the ring and a replica set, at most.
+/// The maximum number of Raft groups that two instances share: the ring and one replica set.
 const GROUPS_SHARED: u64 = 2;
 
-/// How long the core may take to be whole again once everything is healed: some elections and what
-/// elections do not measure. A connection is known to be dead after [`network::CUT_TIMEOUT_NS`], the
-/// governor begins a step that was lost again after five seconds, and one that lost its disk needs two.
+/// Returns the time that the core has to recover after healing, in nanoseconds.
+///
+/// It covers several elections plus fixed delays: a dead connection is detected after
+/// [`network::CUT_TIMEOUT_NS`], the governor retries a lost step after five seconds, and an
+/// instance that lost its disk needs two such steps. Expelling a whole replica set adds more time.
 ///
 /// [`network::CUT_TIMEOUT_NS`]: crate::network::CUT_TIMEOUT_NS
 fn recovery_ns(plan: &Plan) -> u64 {
@@ -96,10 +108,11 @@ fn recovery_ns(plan: &Plan) -> u64 {
     (RECOVERY_MS + RECOVERY_ELECTIONS * election_ms + ending_ms) * 1_000_000
 }
 
-/// Round trips for which a statement over several replica sets keeps the rows that it has waited for.
+/// The number of round trips for which a distributed statement holds its row locks.
 const ROUND_TRIPS_LOCKED: u64 = 6;
 
-/// How long the last client waits where all of them queue for the same rows, in replica sets far apart.
+/// Returns how long the last client waits, in nanoseconds, if all clients queue for the same rows
+/// in distant replica sets.
 fn queue_ns(plan: &Plan) -> u64 {
     let topology = &plan.topology;
     let has_several_sets = topology.nodes.len() > topology.copies();
@@ -108,20 +121,22 @@ fn queue_ns(plan: &Plan) -> u64 {
 }
 
 impl<N: Node> World<'_, N> {
-    /// An instance of the core that ends itself long after everything healed will do so again.
+    /// Reports a liveness failure if a core instance stops itself well after healing, because it
+    /// would keep doing so.
     pub(super) fn stopped_after_healing(&mut self, host: u16, why: &str) {
         let healed = self.phase.is_over_with_faults();
         let late = self.now_ns > self.recovery.healed_ns + LAST_STOP_NS;
         let is_core = !self.lost().contains(&host);
         if healed && late && is_core && !self.plan.beyond_budget {
             let name = &self.hosts[usize::from(host)].identity.name;
-            self.not_live(&format!("{name} stops though everything is healed: {why}"));
+            self.not_live(&format!("{name} stopped after healing: {why}"));
         }
     }
 
     pub(super) fn begin(&mut self) {
         for host in 0..self.hosts.len() as u16 {
-            // The founder first, the others a little later, as an operator's script would.
+            // Start the bootstrap instance first and the others shortly after, as a deployment
+            // script would.
             let at_ns = u64::from(host) * 20_000_000;
             self.queue.push(at_ns, Happening::Restart { host, incarnation: 0 });
         }
@@ -132,7 +147,8 @@ impl<N: Node> World<'_, N> {
         self.add_client(0, Role::Setup, steps, 0);
     }
 
-    /// Moves on when the present phase is done; fails when it took too long.
+    /// Advances to the next phase if the current one is complete, or reports a liveness failure if
+    /// it has missed its deadline.
     pub(super) fn check_phase(&mut self) {
         let all_done = self.clients.iter().all(Client::is_done);
         let chaos_ns = self.plan.chaos_ms * 1_000_000;
@@ -145,7 +161,7 @@ impl<N: Node> World<'_, N> {
             Phase::Chaos if chaos_for_ns >= chaos_ns => self.begin_heal(),
             Phase::Heal if all_done && self.is_recovered() => self.begin_final_writes(),
             Phase::Heal if chaos_for_ns >= heal_ns => {
-                self.not_live("not every client and instance finished after everything healed");
+                self.not_live("clients or instances did not finish after healing");
             }
             Phase::Heal if chaos_for_ns >= (chaos_ns + heal_ns) / 2 && !self.recovery.hurried => {
                 self.recovery.hurried = true;
@@ -153,18 +169,19 @@ impl<N: Node> World<'_, N> {
             }
             Phase::FinalWrites if all_done => self.begin_audit(),
             Phase::FinalWrites if chaos_for_ns >= heal_ns + self.audit_ns() => {
-                self.not_live("the last writes did not finish");
+                self.not_live("the final writes did not finish");
             }
             Phase::Audit if all_done => self.begin_rest(),
             Phase::Audit if chaos_for_ns >= heal_ns + 2 * self.audit_ns() => {
-                self.not_live("the last reads did not finish");
+                self.not_live("the final reads did not finish");
             }
             Phase::Rest { since_ns } if self.now_ns >= since_ns + REST_NS => self.rest(since_ns),
             _ => {}
         }
     }
 
-    /// Whether every instance is a full member: only then a plan's faults are what they seem.
+    /// Returns whether every initial instance is a full member. Faults wait for this, because the
+    /// fault budget assumes complete replica sets.
     fn is_formed(&self) -> bool {
         let there = || self.hosts.iter().filter(|host| !self.plan.joins_late(host.identity.node));
         let size = there().count();
@@ -175,20 +192,22 @@ impl<N: Node> World<'_, N> {
             && are_sets(there().flat_map(|host| &host.views), self.copies(size), size)
     }
 
-    /// Members of a full replica set of so many instances.
+    /// Returns the number of members in a full replica set, for a cluster of `size` instances.
     fn copies(&self, size: usize) -> usize {
         self.plan.topology.copies().min(size)
     }
 
-    /// Instances that are counted on.
+    /// Returns the hosts that must be live after healing.
     pub(super) fn core(&self) -> impl Iterator<Item = &Host<N>> {
         let lost = self.lost();
         self.hosts.iter().filter(move |host| !lost.contains(&host.identity.node))
     }
 
-    /// Whether every group has a leader and every instance of the core is back: it runs, is healthy
-    /// and, where nobody is lost for good, sees every group complete. A cluster that lost more than it
-    /// survives is only asked what it can give: that whoever runs is through with its recovery.
+    /// Returns whether the cluster has recovered: every group has a leader, and every core instance
+    /// is running and healthy. If no instance is lost, all groups must also be complete.
+    ///
+    /// A beyond-budget run requires of its instances only that the running ones have finished
+    /// recovery.
     fn is_recovered(&self) -> bool {
         let size = self.hosts.len();
         let is_led = |view: &GroupView| {
@@ -220,7 +239,8 @@ impl<N: Node> World<'_, N> {
         expelled.flat_map(|fault| &fault.nodes).all(|node| self.is_expelled(*node))
     }
 
-    /// Looks whether the core is whole, which it has to be in time, whatever the clients still do.
+    /// Records the time at which the core recovers, or reports a liveness failure if it takes too
+    /// long. This is independent of the clients' progress.
     fn watch_recovery(&mut self) {
         if self.recovery.whole_ns.is_some() || self.phase != Phase::Heal {
             return;
@@ -228,26 +248,26 @@ impl<N: Node> World<'_, N> {
         let after_ns = self.now_ns - self.recovery.healed_ns;
         if self.is_recovered() {
             self.recovery.whole_ns = Some(self.now_ns);
-            self.tell(format!(
-                "the core is whole {} ms after everything healed",
-                after_ns / 1_000_000
-            ));
+            self.tell(format!("the core recovered {} ms after healing", after_ns / 1_000_000));
         } else if after_ns >= recovery_ns(self.plan) {
-            self.not_live("not every instance came back after everything healed");
+            self.not_live("not every instance recovered after healing");
         }
     }
 
-    /// Since when nothing is broken and nobody is missing: then every answer has to come in time.
+    /// Returns the time since which the whole cluster has been healthy, from which the response
+    /// time bound applies. Returns `None` before recovery, if an instance is lost, or in a
+    /// beyond-budget run.
     pub(super) fn whole_since(&self) -> Option<u64> {
         let is_all = self.lost().is_empty() && !self.plan.beyond_budget;
         self.recovery.whole_ns.filter(|_| is_all)
     }
 
-    /// Looks for a client that waits for an answer for too long.
+    /// Fails the run if a client of a fully recovered cluster has waited too long for a response.
     pub(super) fn watch_answers(&mut self) {
         let Some(mut whole_ns) = self.whole_since() else { return };
         if self.active.iter().any(|(_, fault, _)| super::healing::breaks_links(fault.kind)) {
-            // Replayed word of who hears whom sends messages into the links that stay broken.
+            // Wait for late replays to end, because a replayed connectivity report can route
+            // messages into links that remain broken.
             whole_ns = whole_ns.max(self.network.last_replay_ns);
         }
         let longest_ns = ANSWER_NS_MAX.max(queue_ns(self.plan));
@@ -256,11 +276,12 @@ impl<N: Node> World<'_, N> {
             since_ns.is_some_and(|since_ns| self.now_ns > since_ns + longest_ns)
         };
         if let Some(late) = self.clients.iter().find(is_late).map(Client::describe) {
-            self.fail(Check::Answers, format!("no answer for ten seconds: {late}"));
+            self.fail(Check::Answers, format!("no response for ten seconds: {late}"));
         }
     }
 
-    /// Two members of a group on the core that are not at one index, or what one has not applied.
+    /// Describes a core member whose commit or applied index differs from its group's, or returns
+    /// `None` if all have converged.
     fn straggler(&self) -> Option<String> {
         if self.plan.beyond_budget {
             return None;
@@ -283,7 +304,7 @@ impl<N: Node> World<'_, N> {
             self.monitor.nothing_will_fail();
         }
         if !self.plan.founder_is_told_of_nobody {
-            // From now on the founder, too, is started with its peers.
+            // From now on, the bootstrap instance also restarts with the full peer list.
             for host in &mut self.hosts {
                 host.identity.may_bootstrap = host.identity.peers.len() == 1;
             }
@@ -338,8 +359,8 @@ impl<N: Node> World<'_, N> {
         self.check_phase();
     }
 
-    /// Clients leave the instances that did not heal, and have less to do: an outsider may lead for good,
-    /// from behind links that are slow and lose messages, and then everything takes its time.
+    /// Moves the clients off the unhealed instances and shortens their workload. An unhealed
+    /// instance may stay leader behind slow and lossy links, which makes every request slow.
     fn leave_to_the_core(&mut self) {
         self.clients.iter_mut().for_each(|client| client.shorten(REQUESTS_TO_CORE));
         for node in self.lost() {
@@ -347,11 +368,11 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Through every instance of the core something is written to tables of every kind, and through one of them the schema
-    /// is changed. All of it must succeed.
+    /// Starts the final writes. A client on each core instance writes to every kind of table, and
+    /// one also changes the schema. All of these operations must succeed.
     fn begin_final_writes(&mut self) {
         self.phase = Phase::FinalWrites;
-        self.tell("clients are done; the last writes begin".to_owned());
+        self.tell("clients are done; starting the final writes".to_owned());
         let is_asked = !N::Wire::audit(&[]).is_empty() && !self.plan.beyond_budget;
         let core: Vec<u16> = self.core().map(|host| host.identity.node).collect();
         for (k, node) in core.into_iter().filter(|_| is_asked).enumerate() {
@@ -360,10 +381,10 @@ impl<N: Node> World<'_, N> {
         self.check_phase();
     }
 
-    /// Everything is read twice, by whoever where it likes.
+    /// Starts the final reads, in which clients read all data twice through arbitrary instances.
     fn begin_audit(&mut self) {
         self.phase = Phase::Audit;
-        self.tell("the last reads begin".to_owned());
+        self.tell("starting the final reads".to_owned());
         let reads: Vec<Request> =
             N::Wire::audit(&self.plan.extras()).into_iter().map(Request::Op).collect();
         let each = if self.chosen_core.is_some() { READS_OF_CORE } else { reads.len().max(1) };
@@ -379,11 +400,11 @@ impl<N: Node> World<'_, N> {
         if self.chosen_core.is_some() { CORE_AUDIT_NS } else { AUDIT_NS }
     }
 
-    /// Adds a client that stays with one instance.
+    /// Adds a client that performs the final writes through `node` only.
     fn add_final_writer(&mut self, node: u16, changes_schema: bool) {
         let key = u64::from(node) % REGISTERS;
         let number = self.clients.len() as u32;
-        // No client of the plan has that many operations.
+        // The value is unique, because no planned client has 900,000 operations.
         let value = (i64::from(number) + 1) * 1_000_000 + 900_000;
         let ops = N::Wire::final_writes(number, key, value, changes_schema);
         self.stays_with.insert(number as u16, node);
@@ -396,21 +417,24 @@ impl<N: Node> World<'_, N> {
         self.queue.push(self.now_ns + REST_NS, Happening::PhaseCheck);
     }
 
-    /// Ends the run once every instance has let go of what it kept, or had time enough.
+    /// Ends the run once all instances have released their resources and all replicas have
+    /// converged. Fails it if that takes longer than `QUIESCE_MAX_NS`.
     fn rest(&mut self, since_ns: u64) {
         let mut resources = Vec::new();
         let mut too_much = None;
-        // Who is lost for good, or did not heal with the core, may ask it for ever.
+        // Lost or unhealed instances that are still running may hold resources on their peers
+        // indefinitely.
         let lost = self.lost();
         let asking = self.hosts.iter().filter(|host| lost.contains(&host.identity.node));
         let asking = asking.filter(|host| host.is_running()).count() as u64;
-        // Who did not heal may wait for ever for the others.
+        // Skip unhealed instances, which may wait for their peers indefinitely.
         for host in self.hosts.iter().filter(|host| self.heals(host.identity.node)) {
             let Some(process) = &host.process else { continue };
             resources.clear();
             process.node.resources(&mut resources);
             if lost.contains(&host.identity.node) {
-                // It may have heard how something began in one log, and not how it ended.
+                // A lost instance may have seen an operation start in one log without seeing it
+                // finish.
                 resources.retain(|(name, ..)| {
                     ![SCHEMA_BEHIND, PREPARED, BUCKETS_LEAVING, SURPLUS].contains(name)
                 });
@@ -433,11 +457,11 @@ impl<N: Node> World<'_, N> {
                 let business = process.map_or_else(String::new, |process| process.node.business());
                 let node = node + 1;
                 let message =
-                    format!("n{node}: {name}: {value} after a rest, bound {bound}{business}");
+                    format!("n{node}: {name}: {value} when idle, bound {bound}{business}");
                 self.fail(Check::Resources, message);
             }
             (None, Some(straggler)) if is_late => {
-                self.not_live(&format!("after a rest members are apart: {straggler}"));
+                self.not_live(&format!("replicas did not converge when idle: {straggler}"));
             }
             (None, None) => {
                 self.phase = Phase::Over;
@@ -447,9 +471,11 @@ impl<N: Node> World<'_, N> {
         }
     }
 
+    /// Reports a liveness failure with a description of the cluster's state. A beyond-budget run
+    /// ends without a failure instead.
     fn not_live(&mut self, what: &str) {
         if self.plan.beyond_budget {
-            self.tell(format!("beyond budget, so it may stop: {what}"));
+            self.tell(format!("unavailable, which a beyond-budget run allows: {what}"));
             self.phase = Phase::Over;
             return;
         }
@@ -472,7 +498,8 @@ impl<N: Node> World<'_, N> {
         self.fail(Check::Liveness, lines.join("; "));
     }
 
-    /// Instances a client may try: all of them while faults rage, then only those that came back.
+    /// Returns the instances that clients may connect to: all of them until the fault phase ends,
+    /// and then only the running ones that have healed.
     pub(super) fn reachable(&self) -> Vec<u16> {
         let gone = |node: u16| {
             let for_good =
@@ -508,8 +535,8 @@ impl<N: Node> World<'_, N> {
     }
 }
 
-/// Whether the members with these views are in as many replica sets as so many instances make, all of
-/// them full but for one with the rest. The toys have no groups.
+/// Returns whether `views` show the expected number of replica sets for `instances` instances, all
+/// of them full except at most one. Returns `true` if there are no groups, as in the toy systems.
 fn are_sets<'a>(
     views: impl Iterator<Item = &'a GroupView>,
     copies: usize,

@@ -1,16 +1,17 @@
-//! Power failures: when they strike, and what they take.
+//! Power failure injection: when power is lost and which unsynced changes it destroys.
 //!
-//! Most of the time nothing is unsynced, so a power failure at any old moment takes nothing. Three of
-//! four lie in wait:
+//! Most of the time nothing is unsynced, so a power failure at a random moment loses nothing. Three
+//! out of four power failures are therefore deferred until they can have an effect:
 //!
 //! ```text
-//!   fault begins ──────────────► a write is asked for ──► or about to be durable ──► power fails
-//!        │    first: what the kind needs (two pages to tear, a file that has grown)        │
-//!        │    then: anything unsynced                                                      ▼
-//!        └─── patience is over: it fails whatever there is                off for the fault's length
+//!   fault starts ──► a write is issued or about to become durable ──► power fails
+//!        │    first wait for the fault's precondition (such as two pages to tear),  │
+//!        │    then for any unsynced change                                          ▼
+//!        └─── on timeout, power fails regardless                  off for the fault's duration
 //! ```
-//! The fourth strikes when it begins. Each is noted as having done something only where there was what
-//! its kind needs.
+//!
+//! The fourth happens as soon as its fault starts. A power failure counts toward fault coverage
+//! only if its precondition held.
 
 use basalt_core::runtime::{DiskOp, Effect, OpenMode};
 
@@ -20,39 +21,42 @@ use crate::faults::{Area, Kind};
 use crate::node::Node;
 use crate::plan::Fault;
 
-/// Takes the machine's power before a chosen effect on its disk, or while something is unsynced.
+/// A trigger that cuts a machine's power before a chosen disk operation or while changes are
+/// unsynced.
 #[derive(Clone, Copy, Debug)]
 pub struct KillSwitch {
-    /// The fault that set it, and its kind.
+    /// The index in the plan of the fault that armed this trigger.
     fault: u32,
     kind: Kind,
     at: Aim,
-    /// Such effects still to be carried out.
+    /// The number of matching operations to let through before triggering.
     effects_left: u64,
 }
 
-/// When a kill switch strikes.
+/// The condition on which a [`PowerTrigger`] fires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Aim {
-    /// Before any effect.
+    /// Before any disk operation.
     Any,
-    /// Before what makes or moves files or is about to make their names durable: rare, and soon over.
+    /// Before an operation that creates, preallocates or renames a file, or syncs a directory.
+    /// These are rare and brief, so a random trigger would miss them.
     Names,
-    /// At this moment, with as much unsynced as the kind needs; from then on, with anything unsynced.
+    /// At the point `when`, if the unsynced changes meet the fault's precondition or, from
+    /// `anything_from_ns` on, if there are any.
     Unsynced { when: Moment, anything_from_ns: u64 },
 }
 
-/// A moment at which something is unsynced.
+/// The point in a disk operation's lifetime at which a deferred power failure can happen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
-    /// An operation was just asked for.
+    /// Just after an operation is issued.
     Asked,
-    /// An operation is about to complete and to make something durable.
+    /// Just before a sync completes.
     Durable,
 }
 
 impl Aim {
-    /// Whether it strikes before an effect like this.
+    /// Returns whether the trigger can fire before the given disk operation.
     fn takes(self, what: &DiskOp) -> bool {
         match (self, what) {
             (Aim::Any, _) | (Aim::Names, DiskOp::SyncDir { .. }) => true,
@@ -63,25 +67,28 @@ impl Aim {
     }
 }
 
-/// One power failure in so many strikes when its fault begins.
+/// One in this many power failures happens as soon as its fault starts.
 const AT_ONCE: u64 = 4;
-/// How long the disk of a machine holds everything up, so that the next write is a wide one.
+/// How long the disk stalls before a torn write fault, so that writes are batched into one that is
+/// large enough to tear.
 const GATHERING_MS: u64 = 500;
 
-/// How long a power failure waits for something unsynced. Data centres go down when the plan says so,
-/// or soon after.
+/// Returns how long a deferred power failure waits for unsynced changes. Data center outages wait
+/// only briefly, to stay close to their planned time.
 fn patience_ms(kind: Kind) -> u64 {
     if kind.area() == Area::Topology { 300 } else { 3_000 }
 }
 
-/// Whether it takes the power of its machines when it finds something unsynced.
+/// Returns whether this kind of fault is a power failure that can be deferred until changes are
+/// unsynced.
 pub(super) fn lies_in_wait(kind: Kind) -> bool {
     kind.is_power_failure() && !matches!(kind, Kind::DiskLyingSync | Kind::ProcessKillIo)
 }
 
 impl<N: Node> World<'_, N> {
     pub(super) fn set_kill_switch(&mut self, node: u16, index: u32, fault: &Fault) {
-        // Names change a hundred times less often than logs grow.
+        // Use a smaller count for directory operations, which are about a hundred times rarer than
+        // WAL appends.
         let (at, effects_left) = if fault.amount.is_multiple_of(3) {
             (Aim::Names, fault.amount / 12)
         } else {
@@ -91,7 +98,8 @@ impl<N: Node> World<'_, N> {
         self.hosts[usize::from(node)].kill_switch = Some(switch);
     }
 
-    /// Whether the process dies instead of carrying out this effect.
+    /// Checks the power trigger of `host` before `effect` is executed. If it fires, cuts the power
+    /// and returns `true`.
     pub(super) fn kill_switch_strikes(&mut self, host: u16, effect: &Effect<N::Msg>) -> bool {
         let Effect::Disk { what, .. } = effect else { return false };
         let machine = &mut self.hosts[usize::from(host)];
@@ -111,7 +119,8 @@ impl<N: Node> World<'_, N> {
         true
     }
 
-    /// Dooms a machine: its power fails now or lies in wait, and is back when the fault ends.
+    /// Starts a power failure on `node`, either immediately or deferred. Power returns when the
+    /// fault ends.
     pub(super) fn power_will_fail(&mut self, node: u16, index: u32, fault: &Fault) {
         self.hosts[usize::from(node)].doomed.push(index);
         if fault.amount.is_multiple_of(AT_ONCE) {
@@ -132,7 +141,8 @@ impl<N: Node> World<'_, N> {
         self.queue.push(at_ns, Happening::PowerFails { host: node, fault: index });
     }
 
-    /// Until when the disk of a machine that is doomed to tear a write completes nothing.
+    /// Returns the time until which the disk of `host` stalls to build up a write that fault
+    /// `index` can tear, or 0 if the power has already failed.
     pub(super) fn gathers_until_ns(&self, host: u16, index: u32) -> u64 {
         let fault = &self.plan.faults[index as usize];
         let waits = self.hosts[usize::from(host)].doomed.contains(&index);
@@ -140,7 +150,8 @@ impl<N: Node> World<'_, N> {
         if waits { begun_ns + GATHERING_MS * 1_000_000 } else { 0 }
     }
 
-    /// Whether the machine, at a moment with something unsynced, loses its power.
+    /// Checks the deferred power failure of `host` at `moment`. If it fires, cuts the power and
+    /// returns `true`.
     pub(super) fn power_fails(&mut self, host: u16, moment: Moment) -> bool {
         let machine = &mut self.hosts[usize::from(host)];
         let Some(switch) = &mut machine.kill_switch else { return false };
@@ -162,14 +173,16 @@ impl<N: Node> World<'_, N> {
         true
     }
 
-    /// A power failure has waited long enough.
+    /// Cuts the power of `host` when a deferred power failure times out, unless it has already
+    /// happened.
     pub(super) fn power_fails_at_last(&mut self, host: u16, fault: u32) {
         if self.hosts[usize::from(host)].doomed.contains(&fault) {
             self.take_power(host, fault);
         }
     }
 
-    /// Power failures that never heal wait no longer.
+    /// Triggers all power failures that are still deferred. After healing, only permanent ones
+    /// remain.
     pub(super) fn fail_power_overdue(&mut self) {
         for host in 0..self.hosts.len() as u16 {
             for fault in self.hosts[usize::from(host)].doomed.clone() {
@@ -178,7 +191,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// The power fails, in a data centre that goes dark at once on every machine that is doomed.
+    /// Cuts the power of `node` for fault `index`. A data center outage cuts all of its machines at
+    /// once.
     fn take_power(&mut self, node: u16, index: u32) {
         let fault = self.plan.faults[index as usize].clone();
         let together = fault.kind == Kind::DcPowerLoss;
@@ -200,7 +214,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Takes a doom off a machine; `false` where its power failed already.
+    /// Disarms the pending power failure `index` on `node`. Returns `false` if it has already
+    /// happened.
     pub(super) fn take_doom(&mut self, node: u16, index: u32) -> bool {
         let machine = &mut self.hosts[usize::from(node)];
         let at = machine.doomed.iter().position(|fault| *fault == index);
@@ -210,7 +225,8 @@ impl<N: Node> World<'_, N> {
     }
 }
 
-/// Whether a power failure of this kind takes what its name says from what is unsynced.
+/// Returns whether the unsynced changes meet the precondition for this kind of power failure to
+/// have its intended effect.
 fn shows(kind: Kind, unsynced: Unsynced) -> bool {
     match kind {
         Kind::DiskTornSector => unsynced.sectors > 1,
@@ -223,7 +239,7 @@ fn shows(kind: Kind, unsynced: Unsynced) -> bool {
     }
 }
 
-/// What a power failure of this kind does to unsynced bytes and names.
+/// Returns the effect of this fault's power failure on unsynced data and directory entries.
 pub(super) fn loss_of(fault: &Fault) -> Loss {
     let prefix = Loss {
         order: Order::Prefix,
@@ -240,7 +256,7 @@ pub(super) fn loss_of(fault: &Fault) -> Loss {
         Kind::FileTruncatedTail => Loss { tail: Tail::Truncated, ..prefix },
         Kind::FileZeroTail => Loss { tail: Tail::Zeroed, ..prefix },
         Kind::DiskLoseUnsynced | Kind::KillAtStep => prefix,
-        // The rest take what they get: it varies with the amount.
+        // For other kinds, derive an arbitrary effect from the amount.
         _ => {
             let orders = [Order::KeepAll, Order::Prefix, Order::Any];
             let tears = [Tear::Whole, Tear::Sectors, Tear::Pages];
@@ -288,7 +304,7 @@ mod tests {
         assert!(!shows(Kind::DiskLoseUnsynced, Unsynced::default()));
     }
 
-    /// Three toys, and this as the only fault, a second after the start.
+    /// Returns a plan with three toy instances and a single fault, which starts after one second.
     fn alone(kind: Kind, for_ms: Option<u64>, amount: u64) -> Plan {
         let disk = Scenario::by_name("disk").expect("a scenario");
         let mut plan = plan(disk, 2, subject("toy-quorum").expect("the toy"));

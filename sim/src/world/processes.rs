@@ -1,4 +1,4 @@
-//! Processes: start, end, and what becomes of them in between.
+//! The process lifecycle: boot, crash, voluntary stop and restart.
 
 use basalt_core::runtime::{Event, PeerAddr, StopReason};
 
@@ -9,13 +9,13 @@ use crate::disk::Loss;
 use crate::faults::{Area, Damage, Kind};
 use crate::node::Node;
 
-/// A supervisor starts a stopped instance again after this long.
+/// The delay before the simulated supervisor restarts a stopped instance, in nanoseconds.
 const SUPERVISOR_NS: u64 = 400_000_000;
-/// A disk that is full for longer than this may end an instance.
+/// How long a disk must be full before a running instance may stop because of it.
 const LONG_FULL_MS: u64 = 2_500;
 
 impl<N: Node> World<'_, N> {
-    /// Starts a process on a machine that is on and has none.
+    /// Starts a process on `host`, unless one is running or a fault keeps the machine off.
     pub(super) fn boot(&mut self, host: u16) {
         let machine = &mut self.hosts[usize::from(host)];
         if machine.is_running() || machine.held_down > 0 {
@@ -32,14 +32,15 @@ impl<N: Node> World<'_, N> {
         self.give(host, Event::Boot);
     }
 
-    /// Gives a machine without a process another address. Whoever starts from now on is told of it; the others have
-    /// to find out.
+    /// Gives a stopped machine a new address. Processes that start later are configured with it,
+    /// and running ones must discover it.
     pub(super) fn change_address(&mut self, host: u16) {
         let machine = &mut self.hosts[usize::from(host)];
         let identity = &mut machine.identity;
         let address = PeerAddr::new(format!("{}-{}:3301", identity.name, machine.incarnation));
         let old = std::mem::replace(&mut identity.address, address.clone());
-        // Who moves is started with the addresses of the others, if there are any.
+        // An instance that changes its address restarts with the peer list, unless it is the only
+        // one.
         identity.may_bootstrap &= identity.peers.len() == 1;
         for other in &mut self.hosts {
             other.identity.peers[usize::from(host)] = address.clone();
@@ -50,10 +51,11 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Ends the process. With a loss, the machine loses power too.
+    /// Kills the process on `host`. If `power` is set, the machine also loses power with that
+    /// effect on its disk.
     pub(super) fn kill(&mut self, host: u16, power: Option<Loss>) {
         let machine = &mut self.hosts[usize::from(host)];
-        // Also where none runs: events still on their way to the last one must miss.
+        // Increment even if no process is running, to invalidate events scheduled for the last one.
         machine.incarnation += 1;
         machine.remember_groups();
         let ran = machine.process.take().is_some();
@@ -70,7 +72,8 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// The instance asked to stop: its process exits, and a supervisor starts it again later.
+    /// Handles an instance that stops itself. Fails the run if no fault justifies the stop, and
+    /// schedules a restart unless the reason is permanent.
     pub(super) fn instance_stopped(&mut self, host: u16, reason: StopReason) {
         let is_explained = self.explains_stop(host, &reason);
         self.kill(host, None);
@@ -84,23 +87,23 @@ impl<N: Node> World<'_, N> {
         match &reason {
             _ if !is_explained => {
                 let name = machine.identity.name.clone();
-                self.fail(Check::Acks, format!("{name} stops, and nothing was wrong: {reason:?}"));
+                self.fail(Check::Acks, format!("{name} stopped without a fault: {reason:?}"));
             }
             StopReason::Unusable(text) if !machine.is_damaged => {
                 let name = machine.identity.name.clone();
-                self.fail(Check::Acks, format!("{name} refuses a sound disk: {text}"));
+                self.fail(Check::Acks, format!("{name} rejected an undamaged disk: {text}"));
             }
             StopReason::LostEntries(text) if !machine.is_damaged => {
                 let name = machine.identity.name.clone();
-                self.fail(Check::Acks, format!("{name} lost entries on a sound disk: {text}"));
+                self.fail(Check::Acks, format!("{name} lost entries on an undamaged disk: {text}"));
             }
-            // An operator does what it asks for.
+            // Follow the error's advice, as an operator would, and restart with a peer list.
             StopReason::Unusable(text) if text.contains("--peer") => {
                 machine.identity.may_bootstrap = false;
                 let at_ns = self.now_ns + SUPERVISOR_NS;
                 self.queue.push(at_ns, Happening::Restart { host, incarnation });
             }
-            // Only an operator helps now.
+            // These need manual intervention, so the instance stays down.
             StopReason::Unusable(_) | StopReason::Expelled => {}
             StopReason::DiskFailed(_)
             | StopReason::LostEntries(_)
@@ -115,12 +118,13 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Whether the plan has a fault for which an instance may end itself so.
+    /// Returns whether the plan contains a fault that justifies `host` stopping for `reason`.
     fn explains_stop(&self, host: u16, reason: &StopReason) -> bool {
         let mut faults = self.plan.faults.iter();
         let has_groups = !self.hosts[usize::from(host)].views.is_empty();
         match reason {
-            // An instance that has its groups waits for room, for seconds by its clock.
+            // An instance that has started its groups tolerates a full disk for some seconds,
+            // measured by its own clock.
             StopReason::DiskFailed(text) if text.contains("no space left") && has_groups => faults
                 .any(|fault| {
                     let is_long = fault.for_ms.is_none_or(|length| length > LONG_FULL_MS)
@@ -131,7 +135,8 @@ impl<N: Node> World<'_, N> {
             StopReason::DiskFailed(_) => faults.any(|fault| {
                 matches!(fault.kind.area(), Area::Disk | Area::Files) && fault.nodes.contains(&host)
             }),
-            // Who comes back as another, or under an address that others know, may have to try again.
+            // An instance that rejoins with a new identity or at an already known address may be
+            // rejected and have to retry.
             StopReason::Refused(_) => faults.any(|fault| {
                 let comes_and_goes = [Kind::Expel, Kind::LateJoin, Kind::ProcessMoved];
                 fault.kind.damage() != Damage::None || comes_and_goes.contains(&fault.kind)
@@ -167,7 +172,7 @@ mod tests {
         };
         let failed = StopReason::DiskFailed("no space".to_owned());
         assert!(explains(Kind::DiskFull, &[1, 0], &failed));
-        assert!(!explains(Kind::DiskFull, &[1], &failed), "another one's disk");
+        assert!(!explains(Kind::DiskFull, &[1], &failed), "another instance's disk");
         assert!(!explains(Kind::ProcessKill, &[0], &failed));
         let refused = StopReason::Refused("another cluster".to_owned());
         assert!(

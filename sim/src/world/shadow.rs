@@ -1,9 +1,10 @@
-//! Shadow recovery: what a machine would come back with if it lost power at this moment.
+//! Shadow recovery: checks the state that a machine would recover if it lost power now.
 //!
-//! Now and then a copy of a machine's disk loses power, and a process that nobody hears starts on it.
-//! It must come back by itself, with every entry its leader has heard it acknowledge, with the state its
-//! group has at that index, and, where nothing is unsynced, knowing its term, its vote and who votes as well as the
-//! living one does. The machine itself notices nothing.
+//! Periodically, the simulator copies a machine's disk, applies a power failure to the copy, and
+//! boots an isolated process from it. That process must recover without help. It must have every
+//! committed entry that its leader saw it acknowledge, and the same state as its group at its
+//! applied index. If nothing was unsynced, it must also have the same term, vote and voter
+//! configuration as the live process. The live machine is unaffected.
 
 use basalt_core::runtime::{Effect, Event, Mono};
 
@@ -13,23 +14,25 @@ use crate::check::Check;
 use crate::disk::{Disk, Loss};
 use crate::node::Node;
 
-/// One sample in so many has a shadow, of the machines in turn.
+/// The number of samples between shadow recoveries, which rotate through the machines.
 const EVERY: u64 = 24;
-/// A recovery takes no more turns than this, be it of a million rows in slices of a few.
+/// The maximum number of turns for a recovery, enough for a million rows in small slices.
 const TURNS_MAX: u32 = 200_000;
-/// Turns in which a shadow that is back applies what it knows to be committed.
+/// The number of turns that a recovered process gets to apply the entries that it knows are
+/// committed.
 const SETTLING_TURNS: u32 = 8;
 
-/// How a shadow ended up.
+/// The result of a shadow recovery.
 enum Back<N> {
     Running(N),
-    /// Still at its recovery, or asking others to take it in.
+    /// The process is still recovering, or is waiting for peers to admit it.
     Waiting,
     Stopped(String),
 }
 
 impl<N: Node> World<'_, N> {
-    /// Takes the shadow that is due at a sample, if one is.
+    /// Counts a sample, and runs the store check and a shadow recovery on the next machine if they
+    /// are due.
     pub(super) fn shadow_when_due(&mut self) {
         self.samples += 1;
         if self.samples.is_multiple_of(EVERY) {
@@ -38,7 +41,7 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Looks at the rows an instance holds, and at those it would come back with.
+    /// Checks the consistency of the store on `host`, and then runs a shadow recovery.
     pub(super) fn look_inside(&mut self, host: u16) {
         if let Some(process) = &self.hosts[usize::from(host)].process {
             self.monitor.check_stores(host, &process.node);
@@ -60,7 +63,8 @@ impl<N: Node> World<'_, N> {
                 let mut views = Vec::new();
                 node.groups(self.hosts[usize::from(host)].clock.read(self.now_ns), &mut views);
                 let machine = &self.hosts[usize::from(host)];
-                // What waits for a turn may be written behind what is under way.
+                // Require an idle process, because pending input may lead to writes that are not
+                // yet issued.
                 let rests = |process: &Process<N>| process.rests() && process.node.is_log_durable();
                 let rests = machine.process.as_ref().is_some_and(rests);
                 let is_durable = must_be_back && rests && !machine.disk.unsynced().is_something();
@@ -75,15 +79,15 @@ impl<N: Node> World<'_, N> {
                 );
             }
             Back::Waiting if must_be_back => {
-                let message = format!("{name} would not come back from a power failure by itself");
+                let message = format!("{name} would not recover from a power failure unaided");
                 self.fail(Check::Replicas, message);
             }
             Back::Stopped(_) | Back::Waiting => {}
         }
     }
 
-    /// Starts a process on a copy of the machine's disk that has lost power, and lets it work until it
-    /// has nothing to do but wait for others.
+    /// Boots a process from a copy of the disk of `host` after a simulated power failure, and runs
+    /// it until it has recovered, has stopped, or can only wait for peers.
     fn recover(&self, host: u16) -> Back<N> {
         let machine = &self.hosts[usize::from(host)];
         let mut rng = self.root.fork(&format!("shadow/{}/{}", machine.identity.name, self.samples));
@@ -95,7 +99,7 @@ impl<N: Node> World<'_, N> {
         let mut now = machine.clock.read(self.now_ns);
         let mut inbox = vec![Event::Boot];
         let mut effects = Vec::new();
-        // Asked for once: it stays until it is given.
+        // A wakeup request stays pending until it is delivered.
         let mut wake = None;
         let mut settling = 0;
         for _ in 0..TURNS_MAX {
@@ -118,7 +122,8 @@ impl<N: Node> World<'_, N> {
             }
             if inbox.is_empty() {
                 let Some(at) = wake.take().filter(|at| *at < Mono::NEVER) else { break };
-                // Back, it would soon want to lead: its clock stands still.
+                // Freeze the clock once the process has recovered, because it would otherwise start
+                // an election.
                 now.mono = if settling > 0 { now.mono } else { now.mono.max(at) };
                 inbox.push(Event::Tick);
             }
@@ -127,12 +132,12 @@ impl<N: Node> World<'_, N> {
     }
 }
 
-/// Carries out an operation on a disk where nothing fails and nothing takes time.
+/// Executes an operation on a fault-free disk and returns its result immediately.
 fn at_once(
     disk: &mut Disk,
     what: basalt_core::runtime::DiskOp,
 ) -> basalt_core::runtime::DiskResult {
     let issued = disk.issue(0, what);
     let done = disk.complete(issued.done_ns, issued.token);
-    done.ok().flatten().expect("a sound disk completes what it was asked for")
+    done.ok().flatten().expect("a fault-free disk completes every operation")
 }

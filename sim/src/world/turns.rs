@@ -1,4 +1,4 @@
-//! Turns of a process: events in, effects out, each carried out in order.
+//! Runs the turns of a process: delivers its events and executes the resulting effects in order.
 
 use basalt_core::base::OpId;
 use basalt_core::runtime::{Effect, Event, Lane, PeerAddr, StopReason};
@@ -11,12 +11,14 @@ use super::{CHECKPOINT_EVERY, Happening, World};
 use crate::network::{LinkEvent, LinkOutcome};
 use crate::node::Node;
 
-/// What a turn costs a healthy CPU, and each event in it, besides the work that the instance counts.
+/// The fixed cost of a turn on a healthy CPU, in nanoseconds. `EVENT_NS` per event and the work
+/// that the instance reports are added to it.
 const TURN_NS: u64 = 3_000;
 const EVENT_NS: u64 = 1_500;
 
 impl<N: Node> World<'_, N> {
-    /// Puts an event into the inbox of the process on a machine, if one runs.
+    /// Adds an event to the inbox of the process on `host`. The event is dropped if no process is
+    /// running.
     pub(super) fn give(&mut self, host: u16, event: Event<N::Msg>) {
         self.arrive(host, Arrival::Event(event));
     }
@@ -74,7 +76,7 @@ impl<N: Node> World<'_, N> {
                 }
                 Arrival::Message { from, wire } => {
                     self.trace.peer_event(now, &from, &wire);
-                    let msg = N::decode(wire).expect("an undamaged message can be read");
+                    let msg = N::decode(wire).expect("an undamaged message decodes");
                     Event::Peer { from, msg }
                 }
             };
@@ -82,7 +84,7 @@ impl<N: Node> World<'_, N> {
                 record(self.now_ns, host, format!("{event:?}"));
             }
             #[cfg(test)]
-            process.contract.event(now, &event).expect("the world keeps its promises");
+            process.contract.event(now, &event).expect("the simulator obeys the runtime contract");
             process.node.step(now, event, &mut effects);
         }
         process.node.end_turn(now, &mut effects);
@@ -157,7 +159,7 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Encodes a message once, for the trace and for the wire.
+    /// Sends a peer message, encoding it only once for both the trace and the network.
     fn send(&mut self, host: u16, at_ns: u64, to: &PeerAddr, lane: Lane, msg: &N::Msg) {
         self.encoded.clear();
         N::encode(msg, &mut self.encoded);
@@ -191,7 +193,7 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Makes sure that the world looks at the wake-up time no later than it comes.
+    /// Ensures that a wakeup check is queued for no later than the process's requested wakeup time.
     pub(super) fn schedule_wake(&mut self, host: u16, not_before_ns: u64) {
         let machine = &mut self.hosts[usize::from(host)];
         let Some(process) = &mut machine.process else { return };
@@ -252,7 +254,7 @@ impl<N: Node> World<'_, N> {
                 let from = peer(from);
                 self.arrive(to, Arrival::Message { from, wire: bytes });
             }
-            // A message to oneself needs no link.
+            // Link state changes are not reported for an instance's link to itself.
             LinkOutcome::Up | LinkOutcome::Down if from == to => {}
             LinkOutcome::Up => {
                 let peer = peer(to);
@@ -263,7 +265,8 @@ impl<N: Node> World<'_, N> {
                 self.give(from, Event::LinkDown { peer });
             }
             LinkOutcome::Damaged { bytes } => {
-                // The frame's checksum catches it; the decoder must still not panic on such bytes.
+                // The frame checksum would reject these bytes. Decode them anyway, to check that
+                // the decoder does not panic.
                 let _ = N::decode(bytes);
             }
         }

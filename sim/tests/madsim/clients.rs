@@ -1,5 +1,5 @@
-//! The simulator's clients on madsim's network: they speak PostgreSQL's protocol, retry, and go
-//! elsewhere when their instance does not answer.
+//! Drives the simulator's clients over madsim's network. They use the PostgreSQL protocol, retry,
+//! and fail over when their instance does not respond.
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, pending, poll_fn};
@@ -23,16 +23,16 @@ use crate::socket::{self, SimReader, SimWriter};
 
 const ALL: [u16; NODES] = [0, 1, 2];
 
-/// What the clients of a run share.
+/// The state shared by all clients of a run.
 pub struct Scene {
     machines: Vec<Arc<Machine>>,
     pub history: RefCell<History>,
-    /// Faults are over: no more pauses for thought.
+    /// Whether the fault phase is over, so that clients skip their think time.
     pub hurry: Cell<bool>,
-    /// The first breach of the protocol.
+    /// The first protocol violation by a server, if any.
     pub breach: RefCell<Option<String>>,
     running: Cell<usize>,
-    /// What each client that still runs is at.
+    /// A description of each client's state, which is empty once the client has finished.
     states: RefCell<Vec<String>>,
 }
 
@@ -48,7 +48,7 @@ impl Scene {
         })
     }
 
-    /// Sends a client on its way.
+    /// Spawns a task for a new client.
     pub fn spawn(self: &Rc<Scene>, role: Role, requests: Vec<Request>, think_us: u64, rng: &Rng) {
         let id = self.states.borrow().len() as u16;
         self.states.borrow_mut().push(String::new());
@@ -67,24 +67,25 @@ impl Scene {
         self.running.get() == 0
     }
 
-    /// What the clients that are not done are at.
+    /// Describes the states of the clients that have not finished.
     pub fn describe(&self) -> String {
         let states = self.states.borrow();
         states.iter().filter(|state| !state.is_empty()).cloned().collect::<Vec<_>>().join("; ")
     }
 }
 
-/// Requests that make the tables.
+/// Returns the requests that create the tables.
 pub fn setup() -> Vec<Request> {
     PgWire::setup_steps(&[]).into_iter().map(Request::Setup).collect()
 }
 
-/// Requests that read everything.
+/// Returns the final reads, which cover all data.
 pub fn audit() -> Vec<Request> {
     PgWire::audit(&[]).into_iter().map(Request::Op).collect()
 }
 
-/// What one worker does: adds rows, writes and reads registers and pairs.
+/// Generates `count` operations for one worker: inserts, and reads and writes of registers and
+/// pairs.
 pub fn draw_work(client: u64, count: u64, rng: &mut Rng) -> Vec<Request> {
     let draw = |k: u64| {
         let unique = (client as i64 + 1) * 1_000_000 + k as i64;
@@ -114,7 +115,7 @@ enum Heard {
     Closed,
 }
 
-/// Carries out what one client wants.
+/// Performs one client's actions on madsim sockets and timers.
 struct Driver {
     client: Client<PgWire>,
     scene: Rc<Scene>,
@@ -186,7 +187,7 @@ impl Driver {
             }
             Move::Send(bytes) => {
                 if let Connection::Open(_, writer) = &mut self.connection {
-                    // Reading shows that the connection is gone.
+                    // Ignore the error, because the next read detects the closed connection.
                     let _ = write_all(writer, &bytes).await;
                 }
             }
@@ -197,7 +198,7 @@ impl Driver {
 }
 
 impl Connection {
-    /// What comes next on it. May be given up and called again.
+    /// Waits for the next event on the connection. This is cancellation safe.
     async fn hear(&mut self) -> Heard {
         match self {
             Connection::None => pending().await,
@@ -210,7 +211,7 @@ impl Connection {
     }
 }
 
-/// Some bytes, `None` at the end of the stream.
+/// Reads the next available bytes. Returns `None` at the end of the stream or on an error.
 pub async fn read(reader: &mut SimReader) -> Option<Vec<u8>> {
     let mut buffer = vec![0; 16 << 10];
     let read = poll_fn(|context| reader.poll_read(context, &mut buffer)).await;

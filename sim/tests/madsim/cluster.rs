@@ -1,4 +1,5 @@
-//! Three machines with an instance each, and a supervisor's hand on them.
+//! A cluster of three madsim nodes with one instance each, and the controls to kill, restart and
+//! partition them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use madsim::time::sleep;
 use crate::platform::{Machine, SimPlatform, cluster_secrets};
 
 pub const NODES: usize = 3;
-/// Small, so that segments fill and logs are cut within a run.
+/// A small segment size, so that segment rotation and log compaction happen within a run.
 const WAL_SEGMENT_BYTES: u64 = 256 << 10;
 const LOG_BEFORE_SNAPSHOT_BYTES: u64 = 64 << 10;
 const CONNECTIONS_MAX: usize = 100;
@@ -29,7 +30,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the instances: the founder first, the others a little later.
+    /// Starts the bootstrap instance, and then the others at short intervals.
     pub async fn start(rng: &mut Rng) -> Cluster {
         let mut cluster = Cluster { machines: Vec::new(), nodes: Vec::new() };
         for number in 1..=NODES {
@@ -41,7 +42,7 @@ impl Cluster {
             let node = Handle::current()
                 .create_node()
                 .name(machine.name.clone())
-                .ip(machine.ip.parse().expect("an address of ours"))
+                .ip(machine.ip.parse().expect("a valid IP address"))
                 .init(move || run(process.clone()))
                 .build();
             cluster.nodes.push(node.id());
@@ -51,7 +52,7 @@ impl Cluster {
         cluster
     }
 
-    /// Ends a process at once. With the power goes what its disk had not synced.
+    /// Kills the process on `node`. If `power_loss` is set, the disk also loses unsynced changes.
     pub fn kill(&self, node: usize, power_loss: Option<Loss>) {
         Handle::current().kill(self.nodes[node]);
         let mut disk = self.machines[node].disk();
@@ -65,7 +66,7 @@ impl Cluster {
         Handle::current().restart(self.nodes[node]);
     }
 
-    /// Cuts a machine off: what it sends, what it receives, or both.
+    /// Blocks a machine's outgoing traffic, incoming traffic, or both.
     pub fn isolate(&self, node: usize, outgoing: bool, incoming: bool) {
         let network = NetSim::current();
         if outgoing {
@@ -80,7 +81,7 @@ impl Cluster {
         NetSim::current().unclog_node(self.nodes[node]);
     }
 
-    /// Cuts the way from one machine to another.
+    /// Blocks the traffic from one machine to another.
     pub fn cut(&self, from: usize, to: usize) {
         NetSim::current().clog_link(self.nodes[from], self.nodes[to]);
     }
@@ -89,13 +90,13 @@ impl Cluster {
         NetSim::current().unclog_link(self.nodes[from], self.nodes[to]);
     }
 
-    /// Which process ended by itself, and why.
+    /// Describes a process that stopped by itself and the reason, or returns `None` if none has.
     pub fn ended(&self) -> Option<String> {
         self.machines.iter().find_map(|machine| machine.ended())
     }
 }
 
-/// What a power failure takes: drawn anew each time.
+/// Picks random effects for a power failure.
 pub fn draw_loss(rng: &mut Rng) -> Loss {
     let one = |rng: &mut Rng| rng.below(3);
     Loss {
@@ -106,7 +107,7 @@ pub fn draw_loss(rng: &mut Rng) -> Loss {
     }
 }
 
-/// One process: the production reactor around an instance.
+/// Runs one process: an instance inside the production reactor.
 async fn run(machine: Arc<Machine>) {
     let config = Config {
         listen: machine.peer_address(),

@@ -1,7 +1,7 @@
-//! The simulated disk behind the interface that `net` wants.
+//! Implements the disk interface of `basalt-net` on the simulated disk.
 //!
-//! The medium belongs to the [`Machine`] and outlives its processes; what was written but not synced
-//! is lost with the power. Operations complete one after another, as those of `net`'s disk thread do.
+//! The disk belongs to the [`Machine`] and outlives its processes, and a power failure can lose
+//! unsynced writes. Operations complete in order, as they do on the production disk thread.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -17,11 +17,11 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::platform::{Machine, elapsed_ns};
 
-/// An operation under way: its token, and when it completes unless the disk stalls.
+/// An operation in flight: its ID, its token, and its completion time unless the disk stalls.
 type UnderWay = (OpId, u64, u64);
 type Done = Rc<RefCell<Vec<(OpId, DiskResult)>>>;
 
-/// One process's view of its machine's disk.
+/// One process's handle to its machine's disk.
 pub struct SimDisk {
     machine: Arc<Machine>,
     under_way: UnboundedSender<UnderWay>,
@@ -40,7 +40,7 @@ impl SimDisk {
 impl Disk for SimDisk {
     fn submit(&mut self, op: OpId, what: DiskOp) {
         let issued = self.machine.disk().issue(elapsed_ns(), what);
-        // The worker is gone only when the process is being killed.
+        // The send fails only while the process is being killed.
         let _ = self.under_way.send((op, issued.token, issued.done_ns));
     }
 

@@ -1,5 +1,5 @@
-//! `net` keeps the promises of the seam under madsim, too: the examination of `basalt-core`, with sockets that stall
-//! and take writes in part.
+//! Runs the runtime conformance suite against `basalt-net` under madsim, with sockets that stall
+//! and accept partial writes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -85,13 +85,13 @@ fn start(number: usize, rng: &Rng) -> (Arc<Machine>, NodeId) {
     let node = Handle::current()
         .create_node()
         .name(machine.name.clone())
-        .ip(machine.ip.parse().expect("an address of ours"))
+        .ip(machine.ip.parse().expect("a valid IP address"))
         .init(move || run(process.clone(), other.clone()))
         .build();
     (machine, node.id())
 }
 
-/// Does what the machine tells it until the exam is over.
+/// Acts as the conformance suite's client, following its instructions until it reports a verdict.
 async fn play(address: &str) -> Result<(), String> {
     let mut puppet = Puppet::default();
     loop {
@@ -118,7 +118,7 @@ async fn examine(seed: u64) -> Result<(), String> {
     let ((examiner, first), (other, second)) = (start(1, &rng), start(2, &rng));
     sleep(Duration::from_millis(50)).await;
     madsim::task::spawn_local(async move {
-        // It is told to stop, and somebody starts it again.
+        // The suite stops the second machine, so restart it as a supervisor would.
         while other.ended().is_none() {
             sleep(Duration::from_millis(20)).await;
         }

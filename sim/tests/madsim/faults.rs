@@ -1,4 +1,5 @@
-//! What goes wrong in a run: drawn from its seed before it begins, carried out by the clock.
+//! The faults of a madsim run, which are generated from its seed in advance and injected on
+//! schedule.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use madsim::time::sleep;
 
 use crate::cluster::{Cluster, NODES, draw_loss};
 
-/// How long faults rage.
+/// The duration of the fault phase.
 pub const CHAOS: Duration = Duration::from_secs(12);
 const FAULTS_MIN: u64 = 6;
 const FAULTS_MAX: u64 = 14;
@@ -18,7 +19,7 @@ const LATENCY_USUAL: (u64, u64) = (100, 1_000);
 
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
-    /// `kill -9`: the operating system keeps what was written.
+    /// Kills the process, as `kill -9` does. The operating system keeps unsynced writes.
     Kill {
         node: usize,
     },
@@ -26,22 +27,22 @@ pub enum Kind {
         node: usize,
         loss: Loss,
     },
-    /// Nothing leaves, nothing arrives, or neither; clients are cut off as well.
+    /// Blocks a machine's outgoing traffic, incoming traffic, or both, including client traffic.
     Isolate {
         node: usize,
         outgoing: bool,
         incoming: bool,
     },
-    /// Two instances do not hear each other; everybody else hears both.
+    /// Blocks the link between two instances. The third instance still reaches both.
     Cut {
         between: (usize, usize),
         one_way: bool,
     },
-    /// Every message takes so long, in milliseconds.
+    /// Delays every message by between `ms / 2` and `ms` milliseconds.
     SlowLinks {
         ms: u64,
     },
-    /// Segments are sent again: this share of them is lost.
+    /// Drops this percentage of packets, which are then retransmitted.
     Loss {
         percent: u64,
     },
@@ -51,7 +52,7 @@ pub enum Kind {
     },
 }
 
-/// One occurrence.
+/// One occurrence of a fault.
 #[derive(Clone, Copy, Debug)]
 pub struct Fault {
     pub at: Duration,
@@ -65,7 +66,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// The faults of a seed, in order of time. At least one process dies.
+/// Generates the faults of a seed, ordered by start time. At least one of them kills a process.
 pub fn draw(rng: &mut Rng) -> Vec<Fault> {
     let chaos_ms = CHAOS.as_millis() as u64;
     let mut faults: Vec<Fault> = (0..rng.range(FAULTS_MIN, FAULTS_MAX))
@@ -110,9 +111,10 @@ fn draw_kind(rng: &mut Rng) -> Kind {
     }
 }
 
-/// Carries out the faults, then heals everything. Gives how many processes were ended.
+/// Injects the faults on schedule and then heals everything. Returns the number of processes
+/// killed.
 pub async fn rage(cluster: &Cluster, faults: &[Fault]) -> usize {
-    // Begins and ends, by time; an end before a begin of the same moment.
+    // Order the starts and ends by time, with ends first on a tie.
     let begins = faults.iter().map(|fault| (fault.at, true, fault));
     let ends = faults.iter().map(|fault| (fault.at + fault.lasts, false, fault));
     let mut steps: Vec<_> = begins.chain(ends).collect();
@@ -137,7 +139,7 @@ pub async fn rage(cluster: &Cluster, faults: &[Fault]) -> usize {
     killed
 }
 
-/// Whether a process was ended.
+/// Starts a fault, and returns whether it killed a process.
 fn begin(cluster: &Cluster, kind: Kind, down: &mut [bool; NODES]) -> bool {
     match kind {
         Kind::Kill { node } | Kind::PowerLoss { node, .. } if down[node] => {}
@@ -197,7 +199,7 @@ fn heal(cluster: &Cluster, down: &mut [bool; NODES]) {
     calm_network();
 }
 
-/// The network as it usually is.
+/// Restores the default network latency and disables packet loss.
 pub fn calm_network() {
     set_latency_us(LATENCY_USUAL);
     set_loss(0.0);

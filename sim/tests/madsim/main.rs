@@ -1,27 +1,29 @@
-//! Three instances behind the production `net`, on madsim's executor and network.
+//! Runs three instances with the production `basalt-net` host on madsim's executor and network.
 //!
-//! `basalt-sim` runs the state machine in a world of its own; here the tasks, sockets, framing,
-//! reconnects and listeners around it run as well, under a second and independent executor that
-//! picks the next task at random. Only sockets, clock and disk are simulated.
+//! `basalt-sim` runs only the state machine. This test also runs the tasks, framing, reconnection
+//! logic and listeners around it, under an independent executor that schedules tasks at random.
+//! Only sockets, clocks and disks are simulated.
 //!
-//! A seed: form a cluster, make tables over the admin console, let clients add rows and write and
-//! read registers on any instance over PostgreSQL's protocol while processes die, machines lose power
-//! and the network is cut; heal, let everybody finish, read everything twice, judge the history with
-//! the simulator's checks (and through them with those of `basalt-jepsen`). Then do it all again: the
-//! history must be the same to the nanosecond.
+//! Each seed forms a cluster and creates tables through the admin console. Clients then insert rows
+//! and access registers on any instance over the PostgreSQL protocol, while processes crash,
+//! machines lose power and the network is partitioned. After healing, the clients finish and all
+//! data is read twice. The history is verified with the simulator's checks, which include those of
+//! `basalt-jepsen`. The seed is then run again, and must produce the same history to the
+//! nanosecond.
 //!
 //! ```text
-//! cargo madsim                                     the sweep
+//! cargo madsim                                     the default seeds
 //! BASALT_MADSIM_SEED=7 cargo madsim                one seed
-//! BASALT_MADSIM_SEED=100..200 cargo madsim         other seeds
+//! BASALT_MADSIM_SEED=100..200 cargo madsim         a range of seeds
 //! ```
-//! madsim simulates only where its sources are compiled with `--cfg madsim`, which `.cargo/config.toml` sets
-//! for the whole tree; nothing else reads it.
 //!
-//! Not here: loss of a whole connection by a long silence (madsim's TCP waits for ever), clocks that
-//! drift, disks that lie; `basalt-sim` has those.
+//! madsim simulates only if it is compiled with `--cfg madsim`. `.cargo/config.toml` sets that flag
+//! for the whole workspace, and no other code depends on it.
+//!
+//! This test does not cover connection timeouts (madsim's TCP waits forever), clock drift or disks
+//! that lie about durability. `basalt-sim` covers those.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should say where")]
+#![allow(clippy::unwrap_used, reason = "a panic shows where the test failed")]
 
 #[cfg(madsim)]
 mod clients;

@@ -1,4 +1,4 @@
-//! `net`'s [`Platform`] on madsim: its clock, network and tasks, and a disk of ours.
+//! Implements [`Platform`] with madsim's clock, network and tasks, and the simulator's disk.
 
 use std::future::Future;
 use std::io;
@@ -17,17 +17,17 @@ use tokio::sync::watch;
 use crate::disk::SimDisk;
 use crate::socket::{self, SimReader, SimWriter};
 
-/// Stands for the socket file of the admin console, which madsim does not have.
+/// The TCP port that replaces the admin console's Unix socket, which madsim does not support.
 const ADMIN_PORT: u16 = 1_001;
 
-/// One machine of the cluster: what outlives the processes on it.
+/// The state of a machine that outlives its processes.
 pub struct Machine {
     pub name: String,
     pub ip: String,
-    /// How far its wall clock is ahead.
+    /// The offset by which the machine's wall clock is ahead.
     pub clock_ahead: Duration,
     disk: Mutex<Disk>,
-    /// Why its process ended by itself, which none should.
+    /// The reason why the process exited by itself, which is always a test failure in a sweep.
     ended: Mutex<Option<String>>,
 }
 
@@ -69,27 +69,27 @@ impl Machine {
     }
 }
 
-/// What all instances of a cluster know.
+/// Returns the shared secrets that all instances of the cluster use.
 pub fn cluster_secrets() -> watch::Receiver<Secrets> {
-    let secrets = Secrets::parse(&Secrets::new_file([7; 32])).expect("a new file can be read");
+    let secrets = Secrets::parse(&Secrets::new_file([7; 32])).expect("a new secrets file parses");
     watch::channel(secrets).1
 }
 
-/// Nanoseconds since the simulation began.
+/// Returns the simulated time since the start of the run, in nanoseconds.
 pub fn elapsed_ns() -> u64 {
     TimeHandle::current().elapsed().as_nanos() as u64
 }
 
-/// The world as one process sees it.
+/// The [`Platform`] of one simulated process.
 #[derive(Clone)]
 pub struct SimPlatform {
     machine: Arc<Machine>,
-    /// When the process began: its monotonic clock starts at 0.
+    /// The simulated time at which the process started, which is 0 on its monotonic clock.
     began_ns: u64,
 }
 
 impl SimPlatform {
-    /// For a process that begins now.
+    /// Creates the platform for a process that starts now.
     pub fn begin(machine: Arc<Machine>) -> SimPlatform {
         SimPlatform { machine, began_ns: elapsed_ns() }
     }
@@ -142,7 +142,7 @@ impl Platform for SimPlatform {
     }
 }
 
-/// A listening socket of madsim.
+/// A madsim TCP listener.
 pub struct SimListener(TcpListener);
 
 impl Listener for SimListener {

@@ -1,12 +1,15 @@
-//! TCP of madsim behind the halves that `net` wants.
+//! Adapts madsim's TCP stream to the separate read and write halves that `basalt-net` requires.
 //!
-//! madsim's stream has one end for both directions, never fills up, and cannot be half closed. So a
-//! stream carries segments, and each half stands alone:
+//! A madsim stream is a single object for both directions, never applies backpressure, and cannot
+//! be half-closed. The adapter therefore frames the data in segments, so that each half can be
+//! closed independently:
 //!
 //! ```text
-//!   length u32, little-endian | bytes …        length 0: the sender will send no more
+//!   length u32, little-endian | bytes …        length 0: end of stream
 //! ```
-//! Now and then a writer stalls for some milliseconds or takes a part only, as a full socket does.
+//!
+//! The writer occasionally stalls for some milliseconds or accepts only part of a write, as a full
+//! socket would.
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice};
@@ -23,7 +26,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 const HEADER_BYTES: usize = 4;
-/// How often a write finds the socket full, and how often it is taken in part.
+/// The probability that a write stalls. `PARTIAL_WRITE_PROBABILITY` is the probability that it is
+/// only partly accepted.
 const STALLS: f64 = 0.02;
 const PARTS: f64 = 0.05;
 
@@ -33,7 +37,7 @@ type Shared = Rc<RefCell<TcpStream>>;
 pub struct SimReader {
     stream: Shared,
     header: Vec<u8>,
-    /// Bytes of the current segment yet to come.
+    /// The number of unread bytes in the current segment.
     left: usize,
     ended: bool,
 }
@@ -150,7 +154,7 @@ impl Writer for SimWriter {
 
 impl Drop for SimWriter {
     fn drop(&mut self) {
-        // Where the other side is gone already there is nobody to tell.
+        // Ignore the error, because the peer may have closed the connection already.
         let _ = self.poll_shutdown(&mut Context::from_waker(Waker::noop()));
     }
 }

@@ -1,4 +1,4 @@
-//! Seeds: what each is, does, and comes to.
+//! Runs and checks a range of seeds under madsim.
 
 use std::fmt::Write;
 use std::ops::Range;
@@ -25,7 +25,7 @@ const AUDIT_WITHIN: Duration = Duration::from_secs(30);
 const WORKERS: u64 = 6;
 const OPS_EACH: u64 = 150;
 
-/// What a run came to.
+/// The result of a run, or the totals of a sweep.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Verdict {
     digest: u64,
@@ -43,20 +43,20 @@ fn a_cluster_keeps_its_word_under_partitions_and_restarts() {
     let seeds = seeds();
     let count = seeds.end - seeds.start;
     let sum = sweep(seeds, true);
-    assert!(sum.confirmed >= count * 100, "only {} operations went well", sum.confirmed);
+    assert!(sum.confirmed >= count * 100, "only {} operations succeeded", sum.confirmed);
     assert!(sum.killed as u64 >= count, "only {} processes died", sum.killed);
-    assert!(count < SEEDS.end || sum.unknown > 0, "no operation was ever cut short");
+    assert!(count < SEEDS.end || sum.unknown > 0, "no operation had an unknown outcome");
 }
 
-/// Sockets stall and take writes in part here as well, which alone must not cost anybody an answer.
+/// Socket stalls and partial writes still occur in this test, and must not make any request fail.
 #[test]
 fn a_cluster_that_nothing_disturbs_answers_every_request() {
     let sum = sweep(CALM_SEEDS, false);
-    assert_eq!(sum.unknown, 0, "operations were cut short");
+    assert_eq!(sum.unknown, 0, "operations had unknown outcomes");
     assert_eq!(sum.killed, 0, "processes died");
 }
 
-/// Runs seeds on all cores; fails if one of them does. Gives the sums.
+/// Runs the seeds on up to four threads and returns the totals. Panics if any seed fails.
 fn sweep(seeds: Range<u64>, disturbed: bool) -> Verdict {
     let queue = Mutex::new(seeds);
     let total = Mutex::new((Verdict::default(), Vec::new()));
@@ -82,27 +82,27 @@ fn sweep(seeds: Range<u64>, disturbed: bool) -> Verdict {
     sum
 }
 
-/// `BASALT_MADSIM_SEED`: a seed or a range of them.
+/// Returns the seed or range of seeds in `BASALT_MADSIM_SEED`, or the default range.
 fn seeds() -> Range<u64> {
     let Ok(text) = std::env::var("BASALT_MADSIM_SEED") else { return SEEDS };
     let (first, end) = match text.split_once("..") {
         Some((first, end)) => (first.parse().ok(), end.parse().ok()),
         None => (text.parse().ok(), text.parse::<u64>().ok().map(|seed| seed + 1)),
     };
-    first.unwrap_or_else(|| panic!("not a seed: {text}"))
-        ..end.unwrap_or_else(|| panic!("not a range of seeds: {text}"))
+    first.unwrap_or_else(|| panic!("invalid seed: {text}"))
+        ..end.unwrap_or_else(|| panic!("invalid seed range: {text}"))
 }
 
-/// Runs a seed twice and prints what it came to.
+/// Runs a seed twice to check determinism, and prints the result.
 fn judge_seed(seed: u64, disturbed: bool) -> Verdict {
     let mut verdict = run_apart(seed, disturbed);
     let again = run_apart(seed, disturbed);
     if verdict.failure.is_none() && again != verdict {
-        let failure = format!("not the same twice: {verdict:?}, then {again:?}");
+        let failure = format!("nondeterministic: {verdict:?}, then {again:?}");
         verdict.failure = Some(failure);
     }
     let mut told = format!(
-        "seed {seed:3}: {:016x}, {} confirmed, {} unknown, {} processes ended, {} messages, {:.1} s",
+        "seed {seed:3}: {:016x}, {} acknowledged, {} unknown, {} processes killed, {} messages, {:.1} s",
         verdict.digest,
         verdict.confirmed,
         verdict.unknown,
@@ -118,15 +118,15 @@ fn judge_seed(seed: u64, disturbed: bool) -> Verdict {
     verdict
 }
 
-/// On a thread of its own: what a thread keeps (hash keys above all) would reach from one run into
-/// the next.
+/// Runs a seed on a new thread, because thread-local state, especially hash keys, would otherwise
+/// leak from one run into the next.
 fn run_apart(seed: u64, disturbed: bool) -> Verdict {
     let run = move || {
         let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
-        // sqlparser asks for the bounds of the stack, which madsim takes for the start of a thread.
+        // sqlparser queries the stack bounds, which madsim mistakes for spawning a thread.
         runtime.set_allow_system_thread(true);
         let (mut verdict, history) = runtime.block_on(run(seed, disturbed));
-        // The checks start threads, which a simulation may not.
+        // Check the history outside the runtime, because the checks spawn threads.
         let judged = || {
             judge_history(&history, &Excuses::default(), None).map(|failed| format!("{failed:?}"))
         };
@@ -155,7 +155,7 @@ async fn run(seed: u64, disturbed: bool) -> (Verdict, History) {
 
     let outcome = carry_out(&cluster, &scene, &faults, &root, &mut verdict.killed).await;
 
-    // Without this the tasks of the instances would keep each other for ever.
+    // Kill the nodes, because their tasks would otherwise keep each other alive forever.
     for node in 0..cluster::NODES {
         cluster.kill(node, None);
     }
@@ -171,7 +171,7 @@ async fn run(seed: u64, disturbed: bool) -> (Verdict, History) {
     (verdict, history)
 }
 
-/// The phases of a run.
+/// Runs the phases of a seed: setup, workload with faults, healing and final reads.
 async fn carry_out(
     cluster: &Cluster,
     scene: &std::rc::Rc<Scene>,
@@ -180,7 +180,7 @@ async fn carry_out(
     killed: &mut usize,
 ) -> Result<(), String> {
     scene.spawn(Role::Setup, clients::setup(), 0, root);
-    wait(cluster, scene, SETUP_WITHIN, "the tables were not made").await?;
+    wait(cluster, scene, SETUP_WITHIN, "the tables were not created").await?;
     wait_until_ready(cluster).await?;
 
     let think_us = faults::CHAOS.as_micros() as u64 / OPS_EACH;
@@ -190,16 +190,17 @@ async fn carry_out(
     }
     *killed = faults::rage(cluster, faults).await;
     scene.hurry.set(true);
-    wait(cluster, scene, HEAL_WITHIN, "clients did not finish after everything healed").await?;
+    wait(cluster, scene, HEAL_WITHIN, "clients did not finish after healing").await?;
 
     for _ in 0..2 {
         scene.spawn(Role::Auditor, clients::audit(), 0, root);
     }
-    wait(cluster, scene, AUDIT_WITHIN, "the last reads did not finish").await?;
+    wait(cluster, scene, AUDIT_WITHIN, "the final reads did not finish").await?;
     wait_until_ready(cluster).await
 }
 
-/// Until all clients are done.
+/// Waits until all clients have finished. Fails on a timeout, a protocol violation or a process
+/// exit.
 async fn wait(
     cluster: &Cluster,
     scene: &Scene,
@@ -219,7 +220,7 @@ async fn wait(
     scene.breach.borrow().clone().or_else(|| cluster.ended()).map_or(Ok(()), Err)
 }
 
-/// Until every instance says over HTTP that it is ready.
+/// Waits until every instance's HTTP readiness endpoint reports success.
 async fn wait_until_ready(cluster: &Cluster) -> Result<(), String> {
     let end_ns = platform::elapsed_ns() + SETUP_WITHIN.as_nanos() as u64;
     for machine in &cluster.machines {
@@ -250,7 +251,7 @@ async fn get(address: &str, path: &str) -> String {
     String::from_utf8_lossy(&answer).into_owned()
 }
 
-/// FNV-1a over everything the clients saw, and how many messages the network carried meanwhile.
+/// Returns an FNV-1a hash of the client history and the number of network messages.
 fn digest(history: &History, messages: u64) -> u64 {
     let text = format!("{}{messages}", history.to_edn());
     text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {

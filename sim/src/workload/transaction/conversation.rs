@@ -1,13 +1,14 @@
-//! Which statement of a transaction comes next, and what its reply means.
+//! Executes a list-append transaction: chooses each statement and interprets its reply.
 //!
 //! ```text
-//!   Begin ──► Step 0 ──► Step 1 ──► … ──► End ──► answer
+//!   Begin ──► Step 0 ──► Step 1 ──► … ──► End ──► result
 //!               │ ▲                        ▲
-//!    no row yet ▼ │       an error ──► Refused: one more statement, now and then,
-//!             Insert 0                          which has to be refused, too
+//!    no row yet ▼ │        error ──► Aborted: sometimes one more statement,
+//!             Insert 0                        which must fail too
 //! ```
-//! Until the end is asked for nothing of a block can ever be done, whatever becomes of the connection. What a
-//! reply says of the block (`I`, `T` or `E`) must be so.
+//!
+//! Until `COMMIT` is sent, the transaction cannot take effect, even if the connection is lost. The
+//! transaction status in every reply (`I`, `T` or `E`) is checked.
 
 use basalt_core::pgwire::client::{Reply, ServerError};
 
@@ -21,29 +22,29 @@ use crate::workload::wire::{Answer, Tight};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Place {
     Begin,
-    /// A step and its place.
+    /// Runs a step, given with its index.
     Step(usize, Step),
-    /// The list of this key, to which the step there appends, has no row yet.
+    /// Inserts the row for a list, because the append at this index found none.
     Insert(usize, u8),
-    /// The row of this list is deleted: its group is looked at.
+    /// Reads the group of a list whose row was just deleted, to check that the index omits it.
     Look(usize, u8),
-    /// And it is added again.
+    /// Reinserts the deleted list with one more element.
     Again(usize, u8),
-    /// An error came; the block is asked for something all the same.
+    /// Sends one more statement in an aborted transaction, which the server must reject.
     Refused,
     End,
 }
 
-/// A transaction under way on a connection.
+/// The client-side state of a list-append transaction in progress.
 #[derive(Debug)]
 pub struct Conversation {
     transaction: Transaction,
-    /// The place of the statement that waits for its reply, or is said next.
+    /// The statement that is in flight or will be sent next.
     at: Place,
     seen: Rows,
-    /// The elements of the list whose row is deleted, as they were stored; `None` where there was no row.
+    /// The stored elements of the list that was just deleted, or `None` if it had no row.
     deleted: Option<String>,
-    /// What came of it, once an error has ended it.
+    /// The result to report after the rollback, once an error has aborted the transaction.
     refusal: Option<Answer>,
     is_committing: bool,
 }
@@ -76,7 +77,7 @@ impl Talk for Conversation {
         !is_alone(&self.transaction) && (!self.is_committing || self.refusal.is_some())
     }
 
-    /// Within a block only.
+    /// Returns the transaction's average pause, which is zero for a single statement.
     fn pause_us(&self) -> u32 {
         self.transaction.pause_us
     }
@@ -121,14 +122,15 @@ impl Conversation {
             return Ok(());
         }
         let [status, expected] = [reply.status, expected].map(char::from);
-        Err(format!("the connection is at {status}, not {expected}"))
+        Err(format!("transaction status is {status}, expected {expected}"))
     }
 
     fn succeeds(&mut self, reply: &Reply) -> Result<Option<Answer>, String> {
         let next = match self.at {
             Place::Begin => 0,
             Place::Step(place, Step::Append(key)) if reply.tag() == Some("UPDATE 0") => {
-                // A single statement that found no row and the one that adds it are two transactions.
+                // In autocommit mode the update and the insert are separate transactions, so the
+                // missing row is not recorded as a read.
                 if !is_alone(&self.transaction) {
                     self.seen.push(missing(place, key));
                 }
@@ -167,11 +169,11 @@ impl Conversation {
             Step::Savepoint => has_tag(reply, "SAVEPOINT"),
             Step::RollBack => has_tag(reply, "ROLLBACK"),
             Step::Release => has_tag(reply, "RELEASE"),
-            Step::Stumble => Err("it must fail".to_owned()),
+            Step::Stumble => Err("the statement must fail".to_owned()),
             Step::StumbleOver(_) if reply.rows().next().is_some() => {
-                Err("it is no number".to_owned())
+                Err("casting a list to a number must fail".to_owned())
             }
-            // There is no such list.
+            // The cast did not fail, because the list has no row.
             Step::StumbleOver(_) => Ok(()),
             _ => {
                 self.seen.extend(lists(reply, place, |key| step.reads(key))?);
@@ -180,7 +182,8 @@ impl Conversation {
         }
     }
 
-    /// To the next step, or to the end: a single statement is answered then.
+    /// Advances to the step at `index`, or to the end. Returns the result if this completes an
+    /// autocommit statement.
     fn go_to(&mut self, place: usize) -> Option<Answer> {
         self.at = step_at(&self.transaction, place);
         let is_answered = self.at == Place::End && is_alone(&self.transaction);
@@ -194,7 +197,7 @@ impl Conversation {
         }
         if self.transaction.ending == Ending::RollBack {
             has_tag(reply, "ROLLBACK")?;
-            let (code, message) = (CHOSEN.to_owned(), "by choice".to_owned());
+            let (code, message) = (CHOSEN.to_owned(), "intentional rollback".to_owned());
             return Ok(Answer::Refused { code, message, retry: false });
         }
         has_tag(reply, "COMMIT")?;
@@ -214,11 +217,12 @@ impl Conversation {
         if let Place::Step(place, Step::StumbleOver(key)) = self.at
             && error.code() == NOT_A_NUMBER
         {
-            let told = error.message().split('"').nth(1).ok_or("it tells no list")?;
+            let told = error.message().split('"').nth(1).ok_or("the error quotes no list")?;
             self.seen.extend(elements(told, place, key)?);
             return Ok(self.go_to(place + 1));
         }
-        let answer = self.answer(error, tight).ok_or_else(|| format!("it failed: {error}"))?;
+        let answer =
+            self.answer(error, tight).ok_or_else(|| format!("unexpected error: {error}"))?;
         if is_alone(&self.transaction) || matches!(self.at, Place::Begin | Place::End) {
             return Ok(Some(answer));
         }
@@ -227,7 +231,8 @@ impl Conversation {
         Ok(None)
     }
 
-    /// What an error says of the transaction's fate. `None`: no such error may come here.
+    /// Classifies an error as a definite failure or an unknown outcome. Returns `None` if the error
+    /// is not legitimate at this point.
     fn answer(&self, error: &ServerError, tight: Option<Tight>) -> Option<Answer> {
         let (code, message) = (error.code().to_owned(), error.message().to_owned());
         if self.at == Place::End && self.leaves_nothing() {
@@ -249,7 +254,7 @@ impl Conversation {
         passes.then_some(Answer::Refused { code, message, retry: true })
     }
 
-    /// Whether it asks for more in a block that failed, as every other attempt does.
+    /// Returns whether to send an extra statement after an error, which every second attempt does.
     fn insists(&self) -> bool {
         (self.transaction.first / STEPS_MAX as u32).is_multiple_of(2)
     }
@@ -260,7 +265,7 @@ impl Conversation {
                 self.at = Place::End;
                 Ok(None)
             }
-            other => Err(format!("a statement in a failed block gave {other:?}")),
+            other => Err(format!("a statement in an aborted transaction returned {other:?}")),
         }
     }
 }
@@ -269,7 +274,7 @@ fn is_alone(transaction: &Transaction) -> bool {
     transaction.ending == Ending::Alone
 }
 
-/// The step at a place, or the end.
+/// Returns the state for the step at `index`, or the end state if there is no such step.
 fn step_at(transaction: &Transaction, place: usize) -> Place {
     let step = transaction.steps.get(place).copied().flatten();
     step.map_or(Place::End, |step| Place::Step(place, step))
@@ -277,7 +282,7 @@ fn step_at(transaction: &Transaction, place: usize) -> Place {
 
 fn has_tag(reply: &Reply, wanted: &str) -> Result<(), String> {
     let tag = reply.tag().unwrap_or_default();
-    if tag == wanted { Ok(()) } else { Err(format!("it ended with {tag:?}, not {wanted}")) }
+    if tag == wanted { Ok(()) } else { Err(format!("command tag is {tag:?}, expected {wanted}")) }
 }
 
 fn step_statement(step: Step, element: i64) -> Statement {
@@ -308,7 +313,7 @@ fn step_statement(step: Step, element: i64) -> Statement {
     Statement { sql, parameters, is_read }
 }
 
-/// Adds a list with these elements and one more.
+/// Returns the statement that inserts list `key` with the stored `items` followed by `element`.
 fn insert(key: u8, items: &str, element: i64) -> Statement {
     let numbers = [key, group_of(key)].map(|number| Value::Number(i64::from(number)));
     let items = Value::Text(format!("{items},{element}"));
@@ -319,19 +324,20 @@ fn insert(key: u8, items: &str, element: i64) -> Statement {
     }
 }
 
-/// The second column of a row.
+/// Returns the second column of a row, which holds the list's elements.
 fn items_of(row: &[Option<bytes::Bytes>]) -> Option<String> {
     String::from_utf8(row.get(1)?.as_ref()?.to_vec()).ok()
 }
 
-/// The elements of a list as it is stored.
+/// Parses a stored list into one history entry per element.
 fn elements(items: &str, place: usize, key: u8) -> Result<Rows, String> {
     let number = |element: &str| element.parse().map_err(|_| format!("list {items:?}"));
     let all = items.split(',').skip(1);
     all.map(|element| Ok(element_seen(place, key, number(element)?))).collect()
 }
 
-/// The lists of a reply, an entry an element. `Err`: it has what was not asked for, or twice.
+/// Parses the lists in a reply into one history entry per element. Fails if a row was not
+/// requested, is duplicated or is out of order.
 fn lists(reply: &Reply, place: usize, is_asked: impl Fn(u8) -> bool) -> Result<Rows, String> {
     let mut seen = Rows::new();
     let mut asked = (0..LISTS).filter(|key| is_asked(*key));
@@ -339,8 +345,8 @@ fn lists(reply: &Reply, place: usize, is_asked: impl Fn(u8) -> bool) -> Result<R
         let texts: Option<Vec<&str>> =
             row.iter().map(|value| std::str::from_utf8(value.as_ref()?).ok()).collect();
         let Some([id, items]) = texts.as_deref() else { return Err(format!("row {row:?}")) };
-        // In order, each at most once.
-        let key = asked.find(|key| key.to_string() == *id).ok_or(format!("row {id} is there"))?;
+        // Consuming the iterator enforces that keys are ascending and unique.
+        let key = asked.find(|key| key.to_string() == *id).ok_or(format!("unexpected row {id}"))?;
         seen.extend(elements(items, place, key)?);
     }
     Ok(seen)
@@ -379,7 +385,8 @@ pub(super) mod tests {
         Reply { error: Some(ServerError { fields }), status, ..Reply::default() }
     }
 
-    /// Gives the statements that were said, and the answer.
+    /// Runs a transaction against canned replies. Returns the first keyword of each statement sent,
+    /// and the result.
     fn talk(of: Transaction, replies: &[Reply]) -> (Vec<&'static str>, Result<Answer, String>) {
         let mut conversation = Conversation::new(of);
         let mut said = Vec::new();
@@ -391,7 +398,7 @@ pub(super) mod tests {
                 Err(why) => return (said, Err(why)),
             }
         }
-        panic!("it goes on after {said:?}");
+        panic!("the transaction did not end after {said:?}");
     }
 
     fn code(answer: Result<Answer, String>) -> String {
@@ -428,8 +435,8 @@ pub(super) mod tests {
         let (said, answer) = talk(second, &all(&[failed("25P02", b'E'), done("ROLLBACK", b'I')]));
         assert_eq!(said, ["BEGIN", "UPDATE", "SELECT", "COMMIT"]);
         assert_eq!(code(answer), "40001 retry true");
-        assert!(talk(second, &all(&[rows(&[], b'T')])).1.is_err(), "the block lives on");
-        assert!(talk(first, &all(&[done("COMMIT", b'I')])).1.is_err(), "it is committed");
+        assert!(talk(second, &all(&[rows(&[], b'T')])).1.is_err(), "not aborted");
+        assert!(talk(first, &all(&[done("COMMIT", b'I')])).1.is_err(), "committed after an error");
     }
 
     #[test]

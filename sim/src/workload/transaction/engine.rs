@@ -1,8 +1,9 @@
-//! A database in memory that carries out drawn transactions, to check the check: a sound one passes, and each
-//! flaw is found in few seeds.
+//! A minimal in-memory database for testing the serializability check. A correct engine must pass,
+//! and each planted bug must be detected within a few seeds.
 //!
-//! A transaction works on a copy of the lists, and its commit is refused when a list it changed or read has
-//! changed since, or one it looked for has come. Clients pause as in a run without faults.
+//! The engine uses optimistic concurrency control. A transaction works on a copy of the lists, and
+//! its commit fails if a list that it read or wrote has since changed, or if a list that it found
+//! missing has been created. Clients pause as they do in a fault-free simulation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,16 +17,17 @@ use crate::workload::multi_statement::{Statement, Talk};
 use crate::workload::pg::Value;
 use crate::workload::{Answer, Entry, History, Op, Outcome};
 
+/// A bug to plant in the in-memory engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Flaw {
     None,
-    /// What a transaction read is not compared with what was written since.
+    /// Reads are not validated at commit.
     CommitUnvalidated,
-    /// Lists that were looked for and not there are forgotten.
+    /// Reads of missing lists are not validated, which allows phantoms.
     ForgetReadRanges,
-    /// The copy moves on with each statement whatever was read.
+    /// The snapshot advances before every statement, without validating earlier reads.
     RefreshBlindly,
-    /// A roll back to a savepoint leaves what came after it.
+    /// `ROLLBACK TO SAVEPOINT` does not undo any writes.
     KeepRolledBack,
 }
 
@@ -34,9 +36,9 @@ type Lists = BTreeMap<u8, Vec<i64>>;
 #[derive(Clone, Default)]
 struct Session {
     lists: Lists,
-    /// Commits when the copy was made.
+    /// The number of commits that the transaction's snapshot includes.
     as_of: u64,
-    /// Lists that it changed, added or deleted; one whose change was rolled back may stay.
+    /// The keys that the transaction wrote, which may include writes that were rolled back.
     written: BTreeSet<u8>,
     read: BTreeSet<u8>,
     missed: BTreeSet<u8>,
@@ -48,7 +50,7 @@ struct Engine {
     flaw: Flaw,
     lists: Lists,
     commits: u64,
-    /// The commit that changed a list last.
+    /// The number of the last commit that wrote each list.
     changed: BTreeMap<u8, u64>,
 }
 
@@ -121,7 +123,7 @@ impl Engine {
     }
 }
 
-/// Makes these lists, or their absence, the same there.
+/// Copies the lists with the given keys from `from` to `to`, removing those that `from` lacks.
 fn copy(keys: &BTreeSet<u8>, from: &Lists, to: &mut Lists) {
     for key in keys {
         match from.get(key) {
@@ -148,7 +150,7 @@ impl Session {
         let element = || elements()[0];
         match statement.sql {
             "ROLLBACK TO SAVEPOINT here" => {
-                self.lists = self.savepoints.last().cloned().expect("there is one");
+                self.lists = self.savepoints.last().cloned().expect("a savepoint exists");
                 self.failed = false;
                 done("ROLLBACK", status)
             }
@@ -223,7 +225,7 @@ impl Session {
     }
 }
 
-/// A client at work on its transactions.
+/// A client that runs its transactions against the in-memory engine.
 struct Talker {
     id: u16,
     plan: ClientPlan,
@@ -235,10 +237,11 @@ struct Talker {
 }
 
 impl Talker {
-    /// Says one statement and hears the reply, a millisecond later at the earliest.
+    /// Executes the client's next statement and advances its clock by at least a millisecond.
     ///
     /// # Errors
-    /// A sound database never replies so.
+    ///
+    /// Fails if a correct database cannot send the reply.
     fn go_on(
         &mut self,
         engine: &mut Engine,
@@ -280,10 +283,12 @@ impl Talker {
     }
 }
 
-/// What the clients of a seed ask of such a database, and hear.
+/// Runs a seed's transactions against an in-memory engine with the given bug, and returns the
+/// history.
 ///
 /// # Errors
-/// A client was told what cannot be.
+///
+/// Fails if a client received a reply that a correct database cannot send.
 pub fn run_in_memory(seed: u64, flaw: Flaw) -> Result<History, String> {
     let topology = Topology { nodes: vec![0], replication_factor: 1, latency_us: vec![vec![100]] };
     let mut rng = Rng::from_u64(seed);

@@ -1,4 +1,4 @@
-//! Drawing the transactions of a seed.
+//! Generates the list-append transactions of a plan.
 
 use basalt_core::runtime::Rng;
 
@@ -8,20 +8,22 @@ use super::{
 use crate::plan::{ClientPlan, Topology};
 use crate::workload::op::Op;
 
-/// Transactions of a run, at most, however many clients share them.
+/// The maximum number of transactions in a run, across all clients.
 const TRANSACTIONS_MAX: u64 = 160;
-/// Clients, where there are many.
+/// The number of clients in a high-concurrency run.
 const MANY: u64 = 12;
-/// Elements of one transaction, of all its attempts.
+/// The number of list elements reserved for one transaction, across all of its attempts.
 const ELEMENTS: u32 = ATTEMPTS_MAX * STEPS_MAX as u32;
-/// What a transaction reads and writes, besides savepoints.
+/// The maximum number of reads and writes in a transaction, not counting savepoint steps.
 const ACCESSES_MAX: u64 = 5;
-/// Pauses between statements are this long on average, at most: others wait for what is locked meanwhile.
+/// The upper bound on the average pause between statements. It is short because other transactions
+/// wait for locks during the pause.
 const PAUSE_US_MAX: u64 = 40_000;
-/// The average pause of a slow transaction.
+/// The average pause between the statements of a slow transaction, in microseconds.
 const SLOW_PAUSE_US: u32 = 70_000;
 
-/// Clients that share few keys: two to five, or many.
+/// Generates clients that contend on a few lists: `MANY_CLIENTS` if `has_many` is set, and
+/// otherwise two to five.
 pub fn draw_transactions(
     has_many: bool,
     chaos_ms: u64,
@@ -49,8 +51,9 @@ pub fn draw_transactions(
     (0..clients).map(&mut draw).collect()
 }
 
-/// Makes every third transaction a slow one, which reads a list and then reads or changes another: leaders change and buckets
-/// move between its statements, while it has hardly anything locked.
+/// Replaces about a third of the transactions with slow ones, which read one list and then read or
+/// append to another. Leader changes and migrations can then happen between their statements, while
+/// they hold almost no locks.
 pub fn draw_slow_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
     for op in clients.iter_mut().flat_map(|client| &mut client.ops) {
         let Op::Transaction(transaction) = op else { continue };
@@ -66,23 +69,23 @@ pub fn draw_slow_transactions(clients: &mut [ClientPlan], rng: &mut Rng) {
     }
 }
 
-/// The keys that are in use at one time.
+/// The keys that transactions use at one point in the run.
 #[derive(Clone, Copy)]
 struct Keys {
-    /// Below this they always are.
+    /// The number of hot keys, which start at 0 and are used throughout the run.
     hot: u8,
-    /// This one and some after it get their rows now.
+    /// The first of the `NEXT_KEYS` keys whose rows are being created at this point.
     next: u8,
 }
 
-/// A client that has done `k` of so many transactions is at this key: all of them go through the keys
-/// together, so that there are always some that one is about to add while another looks for it.
+/// Returns the first new key for transaction `k` of a client's `count`. All clients advance through
+/// the keys together, so that one often inserts a row while another searches for it.
 fn next_key(k: u64, of: u64) -> u8 {
     let fresh = u64::from(LISTS - LISTS_OF_SETUP - (NEXT_KEYS - 1));
     LISTS_OF_SETUP + (k * fresh / of) as u8
 }
 
-/// Clients that are not at the same place still meet on one of these.
+/// The width of the window of new keys, which lets clients collide even if their progress differs.
 const NEXT_KEYS: u8 = 3;
 
 impl Keys {
@@ -97,7 +100,7 @@ impl Keys {
 fn transaction(first: u32, keys: Keys, think_us: u64, rng: &mut Rng) -> Transaction {
     if rng.below(5) == 0 {
         let step = match access(keys, rng) {
-            // That takes several statements.
+            // A renewal needs several statements, so it cannot run in autocommit mode.
             Step::Renew(key) => Step::Append(key),
             step => step,
         };
@@ -106,7 +109,7 @@ fn transaction(first: u32, keys: Keys, think_us: u64, rng: &mut Rng) -> Transact
     let mut accesses: Vec<Step> =
         (0..rng.range(1, ACCESSES_MAX)).map(|_| access(keys, rng)).collect();
     if rng.below(5) == 0 {
-        // It locks the only row that it is about.
+        // Generate a transaction that first locks the only row that it accesses.
         let key = rng.below(u64::from(keys.hot)) as u8;
         accesses.iter_mut().for_each(|step| *step = *rng.choose(&within(key)).expect("some"));
         accesses[0] = Step::Lock(key);
@@ -119,13 +122,13 @@ fn transaction(first: u32, keys: Keys, think_us: u64, rng: &mut Rng) -> Transact
     let mut steps = [None; STEPS_MAX];
     steps.iter_mut().zip(with_savepoint).for_each(|(to, step)| *to = Some(step));
     let ending = if rng.below(12) == 0 { Ending::RollBack } else { Ending::Commit };
-    // Some say everything at once, some dawdle.
-    let pause_us = *rng.choose(&[0, think_us / 16, think_us / 4]).expect("three to choose from");
+    // Some transactions run without pauses and others slowly.
+    let pause_us = *rng.choose(&[0, think_us / 16, think_us / 4]).expect("not empty");
     let pause_us = pause_us.min(PAUSE_US_MAX) as u32;
     Transaction { first, steps, ending, pause_us }
 }
 
-/// What may be done with one row.
+/// Returns the steps to choose from for a transaction that accesses only `key`.
 fn within(key: u8) -> [Step; 3] {
     [Step::Append(key), Step::Append(key), Step::Read(key)]
 }
@@ -145,7 +148,7 @@ fn access(keys: Keys, rng: &mut Rng) -> Step {
     }
 }
 
-/// Puts a savepoint somewhere between the steps, and mostly a roll back to it somewhere behind.
+/// Inserts a savepoint at a random position in `steps`, and usually a later rollback to it.
 fn save(steps: &[Step], keys: Keys, rng: &mut Rng) -> Vec<Step> {
     let from = rng.below(steps.len() as u64 + 1) as usize;
     let to = rng.range(from as u64, steps.len() as u64) as usize;
@@ -159,7 +162,7 @@ fn save(steps: &[Step], keys: Keys, rng: &mut Rng) -> Vec<Step> {
     [&steps[..from], &[Step::Savepoint], &steps[from..to], back, &steps[to..]].concat()
 }
 
-/// Puts two savepoints before two of the steps, and goes back to one of them or to both.
+/// Inserts a savepoint before each of the first two steps, and then rolls back to one or both.
 fn save_twice(steps: &[Step], rng: &mut Rng) -> Vec<Step> {
     let (first, rest) = steps.split_at(steps.len().min(1));
     let (second, rest) = rest.split_at(rest.len().min(1));

@@ -1,17 +1,19 @@
-//! Transactions of several statements, over lists that only grow.
+//! The list-append workload: multi-statement transactions over append-only lists.
 //!
-//! An [`Append`](Step::Append) adds an element of its own to the list of a key, a read gives whole lists, so
-//! that the order of all appends shows (Kingsbury and Alvaro, *Elle*, 2020). One transaction is one
-//! [`Op`](super::Op), however many statements it takes:
+//! An [`Append`](Step::Append) adds a unique element to a key's list, and a read returns whole
+//! lists, which reveals the order of all appends (Kingsbury and Alvaro, *Elle*, 2020). A
+//! transaction is a single [`Op`](super::Op), regardless of its number of statements:
 //!
 //! ```text
 //!   BEGIN   append 3   savepoint   append 0   read 0   roll back   read all   COMMIT
 //!           element 8              element 10 [… 10]               3: [… 8], and no 10 anywhere
 //! ```
-//! - [`draw`]: the transactions of a seed.
-//! - [`conversation`]: which statement comes next, and what its reply means.
 //!
-//! What its reads saw is kept as [`Rows`](super::Rows), an entry an element; [`Transaction::facts`] makes lists of them.
+//! - [`draw`] generates the transactions of a plan.
+//! - [`conversation`] chooses each statement and interprets its reply.
+//!
+//! The history stores the reads as [`Rows`](super::Rows), with one entry per element.
+//! [`Transaction::micro_ops`] reassembles them into lists.
 
 mod conversation;
 #[cfg(test)]
@@ -25,74 +27,77 @@ pub(super) use conversation::Conversation;
 pub use engine::{Flaw, run_in_memory};
 pub use generate::{draw_slow_transactions, draw_transactions};
 
-/// An element that was read, with its key and the place of the step.
+/// One element that was read, as (step index × `LISTS` + key, element). `None` marks a missing row.
 type Row = (i64, Option<i64>);
 
-/// Steps of a transaction, at most.
+/// The maximum number of steps in a transaction.
 pub const STEPS_MAX: usize = 8;
-/// Keys of lists are below this. The first few have a row from the beginning, the others get one with their
-/// first element.
+/// The number of list keys. Setup creates rows for the first `SETUP_LISTS` keys, and the others get
+/// a row with their first append.
 pub const LISTS: u8 = 16;
 pub const LISTS_OF_SETUP: u8 = 4;
-/// Every key is in one of so many groups, by which there is an index.
+/// The number of groups that the keys are divided into. The group column has a secondary index.
 pub const LIST_GROUPS: u8 = 3;
-/// A transaction is begun anew fewer times than this, each time with other elements.
+/// The exclusive upper bound on a transaction's retries, each of which appends different elements.
 pub const ATTEMPTS_MAX: u32 = 16;
 
-/// A transaction, or a single statement of the same kind.
+/// A list-append transaction, or a single autocommit statement of that workload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Transaction {
-    /// The step at place `k` appends `first + k`, which nothing else of the run ever appends.
+    /// The first element. The step at index `k` appends `first + k`, which is unique in the run.
     pub first: u32,
-    /// One after the other, then nothing.
+    /// The steps in order, padded with `None`.
     pub steps: [Option<Step>; STEPS_MAX],
     pub ending: Ending,
-    /// Average pause between its statements while faults rage.
+    /// The average pause between statements during the fault phase, in microseconds.
     pub pause_us: u32,
 }
 
+/// One step of a list-append transaction. Arguments are list keys, except in `ReadGroup`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Step {
     Append(u8),
-    /// Deletes the list's row, looks for it by its group, and adds it again with one more element.
+    /// Deletes the list's row, searches for it through the group index, and reinserts it with one
+    /// more element.
     Renew(u8),
     Read(u8),
-    /// Reads a list and locks its row.
+    /// Reads a list with `FOR UPDATE`.
     Lock(u8),
-    /// Keys from the first up to the second, which is left out.
+    /// Reads the lists in a half-open key range.
     ReadRange(u8, u8),
     ReadGroup(u8),
     ReadAll,
     Savepoint,
-    /// A statement that fails whatever the data; only a roll back can follow.
+    /// Runs a statement that always fails. The next step must be `RollBack`.
     Stumble,
-    /// A statement that fails with an error that tells the list.
+    /// Runs a cast that fails with an error that quotes the list, which counts as a read.
     StumbleOver(u8),
-    /// To the last savepoint: all have the same name.
+    /// Rolls back to the most recent savepoint. All savepoints have the same name.
     RollBack,
-    /// Forgets the last savepoint.
+    /// Releases the most recent savepoint.
     Release,
 }
 
+/// The way in which a transaction ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ending {
     Commit,
-    /// By choice: nothing of it is ever seen.
+    /// The transaction rolls back intentionally, so none of its writes may ever be visible.
     RollBack,
-    /// It is a single statement and ends with it.
+    /// The transaction is a single statement in autocommit mode.
     Alone,
 }
 
-/// What a transaction did to a list or saw of it.
+/// An append or a read within a transaction, in the form that the checker uses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Fact {
     Append {
         key: u8,
         element: i64,
     },
-    /// `None`: nobody was told. A key without a row is read as empty.
+    /// A read. `list` is `None` if the result is unknown, and empty if the key has no row.
     Read {
         key: u8,
         list: Option<Vec<i64>>,
@@ -100,11 +105,12 @@ pub enum Fact {
 }
 
 impl Step {
-    /// Whether the step reads the list of a key.
+    /// Returns whether the step reads the list `key`.
     pub fn reads(self, key: u8) -> bool {
         match self {
             Step::Read(wanted) | Step::Lock(wanted) | Step::StumbleOver(wanted) => key == wanted,
-            // The row itself as it is deleted, then what else is in its group.
+            // The delete returns the row itself, and the following query reads the rest of its
+            // group.
             Step::Renew(wanted) => group_of(key) == group_of(wanted),
             Step::ReadRange(from, to) => (from..to).contains(&key),
             Step::ReadGroup(group) => group_of(key) == group,
@@ -115,7 +121,7 @@ impl Step {
         }
     }
 
-    /// The list to which it appends.
+    /// Returns the key of the list that the step appends to, if any.
     pub fn appends_to(self) -> Option<u8> {
         match self {
             Step::Append(key) | Step::Renew(key) => Some(key),
@@ -124,24 +130,25 @@ impl Step {
     }
 }
 
+/// Returns the value of the indexed group column for `key`.
 pub fn group_of(key: u8) -> u8 {
     key % LIST_GROUPS
 }
 
 impl Transaction {
-    /// A single statement.
+    /// Creates a transaction that runs `step` as a single autocommit statement.
     pub fn alone(first: u32, step: Step) -> Transaction {
         let mut steps = [None; STEPS_MAX];
         steps[0] = Some(step);
         Transaction { first, steps, ending: Ending::Alone, pause_us: 0 }
     }
 
-    /// The same with other elements.
+    /// Returns this transaction with the elements reserved for retry number `attempt`.
     pub fn attempt(self, attempt: u32) -> Transaction {
         Transaction { first: self.first + attempt * STEPS_MAX as u32, ..self }
     }
 
-    /// The steps with their places.
+    /// Returns the steps with their indexes.
     pub fn steps(&self) -> impl Iterator<Item = (usize, Step)> {
         self.steps.into_iter().map_while(|step| step).enumerate()
     }
@@ -150,7 +157,8 @@ impl Transaction {
         self.steps().any(|(_, step)| step.appends_to().is_some())
     }
 
-    /// Whether it first locks the only row that it reads or changes: no other transaction can come in between.
+    /// Returns whether the transaction starts by locking the only row that it accesses, so that it
+    /// cannot have a serialization conflict.
     pub fn is_guarded(&self) -> bool {
         let Some(Step::Lock(key)) = self.steps[0] else { return false };
         let is_within = |step: Step| match step {
@@ -163,11 +171,13 @@ impl Transaction {
             && self.steps().all(|(_, step)| is_within(step))
     }
 
+    /// Returns the element that the step at `index` appends.
     pub fn element(&self, place: usize) -> i64 {
         i64::from(self.first) + place as i64
     }
 
-    /// Whether the data or other transactions may be such that it ends without effect with this SQLSTATE.
+    /// Returns whether the data or concurrent transactions can make this transaction abort with
+    /// SQLSTATE `code`.
     pub fn may_be_refused(&self, code: &str) -> bool {
         match code {
             CHOSEN => self.ending == Ending::RollBack,
@@ -177,7 +187,9 @@ impl Transaction {
         }
     }
 
-    /// What it did and saw, in order; nothing of what it rolled back itself. Without `rows`, what it asks.
+    /// Returns the transaction's reads and appends in order, omitting the appends that it rolled
+    /// back to a savepoint. `rows` is the recorded result. Without it, the reads have unknown
+    /// values.
     pub fn facts(&self, rows: Option<&[Row]>) -> Vec<Fact> {
         let mut facts = Vec::new();
         for (place, step) in self.steps() {
@@ -204,21 +216,23 @@ impl Transaction {
         facts
     }
 
-    /// Whether each read of a list ends in what the transaction had appended to it until then.
+    /// Checks that the transaction read its own writes: each list that it read must end with its
+    /// earlier appends to that list.
     pub fn sees_itself(&self, rows: &[Row]) -> Result<(), String> {
         for (place, step) in self.steps() {
             for key in (0..LISTS).filter(|key| step.reads(*key)) {
                 let list: Vec<i64> = list_seen(rows, place, key).collect();
                 let own: Vec<i64> = self.own(key, place).map(|(_, element)| element).collect();
                 if !list.ends_with(&own) {
-                    return Err(format!("it read {key} as {list:?}, after it appended {own:?}"));
+                    return Err(format!("read list {key} as {list:?} after appending {own:?}"));
                 }
             }
         }
         Ok(())
     }
 
-    /// What it has appended to a list when it comes to the step at `until`, with the places.
+    /// Returns the (step index, element) of each append to `key` that is in effect just before step
+    /// `until`.
     fn own(&self, key: u8, until: usize) -> impl Iterator<Item = (usize, i64)> {
         let appends =
             self.steps().take(until).filter(move |(_, step)| step.appends_to() == Some(key));
@@ -226,14 +240,15 @@ impl Transaction {
         held.map(|(place, _)| (place, self.element(place)))
     }
 
-    /// Whether what the step at `place` did is still there when it comes to the one at `until`.
+    /// Returns whether the effect of the step at `index` has not been rolled back before step
+    /// `until`.
     fn holds(&self, place: usize, until: usize) -> bool {
         let back_to = |at: usize| self.savepoint(at).unwrap_or(at);
         let mut later = self.steps().take(until).skip(place + 1);
         !later.any(|(at, step)| step == Step::RollBack && back_to(at) < place)
     }
 
-    /// The place of the last savepoint that there is when it comes to the step at `until`.
+    /// Returns the index of the most recent savepoint that exists just before step `until`.
     fn savepoint(&self, until: usize) -> Option<usize> {
         let mut savepoints = Vec::new();
         for (place, step) in self.steps().take(until) {
@@ -247,15 +262,15 @@ impl Transaction {
     }
 }
 
-/// Stands for a SQLSTATE where a transaction was rolled back by choice.
+/// The placeholder SQLSTATE for an intentional rollback.
 const CHOSEN: &str = "ROLLBACK";
 
-/// One element of a list that the step at `place` read.
+/// Returns the history entry for one element of list `key`, read by the step at `index`.
 fn element_seen(place: usize, key: u8, element: i64) -> Row {
     (place as i64 * i64::from(LISTS) + i64::from(key), Some(element))
 }
 
-/// The append at `place` found no row to add to.
+/// Returns the history entry that records that the append at `index` found no row.
 fn missing(place: usize, key: u8) -> Row {
     (element_seen(place, key, 0).0, None)
 }
@@ -299,7 +314,7 @@ mod tests {
         assert_eq!(
             transaction.facts(None),
             [append(100), unknown.clone(), append(105), unknown],
-            "what it asked"
+            "the invocation"
         );
         let still_there = [seen(3, &[7, 100, 102]), seen(6, &[7, 100, 102, 105])].concat();
         assert!(transaction.sees_itself(&still_there).is_err());
@@ -315,7 +330,7 @@ mod tests {
         let transaction = transaction(&steps);
         let held = [1, 3, 5].map(|place| transaction.holds(place, STEPS_MAX));
         assert_eq!(held, [true, false, true]);
-        assert!(transaction.holds(3, 4), "until then it is there");
+        assert!(transaction.holds(3, 4), "in effect until the rollback");
     }
 
     #[test]
@@ -338,7 +353,7 @@ mod tests {
         assert!(!is_guarded(&[Read(1), Lock(1), Append(1)]));
         assert!(!is_guarded(&[Lock(1), Append(2)]));
         assert!(!is_guarded(&[Lock(1), ReadAll]));
-        assert!(!is_guarded(&[Lock(LISTS_OF_SETUP)]), "it may have no row");
+        assert!(!is_guarded(&[Lock(LISTS_OF_SETUP)]), "the row may not exist");
     }
 
     #[test]
