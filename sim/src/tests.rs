@@ -201,7 +201,7 @@ fn plans_of_three() -> impl Iterator<Item = Plan> {
 
 #[test]
 fn a_leader_whose_disk_hangs_makes_way_and_is_back_when_it_goes_on() {
-    const MADE_WAY: &str = "group: a leader whose disk hangs makes way";
+    const MADE_WAY: &str = "group: leader with a stalled disk transfers leadership";
     let mut made_way = 0;
     for mut plan in plans_of_three().take(6) {
         // Use the default election timeout, so that the stall lasts twice as long as a leader

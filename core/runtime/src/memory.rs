@@ -1,13 +1,13 @@
-//! What rows cost, and when more are refused.
+//! Memory accounting and admission control for writes.
 //!
-//! Bytes are counted as jemalloc, the server's allocator, hands them out. A leader refuses growth at 85 % of
-//! the limit and lets deletes through up to 95 %, so that a full table can still be emptied; what is in the
-//! log is always applied.
+//! Sizes are rounded to the size classes of jemalloc, the server's allocator. A leader rejects
+//! growth at 85% of the memory limit but admits deletes up to 95%, so that a full table can still
+//! be emptied. Entries that are already in the log are always applied.
 
 use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 
-/// Bytes jemalloc takes for a block of `len` bytes: the next of its size classes. These are multiples of 16
-/// up to 128, and from there on four between a power of two and the next.
+/// Returns the bytes that jemalloc allocates for a request of `len` bytes. Its size classes are 8,
+/// multiples of 16 up to 128, and then four classes per power of two.
 pub const fn allocation_bytes(len: usize) -> u64 {
     let len = len as u64;
     match len {
@@ -18,17 +18,17 @@ pub const fn allocation_bytes(len: usize) -> u64 {
     }
 }
 
-/// What a statement wants memory for.
+/// The purpose of a memory request, which determines its admission threshold.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Demand {
     Growth,
-    /// What is given back soon: the tombstones of a delete, until garbage collection, and what a statement holds
-    /// while it runs.
+    /// Short-lived memory: tombstones awaiting garbage collection, and the working memory of a
+    /// statement.
     Delete,
 }
 
 impl Demand {
-    /// The part of the limit that may be in use with it.
+    /// Returns the percentage of the memory limit up to which this demand is admitted.
     fn percent(self) -> u64 {
         match self {
             Demand::Growth => 85,
@@ -37,10 +37,10 @@ impl Demand {
     }
 }
 
-/// An instance with less than 1/64 of its memory limit left is nearly full.
+/// An instance is nearly full when its room for growth is below 1/64 of its memory limit.
 const SPARE_PART: u64 = 64;
 
-/// What a write asks for.
+/// A request for additional memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Wanted {
     pub bytes: u64,
@@ -48,7 +48,7 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    /// Both together.
+    /// Returns the sum of two requests, which counts as growth if either does.
     pub fn and(self, other: Wanted) -> Wanted {
         let grows = self.demand == Demand::Growth || other.demand == Demand::Growth;
         let demand = if grows { Demand::Growth } else { Demand::Delete };
@@ -56,29 +56,30 @@ impl Wanted {
     }
 }
 
-/// The memory of an instance, in bytes.
+/// The memory usage of an instance, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MemoryUse {
     pub limit: u64,
-    /// What the instance counts: rows, logs, statements.
+    /// The memory that the instance accounts for: rows, logs and statements.
     pub counted: u64,
-    /// What is allocated; at least `counted`.
+    /// The allocated memory. At least `counted`.
     pub held: u64,
-    /// What is in physical memory; 0 if nobody measures it.
+    /// The resident set size, or 0 if it is not measured.
     pub resident: u64,
 }
 
 wire_struct!(MemoryUse { limit, counted, held, resident });
 
 impl MemoryUse {
-    /// Whether so much may be added. 53200 if not; only leaders ask.
+    /// Checks whether the requested memory may be allocated, and fails with SQLSTATE `53200` if
+    /// not. Only leaders perform this check.
     pub fn admit(self, Wanted { bytes: extra, demand }: Wanted) -> SqlResult<()> {
         let MemoryUse { limit, held, resident, .. } = self;
         let fragmented = resident > limit && demand == Demand::Growth;
         if extra <= self.room(demand) && !fragmented {
             return Ok(());
         }
-        crate::sometimes!("memory: refused by the leader");
+        crate::sometimes!("memory: request rejected by the leader");
         let detail = if fragmented {
             format!("The process takes {resident} bytes, {held} of them in use, of {limit}.")
         } else {
@@ -90,13 +91,14 @@ impl MemoryUse {
             .with_hint("Delete rows, or start the instances with more --memory."))
     }
 
-    /// Whether buckets moved here could be refused for want of memory, though small writes may still fit.
+    /// Returns whether an incoming bucket migration could run out of memory, although small writes
+    /// may still fit.
     pub fn is_nearly_full(self) -> bool {
         let MemoryUse { limit, resident, .. } = self;
         limit > 0 && (self.room(Demand::Growth) < limit / SPARE_PART || resident > limit)
     }
 
-    /// Bytes that may be added.
+    /// Returns the bytes that may still be allocated for `demand`.
     pub fn room(self, demand: Demand) -> u64 {
         let allowed = u128::from(self.limit) * u128::from(demand.percent()) / 100;
         (allowed as u64).saturating_sub(self.held)

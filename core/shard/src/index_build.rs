@@ -1,24 +1,26 @@
-//! Building an index beside the other work, and judging whether it may be unique.
+//! Incremental index builds, including the duplicate check for unique indexes.
 //!
-//! A table of a million rows takes seconds to index, and an instance that is silent for so long loses its
-//! lease. So the change that asks for an index only begins it, and every turn goes on with a bounded
-//! number of rows:
+//! Indexing a million rows takes seconds, and an instance that is unresponsive for that long loses
+//! its lease. Applying the schema change therefore only starts the build, and each turn processes a
+//! bounded number of rows:
 //!
 //! ```text
-//!   log     … w w CREATE w w w w …            the schema version moves, or the change is refused
+//!   log     … w w CREATE w w w w …          the schema version advances, or the change is rejected
 //!                   │                                                │
-//!                   begin ── fill, some rows a turn ── judge ────────┘   on each replica, in its own time
+//!                   begin ── backfill, in slices ── check uniqueness ┘   on each replica
 //! ```
 //!
-//! What comes of it is the same on every replica although each ends at another position of its log: the
-//! rows are judged as they were *at the change*, whose versions a hold keeps. The old definition is in
-//! force until then. Nobody reads the index, and writes go on; where it is to be unique, the leader makes
-//! writers of the table wait, for they do not know of the rule yet, and a leader of a later term does
-//! the same until it has judged for itself. So what is written behind the change obeys the rule that the
-//! judgement, once it is made, puts in force.
+//! Replicas finish at different log positions but reach the same result, because they check the
+//! rows *as of the schema change*, whose versions are pinned against garbage collection. The old
+//! table definition stays in effect until the build ends, so queries do not use the index and
+//! writes continue. For a unique index, the leader blocks writes to the table, because writers do
+//! not yet know the constraint. A leader of a later term does the same until its own check
+//! finishes. Every write after the schema change therefore satisfies the constraint if the check
+//! succeeds.
 //!
-//! A schema change that follows waits for its end. So does a snapshot: what it says of tables and schema must be of one
-//! moment. Where the index is unique, a change of buckets waits too, as it drops rows whatever holds them.
+//! Later schema changes wait for the build to end. So do snapshots, whose tables and schema version
+//! must be consistent. Bucket changes also wait for a unique index, because they drop rows
+//! regardless of pins.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -33,35 +35,37 @@ use basalt_types::{Datum, RowLayout, RowRef};
 use crate::txn::ledger::HoldingState::Arriving;
 use crate::txn::ledger::Ledger;
 
-/// An index being built, and what is to be when it is done.
+/// An index build in progress.
 #[derive(Debug)]
 pub struct IndexBuild {
-    /// The schema version that asks for it.
+    /// The schema version that takes effect when the build succeeds.
     pub version: CatalogVersion,
-    /// The definition with it.
+    /// The table definition that includes the new index.
     pub table: TableRef,
     index: IndexDef,
-    /// The change's position: the rows as of here are judged.
+    /// The log index of the schema change. Uniqueness is checked for the rows as of this index.
     at: LogIndex,
-    /// But for those of buckets of which only a part had come by then: their owner judges them.
+    /// Buckets that were only partly migrated to this replica set when the build began. They are
+    /// skipped, because their owner checks them.
     incomplete: BTreeSet<BucketId>,
-    /// Keeps them.
+    /// Protects the row versions as of the schema change from garbage collection.
     _hold: Hold,
     is_filled: bool,
     judgement: Judgement,
 }
 
-/// How far the rows were looked at for duplicates.
+/// The progress of the scan for duplicate keys.
 #[derive(Debug, Default)]
 struct Judgement {
-    /// The last key of the index that was looked at.
+    /// The last index key examined, after which the scan resumes.
     after: Option<Vec<u8>>,
-    /// The values of the last row that had no NULL among them.
+    /// The indexed values of the last row that had no NULL among them.
     last: Option<Vec<Datum>>,
 }
 
 impl IndexBuild {
-    /// Begins the building that a change at `at` asks for; `None` if there is nothing to build.
+    /// Starts the index build for the schema change at log index `at`. Returns `None` if the change
+    /// requires no build.
     pub fn begin(
         store: &mut Store,
         ledger: &Ledger,
@@ -87,13 +91,14 @@ impl IndexBuild {
         })
     }
 
-    /// The table whose writers have to wait for the end.
+    /// Returns the table whose writes must wait for the build, or `None` if the index is not
+    /// unique.
     pub fn closed_to_writers(&self) -> Option<TableId> {
         self.index.unique.then_some(self.table.id)
     }
 
-    /// Goes on with about `rows` rows. `None`: there is more to do. `Some`: the definition may come into
-    /// force, or `23505`, alike on every replica.
+    /// Processes about `rows` more rows. Returns `None` if work remains, `Ok` if the index is
+    /// ready, or SQLSTATE `23505` for a duplicate key. The result is the same on every replica.
     pub fn advance(&mut self, store: &mut Store, rows: usize) -> Option<SqlResult<()>> {
         if !self.is_filled {
             self.is_filled = store.fill_index(self.table.id, rows) < rows;
@@ -108,7 +113,7 @@ impl IndexBuild {
         self.judge(store, rows).transpose()
     }
 
-    /// Looks at `rows` more entries; `None` if that is not all.
+    /// Checks up to `rows` more index entries for duplicates. Returns `None` if entries may remain.
     fn judge(&mut self, store: &Store, rows: usize) -> SqlResult<Option<()>> {
         let layout = RowLayout::new(&self.table.columns, 0);
         let after = self.judgement.after.take();
@@ -127,7 +132,7 @@ impl IndexBuild {
         Ok(Some(()))
     }
 
-    /// `23505` if the row has the values of the one before it. NULLs differ from one another.
+    /// Fails with `23505` if the row's indexed values equal the previous row's. NULLs are distinct.
     fn judge_row(&mut self, row: &RowRef<'_>) -> SqlResult<()> {
         let columns = self.index.columns.iter().map(|c| row.datum(usize::from(c.column)));
         let values = columns.collect::<SqlResult<Vec<Datum>>>()?;

@@ -1,19 +1,20 @@
-//! One replica's rows, and everything that touches only them.
+//! A shard: the state of one replica and the operations that are local to it.
 //!
-//! A shard is what an instance has of its replica set: the Raft group, the rows, who waits for a position of the log, and,
-//! on the leader, the transactions that are open on these rows. It takes writes and gives positions of the log. It knows
-//! no other instance, no client and no task: who may run what, and what is done when a row is locked, is decided in
-//! [`instance`](crate::instance).
+//! A shard consists of the replica set's Raft group, the row store, the replies waiting for commit
+//! and, on the leader, the open transactions. It accepts writes and returns log indexes. It knows
+//! nothing about other instances, clients or tasks: the instance layer decides where a statement
+//! runs and what happens when a row is locked.
 //!
 //! ```text
 //!   statement ─ begin_statement ─> snapshot ─ reader ─> rows
-//!             ─ record ──────────> writes and reads of its transaction, row locks
-//!   commit    ─ validate ────────> write ─> Raft log ─> committed ─> gates open
+//!             ─ record ──────────> the transaction's write set, read set and row locks
+//!   commit    ─ validate ────────> write ─> Raft log ─> committed ─> replies released
 //! ```
-//! * [`member`] is the replica: it applies the log, and a leader's writes before they are committed;
-//! * [`reader`] is what statements read; [`index_build`] builds an index beside them;
-//! * [`transactions`] and [`row_locks`] are what only a leader has, and what dies with its lead; so are
-//!   the values of [`sequences`] that it has in memory.
+//! * [`ShardReplica`] applies the log. On the leader, it applies writes before they commit.
+//! * [`reader`] gives statements their view of the rows, and [`index_build`] builds indexes
+//!   incrementally.
+//! * [`transactions`], [`row_locks`] and the cached values of [`sequences`] exist only on the
+//!   leader and are lost when it steps down.
 
 pub mod index_build;
 pub mod reader;

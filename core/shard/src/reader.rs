@@ -1,8 +1,9 @@
-//! What statements read: rows of the store as of one moment, with their transaction's own writes over them, and
-//! tables computed from the ring.
+//! The data that a statement reads: an MVCC snapshot of the store, overlaid with its transaction's
+//! own writes, and the virtual tables computed from the ring.
 //!
-//! The reader notes the highest log position of any version it saw, a delete included, unless that is committed: the
-//! reply waits for it to be. For a transaction over several statements it notes what was read, too.
+//! The reader tracks the highest log index of any uncommitted version it saw, including deletes,
+//! because the reply must wait for that index to commit. In a multi-statement transaction, it also
+//! records the read set.
 
 use std::cell::{Cell, RefCell};
 use std::iter::{Peekable, Rev};
@@ -31,63 +32,64 @@ use crate::replica::ShardMember;
 use crate::txn::ReadSet;
 use crate::txn::ledger::Ledger;
 
-/// One statement's view.
+/// One statement's view of the local store and the virtual tables.
 pub struct StoreReader<'a> {
-    /// `None` for a statement that reads virtual tables only.
+    /// The local replica, or `None` for a statement that only reads virtual tables.
     pub shard: Option<&'a ShardMember>,
     pub ring: &'a RingState,
     pub user: UserId,
     pub settings: &'a [SettingRow],
-    /// Rows are as of here.
+    /// The timestamp of the MVCC snapshot.
     at: Timestamp,
-    /// The wall clock's time, in microseconds since 2000-01-01 UTC.
+    /// The wall-clock time in microseconds since 2000-01-01 UTC.
     now: i64,
     observed: Cell<LogIndex>,
     own: Option<Own<'a>>,
     coverage: Coverage,
-    /// See [`Reader::note_conflict`].
+    /// The existing row that caused a uniqueness conflict. See [`Reader::note_conflict`].
     in_conflict: RefCell<Option<Row>>,
-    /// What it knows of other instances, and what its session has made.
+    /// The cluster activity and session objects that virtual tables expose.
     around: Option<(&'a Activity, &'a SessionObjects)>,
 }
 
-/// Which rows a scan of all buckets finds.
+/// The set of buckets that a full table scan covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Coverage {
-    /// All there are. Where some are in other replica sets, it fails.
+    /// All buckets. The scan fails if another replica set owns any of them.
     Everywhere,
-    /// Rows of the buckets that are served here; the caller reads the other replica sets itself.
+    /// The buckets that this replica set owns. The caller scans the other replica sets itself.
     Owned,
-    /// Also rows of buckets that have arrived completely and may be served later.
+    /// The owned buckets, plus fully migrated buckets that this replica set does not own yet.
     Stored,
 }
 
-/// What the statement's transaction brings along.
+/// The state that a statement's transaction overlays on the store.
 #[derive(Clone, Copy)]
 pub struct Own<'a> {
-    /// Rows it has written and nobody else sees.
+    /// The transaction's uncommitted writes, which are invisible to other transactions.
     pub writes: &'a Store,
-    /// What this statement reads.
+    /// The read set to which this statement's reads are added.
     pub reads: &'a RefCell<ReadSet>,
-    /// Where it locks rows.
+    /// The row locking context, or `None` if the statement locks no rows.
     pub locking: Option<Locking<'a>>,
 }
 
-/// How a statement locks rows.
+/// The context in which a statement requests row locks.
 #[derive(Clone, Copy)]
 pub struct Locking<'a> {
-    /// The rows that are to be locked when it ends.
+    /// The rows to lock when the statement ends.
     pub rows: &'a RefCell<Vec<Row>>,
-    /// All that it finds are, not only those that it asks to lock.
+    /// Whether every row that the statement finds is locked, not only the explicitly requested
+    /// ones.
     pub has_all: bool,
     pub locks: &'a RowLocks,
     pub who: Option<TransactionId>,
 }
 
-/// A key that a scan meets: its bucket, its place in the order of the scan, what is there.
+/// An entry produced by a scan: its bucket, its key in scan order, and the visible version.
 type Met<'s> = (BucketId, KeyRef<'s>, Seen<'s>);
 
-/// Nothing: there is another row in its place, or none.
+/// A placeholder for an index entry whose row the transaction has updated or deleted.
 const HIDDEN: Seen<'static> = Seen { row: None, ts: Timestamp(0), log_index: LogIndex(0) };
 
 impl<'a> StoreReader<'a> {
@@ -116,27 +118,28 @@ impl<'a> StoreReader<'a> {
         }
     }
 
-    /// The row that a new one is in conflict with, if the statement fails for that.
+    /// Takes the existing row that caused the statement's uniqueness conflict, if any.
     pub fn take_conflict(&self) -> Option<Row> {
         self.in_conflict.take()
     }
 
-    /// Sets the time that virtual tables show, in microseconds since 2000-01-01 UTC.
+    /// Sets the current time for virtual tables, in microseconds since 2000-01-01 UTC.
     pub fn with_time(self, now: i64) -> StoreReader<'a> {
         StoreReader { now, ..self }
     }
 
-    /// Reads as part of a transaction over several statements, with its own writes over the rows.
+    /// Overlays the writes of a multi-statement transaction and records reads in its read set.
     pub fn within(self, own: Option<Own<'a>>) -> StoreReader<'a> {
         StoreReader { own, ..self }
     }
 
-    /// Sets which buckets scans cover. By default a scan fails unless all rows are here.
+    /// Sets the buckets that scans cover. By default, a full scan fails unless all buckets are
+    /// local.
     pub fn covering(self, coverage: Coverage) -> StoreReader<'a> {
         StoreReader { coverage, ..self }
     }
 
-    /// Whether a scan of all buckets finds the rows of this one.
+    /// Returns whether `bucket` is within this reader's coverage.
     fn covers(&self, ledger: &Ledger, bucket: BucketId) -> bool {
         match self.coverage {
             Coverage::Everywhere | Coverage::Owned => ledger.owns(bucket),
@@ -144,17 +147,18 @@ impl<'a> StoreReader<'a> {
         }
     }
 
-    /// Adds what virtual tables show of other instances and of this session.
+    /// Sets the cluster activity and session objects that virtual tables expose.
     pub fn around(self, activity: &'a Activity, session: &'a SessionObjects) -> StoreReader<'a> {
         StoreReader { around: Some((activity, session)), ..self }
     }
 
-    /// The highest log position of anything seen.
+    /// Returns the log index that must commit before the results read so far may be sent.
     pub fn observed(&self) -> LogIndex {
         self.observed.get()
     }
 
-    /// The point path: the row goes to the sink as it is stored; how many rows that were.
+    /// Executes a point lookup, passing the stored row directly to `sink`. Returns the number of
+    /// rows sent (0 or 1).
     pub fn point(
         &self,
         plan: &PointPlan,
@@ -185,7 +189,7 @@ impl<'a> StoreReader<'a> {
         self.observed.set(self.observed.get().max(log_index));
     }
 
-    /// As [`StoreReader::shard`], if it has the rows of the bucket.
+    /// Returns the local replica like [`StoreReader::shard`], but fails if `bucket` is not covered.
     fn owner_of(&self, table: &TableDef, bucket: BucketId) -> SqlResult<&'a ShardMember> {
         let shard = self.shard(table)?;
         let is_here =
@@ -193,13 +197,16 @@ impl<'a> StoreReader<'a> {
         if is_here { Ok(shard) } else { Err(SqlError::rows_elsewhere()) }
     }
 
-    /// The store, if it has this version of the table: a plan may be older or newer than the log.
+    /// Returns the local replica, or a retryable error if its version of `table` differs, because
+    /// the plan may be older or newer than the applied schema.
     fn shard(&self, table: &TableDef) -> SqlResult<&'a ShardMember> {
-        let shard = self.shard.ok_or_else(|| SqlError::internal("no rows are at hand here"))?;
+        let shard = self
+            .shard
+            .ok_or_else(|| SqlError::internal("no local store is available to this statement"))?;
         match shard.store.table(table.id) {
             Some(known) if known.version == table.version => Ok(shard),
             Some(_) if basalt_runtime::canary!(RunOldPlan) => Ok(shard),
-            // Nor need a table that the catalog has be in the log yet.
+            // A table in the catalog may also not have been created on this replica yet.
             _ => Err(SqlError::table_changed().with_table(&table.schema, &table.name)),
         }
     }
@@ -340,14 +347,14 @@ impl Reader for StoreReader<'_> {
     fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
         let locking = self.own.and_then(|own| Some((own.reads, own.locking?)));
         let Some((reads, locking)) = locking else {
-            return Err(SqlError::internal("a statement that locks no rows"));
+            return Err(SqlError::internal("row lock requested by a non-locking statement"));
         };
         let row = (table.id, bucket, Key::new(key));
         if locking.locks.in_the_way(std::iter::once(row.clone()), locking.who).is_some() {
-            basalt_runtime::sometimes!("statement: it passes over a locked row");
+            basalt_runtime::sometimes!("statement: skips a locked row");
             return Ok(false);
         }
-        // Where the scan takes long, somebody may have had it meanwhile, and be done with it.
+        // During a long scan, another transaction may have locked, changed and released the row.
         let newest = self.shard(table)?.store.get(table.id, bucket, key, Timestamp::MAX);
         if newest.is_some_and(|seen| seen.ts > self.at) {
             return Ok(false);
@@ -359,10 +366,10 @@ impl Reader for StoreReader<'_> {
 
     fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
         let Some(found) = virtual_table::by_oid(table.id.0) else {
-            return Err(SqlError::internal(format!("virtual table {} is not there", table.name)));
+            return Err(SqlError::internal(format!("virtual table {} does not exist", table.name)));
         };
         let Some((activity, session)) = self.around else {
-            return Err(SqlError::internal("a computed table where only rows are read"));
+            return Err(SqlError::internal("virtual table read without a session context"));
         };
         let (ring, user, settings, now) = (self.ring, self.user, self.settings, self.now);
         Ok((found.rows)(&View { ring, user, settings, session, activity, now }))
@@ -370,7 +377,7 @@ impl Reader for StoreReader<'_> {
 }
 
 impl StoreReader<'_> {
-    /// The buckets with rows, from `first` on, in order.
+    /// Returns the nonempty buckets of the store and the overlay in ascending order, from `first`.
     fn buckets_from<'s>(
         &'s self,
         store: &'s Store,
@@ -387,7 +394,7 @@ impl StoreReader<'_> {
         })
     }
 
-    /// Notes the keys between two positions of a scan as read.
+    /// Adds the key range that one scan batch covered, from `after` to `position`, to the read set.
     fn note_range(&self, request: &ScanRequest<'_>, after: Option<&[u8]>, position: &ScanPosition) {
         let Some(own) = self.own.filter(|_| !basalt_runtime::canary!(ForgetReadRanges)) else {
             return;
@@ -397,7 +404,8 @@ impl StoreReader<'_> {
             ScanSource::Index(index) => Some(index),
             ScanSource::Bucket(_) => None,
             ScanSource::AllBuckets => {
-                // Each bucket begins again with the first key.
+                // Record the whole range, because the scan restarts at the first key in each
+                // bucket.
                 let (start, end) = (&request.range.start, request.range.end.as_deref());
                 return own.reads.borrow_mut().add_range(table, None, start, end);
             }
@@ -414,10 +422,10 @@ impl StoreReader<'_> {
     }
 }
 
-/// What of a range is still to be read behind a key.
+/// Returns the part of `range` that remains to be scanned after the key `after`.
 fn rest_of<'k>(range: &'k KeyRange, after: Option<&'k [u8]>, backwards: bool) -> StoredRange<'k> {
     let (start, end) = (range.start.as_slice(), range.end.as_deref());
-    // The range may have become smaller since.
+    // The range may have narrowed since the previous batch, so `after` can be outside it.
     match after {
         Some(after) if backwards && end.is_none_or(|end| after < end) => {
             (Bound::Included(start), Bound::Excluded(after))
@@ -429,12 +437,12 @@ fn rest_of<'k>(range: &'k KeyRange, after: Option<&'k [u8]>, backwards: bool) ->
     }
 }
 
-/// From the last one to the first if `backwards`.
+/// Reverses the iterator if `backwards` is set.
 fn directed<I: DoubleEndedIterator>(all: I, backwards: bool) -> Either<I, Rev<I>> {
     if backwards { Either::Right(all.rev()) } else { Either::Left(all) }
 }
 
-/// Rows of one call of `scan`.
+/// The state of one `scan` call, which examines at most `limit` entries.
 struct Batch<'s, 'r> {
     reader: &'s StoreReader<'s>,
     limit: usize,
@@ -444,7 +452,8 @@ struct Batch<'s, 'r> {
 }
 
 impl<'s> Batch<'s, '_> {
-    /// Takes the rows of a bucket; `true` when the batch is full, with the position behind the last.
+    /// Adds the rows of a bucket. Returns `true` if the batch is full, with the scan position set
+    /// to resume after the last key.
     fn add_bucket(
         &mut self,
         store: &'s Store,
@@ -465,8 +474,8 @@ impl<'s> Batch<'s, '_> {
         self.add_all(Over::new(rows, own, backwards))
     }
 
-    /// As [`Batch::add_bucket`], of rows that the transaction has not written to: those of a leaf are taken together
-    /// where that is possible.
+    /// Like [`ScanBatch::add_bucket`], for a forward scan of a range without overlay writes. Adds
+    /// the rows of a B+tree leaf in bulk where possible.
     fn add_found(&mut self, bucket: BucketId, mut rows: BucketScan<'s>) -> bool {
         loop {
             let is_full = if let Some(settled) = self.next_settled(&mut rows) {
@@ -483,7 +492,8 @@ impl<'s> Batch<'s, '_> {
         }
     }
 
-    /// The next rows of a leaf, if they can be taken together.
+    /// Returns the next run of rows in a leaf, if both the leaf and the consumer allow bulk
+    /// transfer.
     fn next_settled(&mut self, rows: &mut BucketScan<'s>) -> Option<SettledRows<'s>> {
         let most = match self.rows.counter() {
             Some(_) => usize::MAX,
@@ -492,7 +502,8 @@ impl<'s> Batch<'s, '_> {
         rows.next_settled(most)
     }
 
-    /// Takes rows; gives how many looks that were: rows that are only counted are one together.
+    /// Adds a run of rows and returns its cost against the batch limit: one per row, or one in
+    /// total if the rows are only counted.
     fn add_settled(&mut self, settled: &SettledRows<'s>) -> usize {
         if let Some(count) = self.rows.counter() {
             *count += settled.count();
@@ -504,13 +515,13 @@ impl<'s> Batch<'s, '_> {
         settled.count()
     }
 
-    /// As [`Batch::add_bucket`], of whatever a scan meets.
+    /// Adds entries until the batch is full, and returns whether it is.
     fn add_all(&mut self, mut met: impl Iterator<Item = Met<'s>>) -> bool {
         met.any(|(bucket, key, seen)| self.add(bucket, key, &seen))
     }
 
-    /// Takes the row under a key, if there is one; `true` when the batch is full, with the position
-    /// behind it.
+    /// Adds the row at `key` unless it is deleted. Returns `true` if the batch is full, with the
+    /// scan position set to resume after `key`.
     fn add(&mut self, bucket: BucketId, key: KeyRef<'_>, seen: &Seen<'s>) -> bool {
         if let Some(row) = self.reader.note(seen) {
             self.rows.add(row);
@@ -518,7 +529,8 @@ impl<'s> Batch<'s, '_> {
         self.go_behind(bucket, key, 1)
     }
 
-    /// Counts looks at keys up to this one; `true` as [`Batch::add`] gives it.
+    /// Charges `cost` against the batch limit. If the batch is then full, saves `key` as the scan
+    /// position and returns `true`.
     fn go_behind(&mut self, bucket: BucketId, key: KeyRef<'_>, looks: usize) -> bool {
         self.looked_at += looks;
         let full = self.looked_at == self.limit;
@@ -529,11 +541,12 @@ impl<'s> Batch<'s, '_> {
     }
 }
 
-/// What a transaction has written over what it found, in one order. What it wrote to hides what was there.
+/// An iterator that merges a transaction's own writes with stored rows in key order. An own write
+/// hides the stored row with the same key.
 struct Over<F: Iterator, O: Iterator> {
     found: Peekable<F>,
     own: Peekable<O>,
-    /// The greatest keys come first.
+    /// Whether keys are in descending order.
     backwards: bool,
 }
 

@@ -1,25 +1,28 @@
-//! This instance's member of its replica set: the group, the rows, and the replies held back.
+//! The local replica of a replica set: its Raft group, its row store and its pending replies.
 //!
-//! The leader executes at append and releases at commit. A write is applied to memory in the turn
-//! that proposes it; its reply, and the reply of any read that could have seen it, is *gated* on the
-//! log position. A follower applies when an entry is committed. Leadership lost, versions above the
-//! commit index are popped, and the gates wait for what the next leader makes of their entries
-//! ([`gates`](crate::group::gates)); leadership won, the whole tail is applied before the first statement.
+//! The leader executes speculatively. It applies a write to memory in the turn that proposes it,
+//! and delays the reply, and the reply of every read that could have seen the write, until the
+//! entry commits. A follower applies entries only after they commit. When a leader steps down, it
+//! rolls back the row versions above the commit index, and the pending replies wait for the next
+//! leader to commit or overwrite their entries. A new leader applies its whole uncommitted log tail
+//! before it runs a statement.
 //!
 //! ```text
 //!        applied            committed           speculated = last index
 //!   ────────┴──────────────────┴──────────────────────┴
-//!   emitted by raft            gates open up to here   gates wait
+//!   emitted by Raft            replies are released   replies wait
 //! ```
 //!
-//! `applied` trails `committed` where the leader's own disk is slower than those of a majority. A snapshot is of `applied`.
+//! `applied` trails `committed` when the leader's disk is slower than those of a quorum. Snapshots
+//! are taken at `applied`.
 //!
-//! Schema entries are never speculated: they take effect when they are committed, and writes behind
-//! one wait for that. An index takes its time beyond that: see [`index_build`](super::index_build).
+//! Schema entries are never applied speculatively. They take effect when they commit, and later
+//! writes wait for that. An index build continues after the commit: see [`IndexBuild`].
 //!
-//! A turn applies, undoes and resolves [`TURN_ROWS`] rows; what is left waits for the next one, which comes at once.
-//! Only what a leader writes itself is applied in the turn that proposes it, and it is no more than that: larger
-//! transactions are several entries ([`write_intents`](ShardMember::write_intents)).
+//! A turn applies, rolls back and resolves at most about [`TURN_ROWS`] rows, and leaves the rest to
+//! the next turn, which follows immediately. The leader's own writes are applied in the turn that
+//! proposes them, but stay within the same bound, because a larger transaction is split into
+//! several entries ([`write_intents`](ShardReplica::write_intents)).
 
 mod apply;
 mod schema;
@@ -44,68 +47,71 @@ use super::index_build::IndexBuild;
 use crate::txn::ledger::{BucketChange, Prepared};
 use crate::txn::{Clock, Ledger, ReadSet, ShardEntry};
 
-/// Rows with superseded versions, or dropped ones, that are freed in one turn: as many as a statement looks
-/// at. Long statements together leave no more behind in a turn.
+/// The minimum garbage collection budget per turn, in superseded or dropped rows. It equals one
+/// statement slice, which bounds the garbage that long statements together create in a turn.
 const GARBAGE_PER_TURN: usize = SLICE_ROWS;
-/// Many statements that are done in their first slice can leave more behind in one turn: then this part of
-/// what waits is freed, so that what waits stays below so many times what a turn leaves behind.
+/// Each turn collects at least 1/N of the garbage backlog, because many short statements can create
+/// more than a slice of garbage per turn. The backlog thus stays below N times the garbage created
+/// per turn.
 const GARBAGE_PART: usize = 16;
-/// Rows freed in one turn at most, two milliseconds of work: more than its statements can leave behind.
+/// The maximum garbage collection budget per turn, in rows. It takes about two milliseconds and
+/// exceeds the garbage that one turn's statements can create.
 const GARBAGE_PER_TURN_MAX: usize = 2 * SLICE_ROWS;
 
-/// Rows that are applied, undone or resolved in one turn: about a millisecond of work.
+/// The number of rows applied, rolled back or resolved per turn: about a millisecond of work.
 pub const TURN_ROWS: usize = 1_000;
-/// Bytes of entries that are applied in one turn.
+/// The bytes of log entries applied per turn.
 pub const TURN_BYTES: usize = 256 << 10;
 
-/// The member.
+/// This instance's replica of its replica set: the Raft member and the state machine it drives.
 pub struct ShardMember {
     pub group: Group,
     pub store: Store,
-    /// The buckets that are served here, and the transactions over several replica sets.
+    /// Bucket ownership and the two-phase commit state of distributed transactions.
     pub ledger: Ledger,
     pub clock: Clock,
-    /// Everything up to here was committed, emitted by raft and applied.
+    /// The index of the last entry that was committed, emitted by Raft and applied.
     pub applied: LogIndex,
-    /// Term of the entry at `applied`.
+    /// The term of the entry at `applied`.
     pub applied_term: Term,
-    /// Timestamp of the newest write up to `applied`.
+    /// The commit timestamp of the newest write up to `applied`.
     pub applied_at: Timestamp,
-    /// The schema version of the newest schema entry up to `applied`.
+    /// The schema version of the newest schema change in effect.
     pub schema: CatalogVersion,
-    /// The schema change that was refused last, and why.
+    /// The most recently rejected schema change and its error.
     pub refused: Option<(CatalogVersion, SqlError)>,
-    /// Writes up to here are in the store; at least `applied`.
+    /// The index of the last entry reflected in the store, committed or not. At least `applied`.
     speculated: LogIndex,
-    /// The term this member leads, once it has begun to act on it.
+    /// The term in which this replica acts as the leader, or `None` on a follower.
     leading: Option<Term>,
-    /// Committed while this member led: memory shows exactly these entries, whatever a later leader
-    /// put behind them.
+    /// The highest index committed while this replica was the leader. Speculative state up to this
+    /// index survives a step-down, whichever entries a later leader appends.
     settled: LogIndex,
     gates: Gates,
-    /// The index that the newest schema entry asks for, until it is built and judged.
+    /// The index build started by the newest schema entry, until it succeeds or fails.
     building: Option<IndexBuild>,
-    /// Tables that [nobody may write to](crate::topology::ddl::SchemaOp::Close).
+    /// Tables whose writes are blocked by `SchemaOp::Close`.
     closed: BTreeSet<TableId>,
-    /// Rows of it that are looked at in one turn.
+    /// The number of rows that an index build processes per turn.
     index_rows: usize,
-    /// There is more to free already.
+    /// Whether the last garbage collection pass left collectable rows.
     has_garbage: bool,
     uncommitted: Uncommitted,
-    /// Committed entries that wait to be applied.
+    /// Committed entries that have not been applied yet.
     backlog: VecDeque<Entry>,
-    /// Entries up to here were known to be committed when this member started.
+    /// The commit index at startup. Log replay is complete once it is applied.
     replays_to: LogIndex,
-    /// What is above it is being undone: its lead was lost. Nothing is applied meanwhile.
+    /// The index down to which speculative writes are being rolled back after a loss of leadership.
+    /// No entries are applied until the rollback finishes.
     undoing_to: Option<LogIndex>,
-    /// Term of the intents in the store.
+    /// The term in which the store's intents were written.
     intents_term: Term,
-    /// A snapshot is due: no large transaction begins before it has.
+    /// Whether a snapshot is due. No new large transaction starts until the snapshot has begun.
     pub snapshot_is_due: bool,
     budget: Budget,
 }
 
-/// What may still be applied in this turn.
+/// The rows and bytes that may still be applied in the current turn.
 #[derive(Debug, Default)]
 struct Budget {
     rows: usize,
@@ -125,10 +131,10 @@ impl Budget {
     }
 }
 
-/// Bytes of writes in this leader's log that are not known to be committed.
+/// The sizes of the leader's log entries that are not yet known to be committed.
 #[derive(Debug, Default)]
 struct Uncommitted {
-    /// Positions and bytes, in log order.
+    /// The index and size in bytes of each entry, in log order.
     entries: VecDeque<(LogIndex, u64)>,
     bytes: u64,
 }
@@ -139,7 +145,7 @@ impl Uncommitted {
         self.bytes += bytes as u64;
     }
 
-    /// Everything up to `index` is committed.
+    /// Removes the entries up to the commit index `index`.
     fn committed(&mut self, index: LogIndex) {
         while let Some((at, bytes)) = self.entries.front().copied()
             && at <= index
@@ -160,7 +166,7 @@ impl std::fmt::Debug for ShardMember {
     }
 }
 
-/// What a snapshot of a shard says besides its rows.
+/// The replica state that a shard snapshot stores in addition to the rows.
 #[derive(Clone, Debug, Default)]
 pub struct ShardPosition {
     pub applied_at: Timestamp,
@@ -209,8 +215,8 @@ impl ShardMember {
         }
     }
 
-    /// Whether statements may run here at `now`: this member leads, under a lease, and its memory
-    /// shows everything in its log.
+    /// Returns whether this replica may run statements at `now`: it is the leader, holds the lease,
+    /// and its store reflects its entire log.
     pub fn may_serve(&self, now: Now) -> bool {
         self.leading == Some(self.group.term())
             && self.group.may_serve(now.mono)
@@ -218,16 +224,16 @@ impl ShardMember {
             && self.speculated >= self.group.last_index()
     }
 
-    /// Whether memory shows entries that are not applied yet.
+    /// Returns whether the store contains speculative entries beyond `applied`.
     pub fn is_ahead(&self) -> bool {
         self.speculated > self.applied
     }
 
-    /// Appends the writes of one transaction and applies them to memory. The reply must be gated on
-    /// the index that is returned.
+    /// Proposes the writes of one transaction and applies them speculatively. The reply must wait
+    /// until the returned index is committed.
     ///
     /// # Errors
-    /// This member does not lead; nothing was done.
+    /// Fails without any effect if this replica is not the leader.
     pub fn write(&mut self, now: Now, writes: &[RowWrite]) -> Result<LogIndex, ProposeError> {
         let timestamp = self.clock.tick(now.wall);
         let index = self.append(now, ShardEntry::encode_write(timestamp, writes))?;
@@ -235,7 +241,9 @@ impl ShardMember {
         Ok(index)
     }
 
-    /// As [`ShardMember::write`], of a transaction that is still to be decided. There must be no intents of another.
+    /// Proposes one batch of a large transaction's writes as intents, to be committed or aborted by
+    /// a later entry. The store must not hold intents of another transaction. Fails like
+    /// [`ShardReplica::write`].
     pub fn write_intents(
         &mut self,
         now: Now,
@@ -247,10 +255,10 @@ impl ShardMember {
         Ok(index)
     }
 
-    /// Appends the decision about all intents: written now, or never.
+    /// Proposes the entry that commits or aborts all intents in the store.
     ///
     /// # Errors
-    /// This member does not lead; nothing was decided.
+    /// Fails without any effect if this replica is not the leader.
     pub fn decide_intents(&mut self, now: Now, commit: bool) -> Result<LogIndex, ProposeError> {
         let commit = commit.then(|| self.clock.tick(now.wall));
         let index = self.append(now, ShardEntry::Decision { commit }.encode())?;
@@ -258,10 +266,11 @@ impl ShardMember {
         Ok(index)
     }
 
-    /// Prepares a transaction over several replica sets: what it has written here waits for the decision of `anchor`.
+    /// Proposes the prepare record of a distributed transaction. Its `writes` stay invisible until
+    /// the primary participant, `primary`, decides the outcome.
     ///
     /// # Errors
-    /// This member does not lead; nothing was done.
+    /// Fails without any effect if this replica is not the leader.
     pub fn prepare(
         &mut self,
         now: Now,
@@ -277,7 +286,8 @@ impl ShardMember {
         Ok(index)
     }
 
-    /// As [`ShardMember::prepare`], of a transaction whose writes are the intents in the store.
+    /// Proposes the prepare record of a distributed transaction whose writes are the intents in the
+    /// store. Fails like [`ShardReplica::prepare`].
     pub fn prepare_intents(
         &mut self,
         now: Now,
@@ -295,11 +305,12 @@ impl ShardMember {
         self.ledger.prepare(index, id, Prepared { anchor, writes: Vec::new(), intents });
     }
 
-    /// Ends a transaction that is prepared: its writes are visible from here on, or never. At its anchor that is the
-    /// decision, and `others` have to be told.
+    /// Proposes the commit or abort of a prepared transaction. On the primary participant, this
+    /// entry is the two-phase commit decision, and `others` lists the participants that must be
+    /// notified.
     ///
     /// # Errors
-    /// As [`ShardMember::prepare`].
+    /// Fails without any effect if this replica is not the leader.
     pub fn end_prepared(
         &mut self,
         now: Now,
@@ -315,7 +326,8 @@ impl ShardMember {
         Ok(index)
     }
 
-    /// Makes what was prepared visible as of `commit`, or drops it; gives how many rows that were.
+    /// Commits a prepared transaction's writes at the timestamp `commit`, or discards them if it is
+    /// `None`. Returns the number of buffered row writes, which excludes intents.
     fn end_transaction(
         &mut self,
         index: LogIndex,
@@ -333,10 +345,10 @@ impl ShardMember {
         prepared.writes.len()
     }
 
-    /// Forgets decisions that everybody has carried out.
+    /// Proposes deleting the decision records of transactions that all participants have completed.
     ///
     /// # Errors
-    /// As [`ShardMember::prepare`].
+    /// Fails without any effect if this replica is not the leader.
     pub fn forget(
         &mut self,
         now: Now,
@@ -349,10 +361,10 @@ impl ShardMember {
         Ok(index)
     }
 
-    /// Appends a change of buckets, which takes effect when it is committed.
+    /// Proposes a change of bucket ownership, which takes effect when it commits.
     ///
     /// # Errors
-    /// As [`ShardMember::prepare`].
+    /// Fails without any effect if this replica is not the leader.
     pub fn change_buckets(
         &mut self,
         now: Now,
@@ -361,7 +373,8 @@ impl ShardMember {
         self.append(now, ShardEntry::Buckets(change).encode())
     }
 
-    /// A prepared transaction, but `who`, that may change one of these reads, each as of its time.
+    /// Returns a prepared transaction, other than `reader`, whose writes may invalidate one of the
+    /// read sets. Each read set is paired with its snapshot timestamp.
     pub fn prepared_over<'r>(
         &self,
         who: Option<TransactionId>,
@@ -380,29 +393,33 @@ impl ShardMember {
         found.filter(|_| !basalt_runtime::canary!(ReadPastPrepared))
     }
 
-    /// Appends an entry that the caller applies at once.
+    /// Proposes an entry and marks it as speculatively applied. The caller must apply it
+    /// immediately.
     fn append(&mut self, now: Now, entry: Bytes) -> Result<LogIndex, ProposeError> {
-        assert!(self.may_serve(now), "a write while this member may not serve");
+        assert!(self.may_serve(now), "write proposed while the replica may not serve");
         let bytes = entry.len();
         self.store.work().add(WorkKind::Code, bytes);
         let index = self.group.propose(entry)?;
         self.uncommitted.push(index, bytes);
-        assert_eq!(index.0, self.speculated.0 + 1, "a proposal behind entries not applied");
+        assert_eq!(index.0, self.speculated.0 + 1, "proposal follows unapplied entries");
         self.speculated = index;
         Ok(index)
     }
 
-    /// Bytes of writes in this leader's log that no majority has confirmed.
+    /// Returns the bytes of writes in the leader's log that no quorum has acknowledged yet.
     pub fn uncommitted_bytes(&self) -> u64 {
         self.uncommitted.bytes
     }
 
-    /// The position a reply must wait for, if it may show anything that is not committed yet.
+    /// Returns the index that must commit before a reply that may reflect any of the store is sent,
+    /// or `None` if the store holds only committed data.
     pub fn unsettled(&self) -> Option<LogIndex> {
         (self.speculated > self.group.committed()).then_some(self.speculated)
     }
 
-    /// Tells `waiter` how the entry at `index` ends, which this member shows as its group's leader.
+    /// Registers `waiter` for the outcome of the entry at `index`, which this replica applied as
+    /// the leader. The waiter is released immediately if the entry is committed or leadership is
+    /// gone.
     pub fn gate(&mut self, index: LogIndex, waiter: Box<dyn Gated>) {
         let leads = self.leading == Some(self.group.term());
         match self.group.node().entry_term(index).filter(|_| leads) {
@@ -417,105 +434,116 @@ impl ShardMember {
         }
     }
 
-    /// As a completion.
+    /// Returns a completion that resolves to the outcome of the entry at `index`.
     pub fn wait_committed(&mut self, spawner: &Spawner, index: LogIndex) -> Completion<Release> {
         let (completion, resolver) = spawner.completion();
         self.gate(index, Box::new(resolver));
         completion
     }
 
-    /// A hash over what every replica has alike once it applied as far as this one.
+    /// Returns a hash of the replicated state, which is equal on all replicas at the same applied
+    /// index.
     pub fn state_hash(&self) -> u64 {
         let ledger = self.ledger.digest();
         let state = [self.store.state_hash(), self.schema.0, self.applied_at.0, ledger];
         xxh3_64(&state.map(u64::to_le_bytes).concat())
     }
 
-    /// How many wait for a position.
+    /// Returns the number of replies that are waiting for an entry to commit.
     pub fn gates(&self) -> usize {
         self.gates.count()
     }
 
-    /// Begins a turn.
+    /// Resets the apply budget at the start of a turn.
     pub fn begin_turn(&mut self) {
         self.budget = Budget::OF_TURN;
-        if basalt_runtime::buggify!("shard: two rows a turn") {
+        if basalt_runtime::buggify!("shard: apply two rows per turn") {
             self.budget.rows = 2;
         }
     }
 
-    /// Whether what is applied is a state for a snapshot: the log from before the start is replayed, no index is half
-    /// built, and no transaction half applied or half written, unless it is prepared: its anchor may be away for long.
+    /// Returns whether a snapshot may start at `applied`: log replay is complete, no index build is
+    /// running, and no large transaction is partly written or partly applied. A prepared
+    /// transaction does not block snapshots, because its primary participant may be unavailable for
+    /// a long time.
     pub fn is_at_rest(&self) -> bool {
         let is_prepared = || self.store.has_open_intents() && self.ledger.has_settled_intents();
         let is_half_written = self.store.has_intents() && !is_prepared();
-        // A leader resolves intents once a majority has the decision, which may be before its own disk has them all.
+        // A leader resolves intents once a quorum has the decision, which may be before its own
+        // disk has persisted all of them.
         let is_half_applied = self.applied < self.store.last_resolved_decision();
         self.has_replayed() && self.building.is_none() && !is_half_written && !is_half_applied
     }
 
-    /// Whether everything is applied that was known to be committed when this member started. A large transaction in it
-    /// must not wait for a snapshot, which waits for all of it.
+    /// Returns whether all entries that were committed at startup have been applied. Until then, a
+    /// large transaction must not wait for a snapshot, because the snapshot waits for the replay.
     pub fn has_replayed(&self) -> bool {
         self.applied >= self.replays_to
     }
 
-    /// Begins a snapshot of what is applied. Only [at rest](ShardMember::is_at_rest).
+    /// Starts a snapshot scan of the applied state. Requires [`ShardReplica::can_snapshot`].
     pub fn begin_snapshot(&mut self, meta: &SnapshotMeta) -> SnapshotScan {
-        assert!(self.is_at_rest(), "a snapshot in the middle of something");
-        // Entries without rows leave no trace in the store: tell it how far the log has come.
+        assert!(self.is_at_rest(), "snapshot started in an inconsistent state");
+        // Entries without rows do not advance the store's applied index, so advance it explicitly.
         if self.store.applied() < meta.index {
             self.store.apply(meta.index, meta.ts, &[]);
         }
         SnapshotScan::start(&mut self.store, meta)
     }
 
-    /// The term this member acts as the leader of: its memory shows everything that term appended.
-    /// `None` from the moment it has lost the lead, also before it has given up what it showed.
+    /// Returns the term in which this replica acts as the leader, with that term's proposals
+    /// reflected in its store. Returns `None` as soon as leadership is lost, even before
+    /// speculative writes are rolled back.
     pub fn leading(&self) -> Option<Term> {
         self.leading.filter(|term| self.group.is_leader() && self.group.term() == *term)
     }
 
-    /// Gives up those that have waited for too long for what became of a lost lead's entries.
+    /// Releases the in-doubt replies whose deadline has passed, with an unknown outcome.
     pub fn expire(&mut self, now: Mono) {
         self.gates.expire(now);
     }
 
-    /// This instance is about to stop: whoever waits for a lost lead's entries is told what is known.
+    /// Releases all in-doubt replies with an unknown outcome, because the instance is shutting
+    /// down.
     pub fn stop_waiting(&mut self) {
         self.gates.expire(Mono::NEVER);
     }
 
-    /// When this member should be looked at next, at the latest.
+    /// Returns the time of the replica's next timer.
     pub fn next_wake(&self) -> Mono {
         self.group.next_wake().min(self.gates.next_wake())
     }
 
-    /// Runs in every housekeeping turn: frees what nobody reads any more, and goes on with the index that is being
-    /// built.
+    /// Runs one turn of background work: MVCC garbage collection and the current index build.
     pub fn tidy(&mut self) {
-        // Statements begin with the newest rows; those that go on, and snapshots being scanned, hold what
-        // they need.
+        // `applied_at` is a safe horizon, because new statements read the newest rows, and running
+        // statements and snapshot scans pin the versions they need.
         let part = self.store.superseded() / GARBAGE_PART;
         let budget = part.clamp(GARBAGE_PER_TURN, GARBAGE_PER_TURN_MAX);
-        let one =
-            self.store.superseded() > 1 && basalt_runtime::buggify!("shard: one row of garbage");
+        let one = self.store.superseded() > 1
+            && basalt_runtime::buggify!("shard: collect one garbage row per turn");
         let budget = if one { 1 } else { budget };
         self.has_garbage = self.store.gc(self.applied_at, budget);
-        let one = self.building.is_some() && basalt_runtime::buggify!("shard: one row of an index");
+        let one =
+            self.building.is_some() && basalt_runtime::buggify!("shard: index one row per turn");
         self.build_index(if one { 1 } else { self.index_rows });
     }
 
-    /// Whether [`ShardMember::tidy`] has more to do at once.
+    /// Returns whether [`ShardReplica::run_maintenance`] should run again without delay.
     pub fn is_untidy(&self) -> bool {
-        // Where a few rows stand for many, the building takes the turns that come by themselves.
+        // A small `index_rows` imitates a large table, so such a build only advances in turns that
+        // occur anyway.
         let presses = self.building.is_some() && self.index_rows >= SLICE_ROWS;
         self.has_garbage || presses
     }
 
-    /// Takes over the state of a snapshot.
+    /// Replaces the replica's state with a snapshot taken at `index` and `term`.
     pub fn restore(&mut self, store: Store, index: LogIndex, term: Term, position: ShardPosition) {
-        assert!(index > self.applied, "a snapshot at {index} behind {}", self.applied);
+        assert!(
+            index > self.applied,
+            "snapshot at {index} is not after applied index {}",
+            self.applied
+        );
         self.building = None;
         self.closed = position.closed;
         self.backlog.clear();

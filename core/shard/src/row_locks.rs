@@ -1,21 +1,23 @@
-//! Rows that open transactions have changed: whoever wants to change them too waits.
+//! Row locks, which make concurrent writers of a row wait for each other.
 //!
-//! Locks live in the memory of the leader and vanish with its lead. They are a courtesy, not what keeps
-//! transactions apart: that is the comparison at commit ([`transactions`](super::transactions)). Without them,
-//! of all that change one row at the same time one would succeed and the others begin again.
+//! Locks exist only in the leader's memory and are lost when it steps down. Isolation does not
+//! depend on them, because transactions are validated at commit. They only reduce aborts: without
+//! locks, one of several concurrent writers of a row would succeed and the others would have to
+//! retry.
 //!
-//! So a transaction that changes very many rows locks the first of them only: more would take the leader's time.
+//! It is therefore safe that a very large transaction locks only its first rows, which bounds the
+//! leader's work.
 //!
-//! A row is handed to those that wait for it in the order they came. Who has to wait for somebody who waits, in the
-//! end, for him is told at once:
+//! Waiters acquire a lock in FIFO order. A request that would close a cycle in the local wait-for
+//! graph fails immediately:
 //!
 //! ```text
-//!   A holds 1, waits for 2      B holds 2, wants 1      1 → A → 2 → B: a deadlock
+//!   A holds 1, waits for 2      B holds 2, requests 1      1 → A → 2 → B: a deadlock
 //! ```
-//! Cycles over several leaders are found by the [`instance`](crate::instance)'s `deadlocks`.
+//! Cycles that span several leaders are found by the instance's distributed deadlock detector.
 //!
-//! Several may share a row (`FOR SHARE`): it stays as it is for all of them. Who wants to change it waits for the last one,
-//! and may be one of them himself.
+//! Several transactions may hold a lock in shared mode (`FOR SHARE`). A writer waits until all
+//! other holders have released the lock, and may itself be a holder (a lock upgrade).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -29,25 +31,26 @@ use basalt_storage::Store;
 use basalt_storage::key::Key;
 use basalt_types::RowWrite;
 
-/// Rows of one transaction that are locked.
+/// The maximum number of rows that one transaction locks. Further rows stay unlocked.
 const LOCKS_MAX: usize = 10_000;
 
-/// A row that is or was there, or will be.
+/// The identity of a lockable row, which need not exist.
 pub type Row = (TableId, BucketId, Key);
 
-/// Who locks a row, and with which of its statements: going back behind that one gives the row up.
+/// A lock requester: a transaction, its current statement and the lock mode. Rolling back to a
+/// savepoint before that statement releases the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Locker {
     pub id: TransactionId,
     pub statement: u64,
-    /// It may hold rows of other leaders as well.
+    /// Whether the transaction may also hold locks on other replica sets.
     pub is_elsewhere: bool,
-    /// Others may lock the row as well who do not change it, either.
+    /// Whether the lock is requested in shared rather than exclusive mode.
     pub shares: bool,
 }
 
 impl Locker {
-    /// The next statement of a transaction.
+    /// Returns an exclusive locker for the transaction's next statement.
     pub fn of(progress: TransactionProgress) -> Locker {
         let TransactionProgress { id, is_elsewhere, .. } = progress;
         Locker { id, statement: progress.done + 1, is_elsewhere, shares: false }
@@ -58,20 +61,20 @@ impl Locker {
     }
 }
 
-/// How the wait for a row ends.
+/// The outcome of a lock wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Grant {
-    /// Nobody else holds it any more.
+    /// No conflicting holder remains.
     Taken,
-    /// The transactions that wait do so for one another.
+    /// The waiter was chosen as a deadlock victim.
     Deadlock,
 }
 
 #[derive(Debug, Default)]
 struct Lock {
-    /// `None` only while it is handed over.
+    /// The first holder. `None` only while the lock passes to the next waiter.
     holder: Option<TransactionId>,
-    /// Transactions that share it with the first one.
+    /// The additional holders of a shared lock.
     sharers: Vec<TransactionId>,
     is_shared: bool,
     waiting: VecDeque<Waiting>,
@@ -82,17 +85,19 @@ impl Lock {
         self.holder.into_iter().chain(self.sharers.iter().copied())
     }
 
-    /// Whether somebody may have the row beside those that have it.
+    /// Returns whether a request by `transaction` in the given mode is compatible with the current
+    /// holders.
     fn admits(&self, who: Option<TransactionId>, shares: bool) -> bool {
         self.is_shared && shares || self.holders().all(|holder| Some(holder) == who)
     }
 
-    /// The holders that `who` waits for. Whoever waits in front of it is not among them.
+    /// Returns the holders other than `transaction`. Waiters ahead of it in the queue are not
+    /// included.
     fn others(&self, who: TransactionId) -> impl Iterator<Item = TransactionId> {
         self.holders().filter(move |holder| *holder != who)
     }
 
-    /// Gives it to one that it admits; `false` if he has it already.
+    /// Grants the lock to a compatible requester. Returns `false` if it was already a holder.
     fn grant(&mut self, who: Locker) -> bool {
         self.is_shared = who.shares && (self.is_shared || self.holder.is_none());
         let is_new = self.holders().all(|holder| holder != who.id);
@@ -115,46 +120,48 @@ impl Lock {
 #[derive(Debug)]
 struct Waiting {
     who: Locker,
-    /// See [`RowWait::number`].
+    /// The sequence number of the wait. See [`RowWait::number`].
     number: u64,
     resolver: Resolver<Grant>,
 }
 
-/// A transaction that waits for a row.
+/// A waiting transaction and its outgoing edges in the wait-for graph.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowWait {
     pub who: TransactionId,
-    /// Counts the waits of its leader.
+    /// The sequence number of this wait on its leader.
     pub number: u64,
-    /// Who has the row, then the last one that came for it before.
+    /// The other holders of the lock, followed by the preceding waiter in the queue, if any.
     pub blockers: Vec<TransactionId>,
 }
 
 wire_struct!(RowWait { who, number, blockers });
 
-/// All locks of one leader.
+/// The row lock table of a leader.
 #[derive(Debug, Default)]
 pub struct RowLocks {
     rows: BTreeMap<Row, Lock>,
-    /// The rows that each transaction has, with the statement that took them.
+    /// The locks held by each transaction, with the number of the statement that acquired them.
     held: BTreeMap<TransactionId, Vec<(u64, Row)>>,
-    /// The one row that each of those that wait waits for.
+    /// The row that each waiting transaction waits for.
     wanted: BTreeMap<TransactionId, Row>,
-    /// The number of the latest wait, and of the latest one of a transaction that may hold rows elsewhere.
+    /// The sequence number of the latest wait. `latest_distributed_wait` is that of the latest wait
+    /// by a transaction that may hold locks on other replica sets.
     waits: u64,
     spanning_waits: u64,
     work: WorkMeter,
 }
 
-/// Stands in the place of a row's bucket where a value is locked that only one row may have.
+/// A pseudo-bucket for locks on unique index values.
 const UNIQUE_VALUES: BucketId = BucketId(u16::MAX);
 
-/// The row that a write is about.
+/// Returns the identity of the row that `write` modifies.
 fn row_of(write: &RowWrite) -> Row {
     (write.table, write.bucket, Key::new(&write.key))
 }
 
-/// What a write keeps from others: its row, and the unique values that are new to it.
+/// Returns the locks that `write` requires: one on its row and one on each unique index value it
+/// adds.
 pub fn rows_of(store: &Store, write: &RowWrite) -> impl Iterator<Item = Row> {
     let unique = store.new_unique_keys(write).into_iter();
     let table = write.table;
@@ -162,18 +169,18 @@ pub fn rows_of(store: &Store, write: &RowWrite) -> impl Iterator<Item = Row> {
         .chain(unique.map(move |key| (table, UNIQUE_VALUES, Key::new(&key))))
 }
 
-/// The bucket of a row; `None` for a unique value.
+/// Returns the bucket of a locked row, or `None` for a lock on a unique index value.
 pub fn bucket_of(row: &Row) -> Option<BucketId> {
     Some(row.1).filter(|bucket| *bucket != UNIQUE_VALUES)
 }
 
 impl RowLocks {
-    /// No locks yet; taking and releasing them counts on this meter.
+    /// Creates an empty lock table that charges acquisitions and releases to `work`.
     pub fn with_work(work: &WorkMeter) -> RowLocks {
         RowLocks { work: work.clone(), ..RowLocks::default() }
     }
 
-    /// The first of these rows that `who` cannot have alone.
+    /// Returns the first of `rows` that `transaction` cannot lock exclusively without waiting.
     pub fn in_the_way(
         &self,
         rows: impl Iterator<Item = Row>,
@@ -182,7 +189,8 @@ impl RowLocks {
         self.in_the_way_of(rows, who, false)
     }
 
-    /// The first of these rows that `who` cannot have, alone or, if it `shares` them, beside others.
+    /// Returns the first of `rows` that `transaction` cannot lock in the given mode without
+    /// waiting.
     pub fn in_the_way_of(
         &self,
         mut rows: impl Iterator<Item = Row>,
@@ -195,46 +203,49 @@ impl RowLocks {
         rows.find(|row| self.rows.get(row).is_some_and(|lock| !lock.admits(who, shares)))
     }
 
-    /// Takes rows that nobody is in the way of, as long as `who` has not too many.
+    /// Locks `rows`, up to the per-transaction limit. Panics if one has a conflicting holder.
     pub fn take(&mut self, rows: impl Iterator<Item = Row>, who: Locker) {
         let room = LOCKS_MAX.saturating_sub(self.held_by(who.id));
         for row in rows.take(room) {
             self.work.add(WorkKind::Lock, 1);
             let lock = self.rows.entry(row.clone()).or_default();
-            assert!(lock.admits(Some(who.id), who.shares), "a row that somebody else holds");
+            assert!(lock.admits(Some(who.id), who.shares), "row is locked by another transaction");
             if lock.grant(who) {
                 self.held.entry(who.id).or_default().push((who.statement, row));
             }
         }
     }
 
-    /// Whether anybody holds a row of these buckets.
+    /// Returns whether any row in `buckets` is locked.
     pub fn has_any_in(&self, buckets: &BTreeSet<BucketId>) -> bool {
         self.rows.keys().any(|(_, bucket, _)| buckets.contains(bucket))
     }
 
-    /// The buckets of the rows that `who` holds.
+    /// Returns the buckets in which `transaction` holds row locks.
     pub fn buckets_of(&self, who: TransactionId) -> BTreeSet<BucketId> {
         let held = self.held.get(&who).into_iter().flatten();
         held.filter_map(|(_, row)| bucket_of(row)).collect()
     }
 
-    /// How many rows `who` holds.
+    /// Returns the number of locks that `transaction` holds.
     pub fn held_by(&self, who: TransactionId) -> usize {
         self.held.get(&who).map_or(0, Vec::len)
     }
 
-    /// Resolves when `row` is `who`'s; at once if nobody holds it any more. [`RowLocks::stop_waiting`] must follow.
+    /// Queues for the lock on `row`. The completion resolves when the lock is granted, or
+    /// immediately if there is no conflict. The caller must call [`RowLocks::stop_waiting`]
+    /// afterward.
     ///
     /// # Errors
-    /// `40P01`: whoever holds it waits for `who`.
+    /// SQLSTATE `40P01` if a holder directly or indirectly waits for the requester.
     pub fn wait(
         &mut self,
         spawner: &Spawner,
         row: Row,
         who: Locker,
     ) -> SqlResult<Completion<Grant>> {
-        // It waits for one row at a time. An earlier attempt of the same statement gives up, and leaves its place to this one.
+        // A transaction waits for one row at a time. This request replaces the wait of an earlier
+        // attempt of the statement, and inherits its queue position.
         let place = self.wanted.get(&who.id).filter(|wanted| **wanted == row);
         let place = place.and_then(|row| self.place_of(who.id, row));
         self.stop_waiting(who.id);
@@ -245,12 +256,12 @@ impl RowLocks {
         let (completion, resolver) = spawner.completion();
         match self.rows.get_mut(&row).filter(|lock| !lock.admits(Some(who.id), who.shares)) {
             Some(lock) => {
-                basalt_runtime::sometimes!("transaction: waits for another one's row");
+                basalt_runtime::sometimes!("transaction: waits for a row lock");
                 self.waits += 1;
                 if who.is_elsewhere {
                     self.spanning_waits = self.waits;
                 }
-                // Who has it already can only be the next one.
+                // A lock upgrade goes first, because the other waiters wait for this holder anyway.
                 let has_it = lock.holders().any(|holder| holder == who.id);
                 let place = if has_it { 0 } else { place.unwrap_or(usize::MAX) };
                 let at = place.min(lock.waiting.len());
@@ -262,7 +273,7 @@ impl RowLocks {
         Ok(completion)
     }
 
-    /// Whether one of those that have a row waits, over others, for `who`.
+    /// Returns whether a holder of `row` directly or indirectly waits for `transaction`.
     fn waits_for_itself(&self, row: &Row, who: TransactionId) -> bool {
         let (mut next, mut seen) = (Vec::new(), BTreeSet::new());
         let mut wanted = Some((who, row));
@@ -279,22 +290,23 @@ impl RowLocks {
         }
     }
 
-    /// How many wait for a row before `who` does.
+    /// Returns the position of `transaction` in the wait queue of `row`, counted from 0.
     fn place_of(&self, who: TransactionId, row: &Row) -> Option<usize> {
         self.rows.get(row)?.waiting.iter().position(|waiting| waiting.who.id == who)
     }
 
-    /// `who` waits no more, whether it got the row or not.
+    /// Removes `transaction` from the queue it waits in, if any.
     pub fn stop_waiting(&mut self, who: TransactionId) {
         let Some(row) = self.wanted.remove(&who) else { return };
         if let Some(lock) = self.rows.get_mut(&row) {
             lock.waiting.retain(|waiting| waiting.who.id != who);
         }
-        // It may have been in the way of those that share the row.
+        // The removed waiter may have been blocking shared requests queued after it.
         self.admit_next(&row);
     }
 
-    /// Tells `who` that it waits for itself, if it still waits as it did by this number.
+    /// Fails the wait of `transaction` with a deadlock, if it is still the wait with the given
+    /// `number`.
     pub fn refuse(&mut self, who: TransactionId, number: u64) {
         let Some(row) = self.wanted.get(&who).cloned() else { return };
         let Some(lock) = self.rows.get_mut(&row) else { return };
@@ -307,17 +319,19 @@ impl RowLocks {
         }
     }
 
-    /// Whether anybody waits.
+    /// Returns whether any transaction is waiting for a lock.
     pub fn has_waiting(&self) -> bool {
         !self.wanted.is_empty()
     }
 
-    /// The number of the latest wait of a transaction that may hold rows of other leaders.
+    /// Returns the sequence number of the latest wait by a transaction that may hold locks on other
+    /// replica sets.
     pub fn latest_spanning_wait(&self) -> u64 {
         self.spanning_waits
     }
 
-    /// Transactions that others wait for: they hold a row that is wanted, or get it before somebody else.
+    /// Returns the transactions that block others, as the holder of a contended lock or as an
+    /// earlier waiter in its queue.
     pub fn blocking(&self) -> BTreeSet<TransactionId> {
         let rows: BTreeSet<&Row> = self.wanted.values().collect();
         let locks = rows.into_iter().filter_map(|row| self.rows.get(row));
@@ -328,20 +342,20 @@ impl RowLocks {
         locks.flat_map(blocking).collect()
     }
 
-    /// Gives up all rows of `who`.
+    /// Releases all locks of `transaction` and cancels its wait.
     pub fn release(&mut self, who: TransactionId) {
         self.stop_waiting(who);
         self.held.remove(&who).into_iter().flatten().for_each(|(_, row)| self.hand_over(&row, who));
     }
 
-    /// Gives up the rows that `who` took behind its first `done` statements.
+    /// Releases the locks that `transaction` acquired after its first `done` statements.
     pub fn release_above(&mut self, who: TransactionId, done: u64) {
         let Some(held) = self.held.get_mut(&who) else { return };
         let later: Vec<_> = held.extract_if(.., |(statement, _)| *statement > done).collect();
         later.into_iter().for_each(|(_, row)| self.hand_over(&row, who));
     }
 
-    /// A row that `who` gives up goes to the one that has waited for it longest.
+    /// Releases one lock of `transaction` and grants it to the next waiters.
     fn hand_over(&mut self, row: &Row, who: TransactionId) {
         self.work.add(WorkKind::Lock, 1);
         let Some(lock) = self.rows.get_mut(row) else { return };
@@ -352,7 +366,7 @@ impl RowLocks {
         self.admit_next(row);
     }
 
-    /// Gives a row to those that have waited for it longest, as far as they can have it together.
+    /// Grants the lock to the longest compatible prefix of its wait queue, or removes it if unused.
     fn admit_next(&mut self, row: &Row) {
         let Some(lock) = self.rows.get_mut(row) else { return };
         while let Some(Waiting { who, .. }) = lock.waiting.front()
@@ -370,7 +384,7 @@ impl RowLocks {
         }
     }
 
-    /// What each of those that wait wants.
+    /// Returns the requested lock and the blockers of each waiting transaction.
     pub fn wanted(&self) -> BTreeMap<TransactionId, WantedLock> {
         let wanted = |(row, wait): (&Row, RowWait)| {
             let RowWait { who, blockers, .. } = wait;
@@ -379,7 +393,7 @@ impl RowLocks {
         self.waits_of_rows().map(wanted).collect()
     }
 
-    /// Who waits for whom.
+    /// Returns the local wait-for graph.
     pub fn waits(&self) -> Vec<RowWait> {
         self.waits_of_rows().map(|(_, wait)| wait).collect()
     }
@@ -396,17 +410,17 @@ impl RowLocks {
         })
     }
 
-    /// Rows that are held.
+    /// Returns the number of locked rows.
     pub fn count(&self) -> usize {
         self.rows.len()
     }
 }
 
-/// `40P01`.
+/// Returns the "deadlock detected" error, SQLSTATE `40P01`.
 pub fn deadlock() -> SqlError {
     SqlError::new(SqlState::DeadlockDetected, "deadlock detected")
         .with_detail(
-            "Another transaction waits for a row of this one, and has the row that this one wants.",
+            "This transaction requested a row lock held by a transaction that is waiting for it.",
         )
         .with_hint("Retry the transaction.")
 }
@@ -418,9 +432,10 @@ mod tests {
     use super::*;
     use basalt_base::InstanceId;
 
-    /// Runs lines `who verb row`: `take` and `share` (what happens), `wait` and `wait-to-share`, `release`, `stop`, and
-    /// `back` to before its last statement; `refuse` has the number of the wait in place of the row. After each, who holds
-    /// what.
+    /// Runs script lines of the form `transaction command row` and returns each line's result and
+    /// the resulting lock table. The commands are `take`, `share`, `wait`, `wait-to-share`,
+    /// `release`, `stop`, `back` (roll back the previous statement) and `refuse` (which takes a
+    /// wait number instead of a row).
     fn run(script: &[&str]) -> Vec<String> {
         let (mut locks, spawner) = (RowLocks::default(), Spawner::default());
         let (mut waits, mut statement) = (Vec::new(), 0);
@@ -441,7 +456,7 @@ mod tests {
                 "take" | "share" => {
                     let row = || std::iter::once(row_of(&row(words[2])));
                     match locks.in_the_way_of(row(), Some(id), shares) {
-                        Some(_) => said = "in the way".to_owned(),
+                        Some(_) => said = "conflict".to_owned(),
                         None => locks.take(row(), who),
                     }
                 }
@@ -473,7 +488,7 @@ mod tests {
     fn rows_go_to_those_that_wait_in_order_and_cycles_are_told() {
         let script = [
             ("1 take a", "[a:1]"),
-            ("2 take a", "in the way[a:1]"),
+            ("2 take a", "conflict[a:1]"),
             ("2 take b", "[a:1, b:2]"),
             ("3 wait a", "[a:1 <3, b:2]"),
             ("2 wait a", "[a:1 <3 <2, b:2]"),
@@ -481,7 +496,7 @@ mod tests {
             ("1 wait b", "40P01[a:1 <3 <2, b:2]"),
             ("1 release", "[a:3 <2, b:2]"),
             ("3 take a", "[a:3 <2, b:2]"),
-            // 2 waits for what 3 has.
+            // Transaction 2 waits for a lock that transaction 3 holds.
             ("3 wait b", "40P01[a:3 <2, b:2]"),
             ("2 stop", "[a:3, b:2]"),
             ("3 wait b", "[a:3, b:2 <3]"),
@@ -510,26 +525,26 @@ mod tests {
         let script = [
             ("1 share a", "[a:1]"),
             ("2 share a", "[a:1+2]"),
-            ("3 take a", "in the way[a:1+2]"),
+            ("3 take a", "conflict[a:1+2]"),
             ("3 wait a", "[a:1+2 <3]"),
             ("1 release", "[a:2 <3]"),
-            // It has the row already, and comes first.
+            // The sole holder upgrades its lock ahead of the queue.
             ("2 take a", "[a:2 <3]"),
-            ("4 share a", "in the way[a:2 <3]"),
+            ("4 share a", "conflict[a:2 <3]"),
             ("4 wait-to-share a", "[a:2 <3 <4]"),
             ("5 wait-to-share a", "[a:2 <3 <4 <5]"),
             ("3 stop", "[a:2 <4 <5]"),
             ("2 release", "[a:4+5]"),
-            // Each waits for the other to let go.
-            ("4 take a", "in the way[a:4+5]"),
+            // Two holders that both upgrade deadlock.
+            ("4 take a", "conflict[a:4+5]"),
             ("4 wait a", "[a:4+5 <4]"),
             ("5 wait a", "40P01[a:4+5 <4]"),
             ("5 release", "[a:4]"),
-            ("5 share a", "in the way[a:4]"),
+            ("5 share a", "conflict[a:4]"),
             ("5 wait a", "[a:4 <5]"),
             ("4 release", "[a:5]"),
             ("5 release", "[]"),
-            // A circle over two rows.
+            // A cycle across two rows.
             ("1 share a", "[a:1]"),
             ("2 wait a", "[a:1 <2]"),
             ("3 share b", "[a:1 <2, b:3]"),

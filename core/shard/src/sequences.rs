@@ -1,31 +1,33 @@
-//! Sequences, as the leader of their rows counts them on.
+//! Sequences, whose values are allocated by the leader of the replica set that stores them.
 //!
-//! # Where a sequence lives
+//! # Placement
 //!
-//! A sequence is a relation with one row, as in PostgreSQL, and the row lives where rows live: in a bucket, which the
-//! sequence's oid decides, and so in the log of the replica set that owns the bucket. It is in snapshots, moves with
-//! its bucket, and has one owner however many replica sets there are. The ring would be one place for all sequences of
-//! a cluster, and a consensus round away from most; blocks handed to instances would not grow in the order of time.
+//! As in PostgreSQL, a sequence is a relation with one row. The row is stored in the bucket
+//! determined by the sequence's OID, so it is replicated through that replica set's log, included
+//! in snapshots and rebalanced with its bucket, and has exactly one owner. Storing sequences in the
+//! ring instead would centralize them and cost most callers a consensus round. Leasing blocks to
+//! instances would not yield values that increase in real-time order.
 //!
 //! # Blocks
 //!
-//! The log is not told of every value. It says up to which one values may have been given; the leader counts in
-//! memory until there:
+//! Not every value is logged. The log records an upper bound on the values that may have been
+//! returned, and the leader counts in memory up to that bound:
 //!
 //! ```text
 //!   log      s = 33                                      s = 66
 //!              │                                           │
 //!   leader     1  2  3 …  33                              34 …
 //!                   │
-//!                   └── leader lost: the next one goes on behind 33
+//!                   └── failover: the next leader continues after 33
 //! ```
 //!
-//! Statements take as many values as they need without waiting: what they took is logged at the end of their slice,
-//! in the same turn and before the rows they write. A reply that shows a value waits until the entry that covers it is
-//! committed. So no value is given twice, and a lost leader leaves a gap of less than a block, as a crash of
-//! PostgreSQL does. Values are outside of transactions: a rollback gives none back.
+//! A statement takes as many values as it needs without waiting. The new bound is logged at the end
+//! of its slice, in the same turn and before the rows it writes, and a reply that contains a value
+//! waits until the covering entry commits. No value is therefore returned twice, and a failover
+//! skips at most one block, like a crash in PostgreSQL. Sequences are not transactional: a rollback
+//! does not return values.
 //!
-//! Whoever reads the relation itself finds the value given last: it is logged before.
+//! Before a statement reads the sequence relation itself, the exact last value is logged.
 
 use std::collections::BTreeMap;
 
@@ -44,63 +46,64 @@ use bytes::Bytes;
 use crate::replica::ShardMember;
 use crate::transactions::lost;
 
-/// Values that one entry of the log covers, as in PostgreSQL.
+/// The number of values that one log entry reserves, like PostgreSQL's `SEQ_LOG_VALS`.
 const BLOCK: u64 = 32;
 
-/// The sequences that this leader counts on.
+/// The leader's in-memory state of the sequences in use.
 #[derive(Debug, Default)]
 pub struct Sequences {
     open: BTreeMap<TableId, Open>,
-    /// The log is to be told of these before anybody else is told anything.
+    /// Sequences whose state must be logged before any of their new values reaches a client.
     unlogged: BTreeMap<TableId, Unlogged>,
 }
 
-/// A sequence with values in memory. It is good for one term, until the sequence is restarted, and for as long as its
-/// bucket stays.
+/// The cached state of a sequence. It is invalidated by a new term, a restart of the sequence, or a
+/// migration of its bucket.
 #[derive(Debug)]
 struct Open {
     term: Term,
     bucket: BucketId,
-    /// The epoch of the bucket: whoever had it in between has given values, too.
+    /// The ownership epoch of the bucket. If it changes, another owner may have allocated values.
     epoch: Option<u32>,
-    /// What [`Store::born`](crate::storage::Store::born) gave.
+    /// The `Store::generation` of the sequence's table when the state was cached.
     born: u64,
-    /// The version of the definition by which `left` was counted.
+    /// The version of the sequence definition from which `left` was computed.
     version: CatalogVersion,
     at: SequenceValue,
-    /// The next so many values are covered by the log.
+    /// The number of further values that the log already covers.
     left: u64,
-    /// The entry that covers them.
+    /// The index of the log entry that covers these values.
     logged: LogIndex,
 }
 
-/// Another instance leads the rows, or soon will.
+/// An error indicating that this instance is no longer the leader, or is about to step down.
 #[derive(Clone, Copy, Debug)]
 pub struct LeadLost;
 
-/// What the log is to say of a sequence.
+/// The kind of log record that a sequence needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Unlogged {
-    /// The next block.
+    /// A reservation of the next block of values.
     Block,
-    /// The value as it is.
+    /// The exact current value.
     Value,
 }
 
-/// The place of a sequence's only row.
+/// Returns the bucket and primary key of a sequence's single row.
 pub fn place(table: &TableDef, buckets: u16) -> SqlResult<(BucketId, Vec<u8>)> {
     let row = row_of(table, SequenceValue { last: 0, is_called: false }, 0);
     let bucket = key::bucket(table, || buckets, |column| &row[usize::from(column)])?;
     Ok((bucket, key::primary_key(table, &row)?))
 }
 
-/// The columns of the relation: what `SELECT * FROM s` shows, and the hidden key.
+/// Returns a sequence's row: the columns of `SELECT * FROM s`, followed by the hidden key.
 fn row_of(table: &TableDef, at: SequenceValue, left: u64) -> [Datum; 4] {
     let left = i64::try_from(left).unwrap_or(i64::MAX);
     [Datum::Int8(at.last), Datum::Int8(left), Datum::Bool(at.is_called), Datum::Oid(table.id.0)]
 }
 
-/// What the log says of a sequence. Without a row it is where it begins.
+/// Returns the logged state of a sequence and the index of the entry that wrote it. Without a row,
+/// returns the start value and index 0.
 fn logged(
     shard: &ShardMember,
     (table, def): (&TableDef, &SequenceDef),
@@ -117,11 +120,13 @@ fn logged(
         (Datum::Int8(last), Datum::Bool(is_called)) => {
             Ok((SequenceValue { last, is_called }, index))
         }
-        other => Err(SqlError::internal(format!("sequence {} is at {other:?}", table.name))),
+        other => {
+            Err(SqlError::internal(format!("sequence {} has invalid state {other:?}", table.name)))
+        }
     }
 }
 
-/// A sequence on its leader.
+/// A sequence's definition together with the leader replica that stores it.
 #[derive(Clone, Copy)]
 pub struct Counted<'a> {
     pub shard: &'a ShardMember,
@@ -131,7 +136,8 @@ pub struct Counted<'a> {
 }
 
 impl Sequences {
-    /// The sequence as this leader has it, read from the log if need be.
+    /// Returns the cached state of a sequence, reloading it from the store if it is missing or
+    /// stale.
     fn open(&mut self, counted: Counted<'_>) -> SqlResult<&mut Open> {
         let Counted { shard, table, def, buckets } = counted;
         let Some(term) = shard.leading() else { return Err(lost()) };
@@ -149,14 +155,15 @@ impl Sequences {
             let open = Open { term, bucket, epoch, born, version, at, left: 0, logged };
             self.open.insert(table.id, open);
         }
-        let open = self.open.get_mut(&table.id).expect("it was opened");
+        let open = self.open.get_mut(&table.id).expect("the sequence was cached above");
         if open.version != table.version {
             (open.version, open.left) = (table.version, 0);
         }
         Ok(open)
     }
 
-    /// The next value, and the entry that covers it, if the log knows of it already.
+    /// Allocates the next value and returns it with the index of the sequence's latest log entry.
+    /// If that entry does not cover the value, a new block is queued for [`Sequences::log`].
     pub fn next(&mut self, counted: Counted<'_>) -> SqlResult<(i64, LogIndex)> {
         let open = self.open(counted)?;
         let last = counted.def.next(&counted.table.name, open.at)?;
@@ -180,10 +187,11 @@ impl Sequences {
 }
 
 impl Sequences {
-    /// Tells the log what was taken of sequences since the last time. Replies that show it wait for the position.
+    /// Proposes the pending sequence records and returns the entry's index, or `None` if none are
+    /// pending. Replies that contain the new values must wait for that index to commit.
     ///
     /// # Errors
-    /// This instance does not lead any more, and whatever was taken is as if it never was.
+    /// Fails if this instance is no longer the leader. The unlogged values must then be discarded.
     pub fn log(
         &mut self,
         shard: &mut ShardMember,
@@ -220,8 +228,8 @@ impl Sequences {
         Ok(Some(logged))
     }
 
-    /// Before a statement reads the relations of sequences: their rows are to show the values given last, where they are
-    /// here.
+    /// Logs the exact last value of the locally owned sequences among `tables`, so that a statement
+    /// that reads their relations sees it.
     pub fn show(
         &mut self,
         shard: &mut ShardMember,
@@ -248,7 +256,7 @@ impl Sequences {
     }
 }
 
-/// The row that says how far a sequence has come.
+/// Returns the row write that stores a sequence's state.
 pub fn write_of(table: &TableDef, at: SequenceValue, buckets: u16) -> SqlResult<RowWrite> {
     let (bucket, key) = place(table, buckets)?;
     let mut row = Vec::new();

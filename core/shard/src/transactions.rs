@@ -1,43 +1,48 @@
-//! Transactions over several statements, as the leader of their rows keeps them.
+//! The leader's state of multi-statement transactions, which use optimistic concurrency control.
 //!
-//! A transaction reads as of one moment and writes into a store of its own that lies over the rows; nobody else
-//! sees it. When it commits, what it has read is compared with what others have written since that moment: if
-//! it would read the same now, all its writes become one entry of the log, and it is as if everything had happened
-//! in this turn. That is strict serializability, and no clock has a say in it.
+//! A transaction reads from an MVCC snapshot and buffers its writes in a private store that
+//! overlays the rows. At commit, its read set is validated against the writes since its snapshot.
+//! If none conflicts, its writes are proposed as one log entry, so the transaction behaves as if it
+//! had run entirely in that turn. This provides strict serializability without relying on clocks.
 //!
 //! ```text
 //!   BEGIN
-//!   SELECT … WHERE id = 1     snapshot: 70     read: id 1
-//!   UPDATE … WHERE id = 2     others wrote 3, 4 since: the snapshot moves on to 90    read: 1, 2   lock: 2
-//!   COMMIT                    others wrote 5 since: one entry with row 2, as of now
+//!   SELECT … WHERE id = 1    snapshot 70; reads {1}
+//!   UPDATE … WHERE id = 2    others wrote 3, 4: snapshot refreshed to 90; reads {1, 2}; locks 2
+//!   COMMIT                   others wrote 5: one entry with row 2, at the current timestamp
 //! ```
 //!
-//! The snapshot moves on with each statement, as long as what was read still reads the same. So what a statement
-//! sees is seldom old, and few transactions fail. One that only reads goes on with its old snapshot where it cannot
-//! move, and succeeds; one that writes is told so at once (`40001`).
+//! Each statement refreshes the snapshot if the read set is still valid, so statements rarely see
+//! stale data and few transactions abort. If the refresh fails, a read-only transaction continues
+//! on its old snapshot and succeeds, whereas a transaction that writes fails immediately with
+//! SQLSTATE `40001`.
 //!
-//! Rows that a transaction changes are locked for others who want to change them ([`row_locks`](crate::shard::row_locks)).
+//! Modified rows are locked against other writers ([`RowLocks`]).
 //!
-//! All of it is in the memory of one leader and of one term. If it is replaced, the transaction has not happened.
-//! So it is with one that others leave too far behind: the versions that it reads take memory.
+//! This state exists only in the leader's memory and for one term, so a leader change aborts the
+//! transaction. A transaction whose snapshot falls too far behind is also aborted, because the
+//! versions it pins consume memory.
 //!
-//! A request may arrive when others have led in between, and begin a transaction anew that its client has long
-//! continued elsewhere. So each request names the attempt that was answered first, and a leader goes on only with
-//! what that one began:
+//! A delayed request may arrive after intervening leader changes and start a second copy of a
+//! transaction that the client has since continued elsewhere. Each request therefore names the
+//! first attempt that received a response, and a leader only continues the copy that this attempt
+//! started:
 //!
 //! ```text
 //!   client         A leads      B leads                A leads again
-//!   UPDATE 1  ──1──────────────────────────────────────► begun by 1: row 1
-//!             ──2──────────────► begun by 2: row 1
+//!   UPDATE 1  ──1──────────────────────────────────────► started by 1: row 1
+//!             ──2──────────────► started by 2: row 1
 //!   UPDATE 2  ──3, first 2─────► row 2
-//!   COMMIT    ──3, first 2─────────────────────────────► 40001: row 2 is not there
+//!   COMMIT    ──3, first 2─────────────────────────────► 40001: row 2 is missing
 //! ```
 //!
-//! Each statement says how many of those before it count, so going back to a savepoint needs no message of its own.
+//! Each request also states how many earlier statements remain in effect, so
+//! `ROLLBACK TO SAVEPOINT` needs no message of its own.
 //!
-//! A table that gets an index, or a column, may be written to by transactions that began before: what they keep gets it, too.
-//! Where their rows might not be right under the new definition, they fail when they go on
-//! ([`is_compatible_with`](crate::base::schema::TableDef::is_compatible_with)), unless the change is their own ([`adoption`]).
+//! A transaction may keep writing to a table that gains an index or a column, and its buffered
+//! writes are migrated to the new definition. If its rows could be invalid under that definition
+//! (`TableDef::is_compatible_with`), its next request fails, unless it made the change itself
+//! ([`Transactions::adopt`]).
 
 mod own_ddl;
 
@@ -60,131 +65,147 @@ use super::row_locks::{Locker, RowLocks, rows_of};
 use crate::replica::{ShardMember, TURN_BYTES, TURN_ROWS};
 use crate::txn::ReadSet;
 
-/// Who is behind by more writes of others is given up.
+/// A transaction is aborted if more than this many row writes follow its snapshot.
 const BEHIND_MAX: usize = 1_000_000;
 
-/// And by more than these where memory is short.
+/// The value that replaces [`SNAPSHOT_LAG_MAX`] under memory pressure.
 const BEHIND_MAX_SHORT: usize = 10_000;
 
-/// Rows of a transaction that are looked at in one turn for a new definition of their table.
+/// The maximum number of buffered rows that one turn checks or indexes for a new table definition.
 const FOLLOWED_ROWS_MAX: u64 = 5_000;
 
-/// Memory of a lock, about.
+/// The approximate memory cost of one row lock in bytes.
 const LOCK_BYTES: usize = 160;
 
-/// Parts in which a statement may leave what it has written: the low bits of the positions in
-/// [`Open::writes`].
+/// The number of low bits of a position in [`OpenTransaction::writes`] that identify the batch
+/// within a statement.
 const PART_BITS: u32 = 20;
 
-/// As [`SILENCE`], of one that others wait for.
+/// The value that replaces [`IDLE_PROBE_INTERVAL`] for a transaction that blocks others.
 const SILENCE_OF_BLOCKING: Duration = Duration::from_millis(500);
 
-/// The end of a transaction can be lost on its way to the leader, who then asks after it.
+/// The idle time after which the leader asks a transaction's instance whether the transaction is
+/// still open, because the message that ended it may have been lost.
 pub const SILENCE: Duration = Duration::from_secs(5);
 
-/// An instance that has not answered so often after a transaction may be gone for good.
+/// The number of unanswered liveness probes after which a transaction is considered abandoned.
 const UNANSWERED_MAX: u32 = 2;
 
-/// The transactions that this instance keeps as the leader of their rows.
+/// The open transactions on this leader, and the ids of the transactions started by this instance's
+/// clients.
 #[derive(Debug, Default)]
 pub struct Transactions {
     open: BTreeMap<TransactionId, Open>,
     pub locks: RowLocks,
-    /// The number of the next one that begins here.
+    /// The counter from which local transaction ids are allocated.
     next: u64,
-    /// Numbers of those that began here and have not ended.
+    /// The numbers of the open transactions that this instance's clients started.
     begun: BTreeSet<u64>,
-    /// Those for whom no bucket leaves until then.
+    /// Transactions that block outgoing bucket migrations, with the time at which each pin expires.
     bucket_pins: BTreeMap<TransactionId, Mono>,
 }
 
-/// One transaction.
+/// The leader's state of one open transaction.
 #[derive(Debug)]
 struct Open {
-    /// This instance has led since it began.
+    /// The leader term in which the transaction started.
     term: Term,
-    /// The attempt at its first statement that began it. One of the same id that another attempt began is another
-    /// one: it has only what was repeated since.
+    /// The attempt of the first statement that created this state. State created by a different
+    /// attempt under the same id is a separate, possibly incomplete copy.
     begun_by: u64,
-    /// The latest attempt at a statement.
+    /// The number of the latest statement attempt.
     attempt: u64,
-    /// What it reads is as of here, and everything it has read is.
+    /// The snapshot timestamp. All reads so far are valid as of this timestamp.
     at: Timestamp,
-    /// Others have written what it has read: it may only read, and `at` stays.
+    /// Whether a concurrent write has invalidated the read set. The snapshot then stays fixed and
+    /// the transaction can only read.
     is_overtaken: bool,
-    /// Transactions were prepared at `at`: others may have seen what they wrote already, so as of `at` it must not read
-    /// any longer once it is overtaken.
+    /// Whether any transaction was prepared when the snapshot was taken. Its writes may already
+    /// have been visible elsewhere, so the snapshot must not be used once it cannot be refreshed.
     is_doubtful: bool,
-    /// Changes of tables before its snapshot: it has no rows of those that were written anew since.
+    /// The store's table change counter at the snapshot. Tables created or rewritten later have no
+    /// rows in the snapshot.
     table_changes: u64,
     hold: Hold,
-    /// Writers were stopped everywhere when it took its snapshot of several replica sets: it stays.
+    /// Whether the snapshot is part of a global snapshot, taken while writers were paused on all
+    /// replica sets. Such a snapshot is never refreshed.
     is_fixed: bool,
-    /// What its statements have read, but for the latest one where it may still be run again.
+    /// The read set, excluding the latest attempt's reads while that attempt may still be retried.
     reads: ReadSet,
     latest: LatestReads,
-    /// Buckets that came or left by `at`, as the ledger counts them.
+    /// The ledger's counter of bucket ownership changes at the snapshot.
     moves: u64,
-    /// What it has written, with the number of the statement and of the part in the place of the log position.
+    /// The buffered writes. Their log index encodes the statement and batch number
+    /// ([`write_position`]).
     writes: Store,
-    /// Bytes of keys and rows in it, as they would be committed.
+    /// The bytes of the keys and rows that would be committed.
     write_bytes: usize,
-    /// Rows that need a parent when it commits, with the number of the statement that left them so.
+    /// The foreign key checks deferred until commit, each with the number of the statement that
+    /// caused it.
     orphans: Vec<(u64, Orphan)>,
-    /// When foreign keys are judged, from the statement behind this number on.
+    /// The `SET CONSTRAINTS` history: each setting applies after the statement with the given
+    /// number.
     judged: Vec<(u64, Judged)>,
-    /// The last statement that ended well.
+    /// The number of the last statement that completed successfully.
     last: u64,
-    /// Some of what the statement behind `last` has written is in `writes`.
+    /// Whether `writes` contains batches of an incomplete statement after `last`.
     has_part: bool,
-    /// [`Store::incompatible_since`] each table it has used, when it first did: another value now means an incompatible definition.
+    /// The [`Store::incompatible_since`] value of each table at its first use. A different value
+    /// now means that the table was changed incompatibly.
     table_versions: BTreeMap<TableId, Option<u64>>,
-    /// [`Store::born`] of its tables when it last began to change one: another value now means other rows.
+    /// The [`Store::generation`] of its tables when the transaction last started a schema change. A
+    /// different value now means that the rows were replaced.
     born: BTreeMap<TableId, Option<u64>>,
-    /// Its client waits for a schema change, which therefore must not wait for it.
+    /// Whether the transaction's client is waiting for a schema change, which therefore must not
+    /// wait for this transaction.
     is_changing_tables: bool,
-    /// Counts what it keeps.
+    /// The memory reservation for the read set, buffered writes and locks.
     memory: Memory,
-    /// When a statement of it came last, or its instance was asked about it.
+    /// The time of the last statement or liveness probe.
     heard: Mono,
-    /// How often its instance has not answered since.
+    /// The number of consecutive liveness probes without a response.
     unanswered: u32,
 }
 
-/// What the latest attempt at a statement has read that is carried out by another instance.
+/// The reads of the latest attempt of a statement that another instance coordinates. They are
+/// discarded if the attempt is retried.
 #[derive(Debug, Default)]
 struct LatestReads {
     attempt: u64,
     reads: ReadSet,
 }
 
-/// Whether what a transaction has read is as it was.
+/// The result of validating a transaction's read set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Validity {
     Valid,
-    /// Only what the present statement has read has changed: run again, it may succeed.
+    /// Only reads of the current statement were invalidated, so retrying the statement may succeed.
     StatementOutdated,
+    /// Reads of an earlier statement were invalidated, so the transaction cannot commit writes.
     Overtaken,
 }
 
 impl Open {
-    /// Whether this is what the client was told of, with all its statements.
+    /// Returns whether this state is the copy that the client knows and has all of its statements.
     fn is_whole(&self, progress: TransactionProgress) -> bool {
         let is_told = progress.first_answered.is_none_or(|first| first == self.begun_by);
         let is_whole = is_told && progress.last_here <= self.last;
         if !is_whole {
-            basalt_runtime::sometimes!("transaction: a late statement has begun half of it");
+            basalt_runtime::sometimes!(
+                "transaction: a delayed statement started an incomplete copy"
+            );
         }
         is_whole || basalt_runtime::canary!(CommitHalf)
     }
 
-    /// Whether none of its statements has come to an end here.
+    /// Returns whether the transaction has not yet completed a statement, recorded a read or pinned
+    /// its snapshot on this leader.
     fn is_new(&self) -> bool {
         let has_read = !self.reads.is_empty() || !self.latest.reads.is_empty();
         self.last == 0 && !has_read && !self.is_fixed
     }
 
-    /// Whether the transaction may go on as if it had begun now.
+    /// Validates the read set against the writes and bucket migrations since the snapshot.
     fn validity(&mut self, shard: &ShardMember) -> Validity {
         let holds = |reads: &ReadSet| {
             let has_moved = || {
@@ -201,7 +222,8 @@ impl Open {
         }
     }
 
-    /// `progress` tells what became of the attempt before: it counts, or its statement was run again.
+    /// Merges the previous attempt's reads into the read set, or discards them if `progress` shows
+    /// that the attempt was retried.
     fn settle_reads(&mut self, progress: TransactionProgress) {
         if self.latest.attempt == progress.attempt {
             return;
@@ -214,7 +236,8 @@ impl Open {
         }
     }
 
-    /// Takes back what it did behind its first `done` statements; `false` if that is nothing.
+    /// Rolls back everything after the first `done` statements. Returns `false` if there was
+    /// nothing to roll back.
     fn goes_back(&mut self, done: u64) -> bool {
         if done >= self.last && !self.has_part {
             return false;
@@ -229,7 +252,7 @@ impl Open {
         true
     }
 
-    /// The tables that it has written to and that have other definitions by now: before and now.
+    /// Returns the (old, current) definitions of the written tables whose version has changed.
     fn redefined<'s>(
         &'s self,
         store: &'s Store,
@@ -238,10 +261,11 @@ impl Open {
         self.writes.tables().filter_map(now).filter(|(own, now)| own.version != now.version)
     }
 
-    /// Whether it has left all rows where they are that others may refer to by now.
+    /// Checks that the buffered writes do not remove keys that a newly added foreign key may
+    /// reference.
     ///
     /// # Errors
-    /// `40001`, also where there are too many to tell in one turn.
+    /// SQLSTATE `40001`, also if there are too many rows to check in one turn.
     fn check_referenced(&self, store: &Store) -> SqlResult<()> {
         let is_new_parent = |(own, now): &(&TableRef, &TableRef)| {
             let known = &own.constraints.referenced_by;
@@ -253,14 +277,15 @@ impl Open {
         };
         match self.redefined(store).filter(is_new_parent).all(|(_, now)| keeps(now)) {
             true => Ok(()),
-            false => Err(conflict("a foreign key refers to a table that it has changed")),
+            false => Err(conflict("a new foreign key references a table that it modified")),
         }
     }
 
-    /// What it has written gets the definitions that its tables have by now, and their indexes.
+    /// Migrates the buffered writes to the current table definitions and builds their new indexes.
     ///
     /// # Errors
-    /// As [`Open::check_referenced`].
+    /// SQLSTATE `40001` if [`OpenTransaction::check_referenced`] fails or there are too many rows
+    /// to index in one turn.
     fn follow_tables(&mut self, store: &Store) -> SqlResult<()> {
         self.check_referenced(store)?;
         let has_new_index = |own: &TableRef, now: &TableRef| now.indexes.len() > own.indexes.len();
@@ -271,15 +296,17 @@ impl Open {
             .collect();
         for (is_too_much, table) in redefined {
             if is_too_much {
-                return Err(conflict("a table of which it has written many rows got an index"));
+                return Err(conflict("an index was added to a table to which it wrote many rows"));
             }
-            basalt_runtime::sometimes!("transaction: its tables get another definition under it");
+            basalt_runtime::sometimes!(
+                "transaction: buffered writes follow a concurrent schema change"
+            );
             self.writes.alter_table(table);
         }
         Ok(())
     }
 
-    /// Whether the keys of all rows stay that others may refer to.
+    /// Returns whether the buffered writes to `table` certainly preserve all referenced keys.
     fn keeps_referenced(&self, store: &Store, table: &TableDef) -> bool {
         let children = table.constraints.referenced_by.iter().filter_map(|id| store.table(*id));
         let mut keys = children.flat_map(|child| &child.constraints.foreign_keys);
@@ -293,7 +320,7 @@ impl Open {
         })
     }
 
-    /// Bytes that it will write, if it writes these as well.
+    /// Returns the size in bytes of the write set after adding `writes`.
     fn write_bytes_with(&self, writes: &[RowWrite]) -> usize {
         let newest = |w: &RowWrite| self.writes.get(w.table, w.bucket, &w.key, Timestamp::MAX);
         let replaced = writes.iter().filter_map(|write| {
@@ -305,49 +332,52 @@ impl Open {
     }
 }
 
-/// Where a part of what a statement has written stands in [`Open::writes`].
+/// Returns the pseudo log index of a statement's write batch in [`OpenTransaction::writes`].
 fn position_of(statement: u64, part: u64) -> LogIndex {
-    assert!(part >> PART_BITS == 0, "part {part} of a statement");
+    assert!(part >> PART_BITS == 0, "statement batch number {part} is out of range");
     LogIndex(statement << PART_BITS | part)
 }
 
-/// Bytes of its key and row.
+/// Returns the size of a write's key and row in bytes.
 pub fn size_of_write(write: &RowWrite) -> usize {
     write.key.len() + write.row.as_ref().map_or(0, Bytes::len)
 }
 
 impl Transactions {
-    /// `first` is drawn at random: an instance that restarted must not use numbers again.
+    /// Creates an empty registry. `first` must be random, so that transaction numbers are not
+    /// reused after a restart.
     pub fn new(first: u64, work: &WorkMeter) -> Transactions {
         let locks = RowLocks::with_work(work);
         Transactions { next: first >> 1, locks, ..Transactions::default() }
     }
 
-    /// An id for who waits for rows at `instance`, this one.
+    /// Allocates a transaction id without registering it, as needed for lock waits. `instance` is
+    /// the local instance.
     pub fn next_id(&mut self, instance: InstanceId) -> TransactionId {
         self.next += 1;
         TransactionId { instance, number: self.next }
     }
 
-    /// The id of a transaction of several statements that a client of `instance`, this one, begins. It lasts until
-    /// [`Transactions::ended`].
+    /// Allocates the id of a multi-statement transaction for a local client. It counts as open
+    /// until [`Transactions::ended`]. `instance` is the local instance.
     pub fn begin(&mut self, instance: InstanceId) -> TransactionId {
         let id = self.next_id(instance);
         self.begun.insert(id.number);
         id
     }
 
-    /// One that began here has ended for its client.
+    /// Records that a local client's transaction has ended.
     pub fn ended(&mut self, id: TransactionId) {
         self.begun.remove(&id.number);
     }
 
-    /// Whether one that began here goes on.
+    /// Returns whether a local client's transaction is still open.
     pub fn is_open(&self, id: TransactionId) -> bool {
         self.begun.contains(&id.number)
     }
 
-    /// The transactions of other instances than `me` that nothing was heard of for long: they are to be asked after now.
+    /// Returns the idle transactions of other instances that are due for a liveness probe, and
+    /// restarts their idle timers.
     pub fn silent(&mut self, me: InstanceId, now: Mono) -> Vec<TransactionId> {
         let others = self.open.iter_mut().filter(|(id, _)| id.instance != me);
         let blocking = self.locks.blocking();
@@ -356,26 +386,27 @@ impl Transactions {
         silent.map(|(id, open)| (open.heard = now, *id).1).collect()
     }
 
-    /// Its instance says that a transaction goes on.
+    /// Records that a liveness probe confirmed that the transaction is still open.
     pub fn goes_on(&mut self, id: TransactionId) {
         if let Some(open) = self.open.get_mut(&id) {
             open.unanswered = 0;
         }
     }
 
-    /// The instance of a transaction does not answer. Whether it is given up: what it has read would be kept for ever.
+    /// Records an unanswered liveness probe and returns whether the transaction should be aborted.
+    /// An abandoned transaction would otherwise pin its snapshot forever.
     pub fn is_abandoned(&mut self, id: TransactionId) -> bool {
         let Some(open) = self.open.get_mut(&id) else { return false };
         open.unanswered += 1;
         open.unanswered >= UNANSWERED_MAX
     }
 
-    /// What a transaction has written.
+    /// Returns a transaction's buffered writes, or `None` if it is not open on this leader.
     pub fn writes_of(&self, id: TransactionId) -> Option<&Store> {
         self.open.get(&id).map(|open| &open.writes)
     }
 
-    /// Whether all that a transaction has written is in buckets that are served here.
+    /// Returns whether this replica set owns all buckets that the transaction has written to.
     pub fn has_writes_in_place(&self, shard: &ShardMember, id: TransactionId) -> bool {
         let Some(writes) = self.writes_of(id) else { return true };
         let mut buckets =
@@ -383,7 +414,7 @@ impl Transactions {
         buckets.all(|bucket| shard.ledger.owns(bucket))
     }
 
-    /// What a transaction has read, as of its time.
+    /// Returns a transaction's read sets, each with its snapshot timestamp.
     pub fn reads_of(
         &self,
         id: TransactionId,
@@ -392,18 +423,18 @@ impl Transactions {
         open.flat_map(|open| [&open.reads, &open.latest.reads].map(|reads| (reads, open.at)))
     }
 
-    /// Lends out the read set of a transaction, so that a statement adds to it in place. [`Transactions::record`] must
-    /// take it back in the same turn.
+    /// Takes a transaction's read set, so that a statement can extend it in place. The caller must
+    /// return it through [`Transactions::record`] in the same turn.
     pub fn take_reads(&mut self, id: TransactionId) -> ReadSet {
         self.open.get_mut(&id).map(|open| std::mem::take(&mut open.reads)).unwrap_or_default()
     }
 
-    /// Whether others wait for a transaction.
+    /// Returns whether another transaction is waiting for a lock because of this one.
     pub fn is_blocking(&self, id: TransactionId) -> bool {
         self.locks.blocking().contains(&id)
     }
 
-    /// Whether one entry of the log may be too little for what a transaction has written.
+    /// Returns whether the transaction's writes may be too large for a single log entry.
     pub fn is_large(&self, id: TransactionId) -> bool {
         let is_large = |open: &Open| {
             let keys = |writes: &Store| -> u64 {
@@ -414,7 +445,7 @@ impl Transactions {
         self.open.get(&id).is_some_and(is_large)
     }
 
-    /// The tables that a transaction has used.
+    /// Returns the tables that a transaction has used.
     pub fn tables_of(&self, id: TransactionId) -> BTreeSet<TableId> {
         self.open
             .get(&id)
@@ -422,36 +453,38 @@ impl Transactions {
             .unwrap_or_default()
     }
 
-    /// Gives up a transaction.
+    /// Discards a transaction's state and releases its locks and bucket pin.
     pub fn close(&mut self, id: TransactionId) {
         self.open.remove(&id);
         self.bucket_pins.remove(&id);
         self.locks.release(id);
     }
 
-    /// Gives up those that `is_over` says so of.
+    /// Closes the transactions for which `is_over` returns `true`.
     pub fn close_if(&mut self, is_over: impl Fn(TransactionId) -> bool) {
         let over: Vec<TransactionId> =
             self.open.keys().copied().filter(|id| is_over(*id)).collect();
         over.into_iter().for_each(|id| self.close(id));
     }
 
-    /// Gives up those of other terms than the one in which this instance leads.
+    /// Closes the transactions that did not start in the given leader term. `None` closes all.
     pub fn keep_term(&mut self, leading: Option<Term>) {
         let is_old = |(_, open): &(&TransactionId, &Open)| Some(open.term) != leading;
         let old: Vec<TransactionId> = self.open.iter().filter(is_old).map(|(id, _)| *id).collect();
         old.into_iter().for_each(|id| self.close(id));
     }
 
-    /// Gives up the transaction that reads the oldest versions, if they are too many. One whose first statement still
-    /// runs stays, as a statement outside of transactions does: begun again, it would be no faster.
+    /// Aborts the transaction with the oldest snapshot if too many writes follow that snapshot. A
+    /// transaction that is still in its first statement is exempt, like an autocommit statement,
+    /// because a retry would be no faster.
     pub fn give_up_the_last(&mut self, shard: &ShardMember, is_short_of_memory: bool) {
         let open = self.open.iter().filter(|(_, open)| !open.is_new());
         let last = open.min_by_key(|(_, open)| open.at);
         let Some((id, open)) = last else { return };
         let most = match is_short_of_memory {
-            // Not for all: a statement that queues for a busy row would be given up at each attempt.
-            _ if basalt_runtime::buggify!("transactions: hardly any may be behind")
+            // Only affect some transactions, because a statement queued on a hot row would
+            // otherwise be aborted on every attempt.
+            _ if basalt_runtime::buggify!("transactions: tiny snapshot lag limit")
                 && id.number % 3 == 0 =>
             {
                 16
@@ -460,13 +493,13 @@ impl Transactions {
             false => BEHIND_MAX,
         };
         if shard.store.writes_after(open.at) > most {
-            basalt_runtime::sometimes!("transaction: others have left it too far behind");
+            basalt_runtime::sometimes!("transaction: aborted because its snapshot is too old");
             let id = *id;
             self.close(id);
         }
     }
 
-    /// The transactions that have locked rows.
+    /// Returns the transactions that hold row locks, with the tables they have written to.
     pub fn lock_holders(&self) -> Vec<LockHolder> {
         let holding = self.open.iter().filter(|(id, _)| self.locks.held_by(**id) > 0);
         let holder = |(id, open): (&TransactionId, &Open)| LockHolder {
@@ -476,18 +509,20 @@ impl Transactions {
         holding.map(holder).collect()
     }
 
-    /// Whether what a transaction reads is fixed to a snapshot of all replica sets.
+    /// Returns whether the transaction reads from a global snapshot of all replica sets.
     pub fn has_fixed_snapshot(&self, id: TransactionId) -> bool {
         self.open.get(&id).is_some_and(|open| open.is_fixed)
     }
 
-    /// Whether anybody reads a snapshot of all replica sets, or is about to: no bucket may leave.
+    /// Returns whether outgoing bucket migrations are blocked, because a transaction uses a global
+    /// snapshot or holds an unexpired bucket pin.
     pub fn has_pinned_buckets(&self, now: Mono) -> bool {
         self.open.values().any(|open| open.is_fixed)
             || self.bucket_pins.values().any(|until| *until > now)
     }
 
-    /// Whether one goes on that has written so much that its client would not like to begin it again.
+    /// Returns whether a recently active transaction has written so much that a retry would be
+    /// costly.
     pub fn has_large_writer(&self, now: Mono) -> bool {
         let mut open = self.open.values();
         open.any(|open| {
@@ -495,7 +530,8 @@ impl Transactions {
         })
     }
 
-    /// `id` needs the buckets where they are: it is about to read such a snapshot, say.
+    /// Blocks outgoing bucket migrations until `until`, for example while `id` acquires a global
+    /// snapshot.
     pub fn pin_buckets(&mut self, id: TransactionId, until: Mono) {
         self.bucket_pins.insert(id, until);
     }
@@ -505,21 +541,22 @@ impl Transactions {
         self.bucket_pins.retain(|_, until| *until > now);
     }
 
-    /// Transactions that have looked at rows here.
+    /// Returns the number of transactions that are open on this leader.
     pub fn count(&self) -> usize {
         self.open.len()
     }
 
-    /// Transactions of clients of this instance.
+    /// Returns the number of open transactions started by this instance's clients.
     pub fn begun(&self) -> usize {
         self.begun.len()
     }
 
-    /// Lets a statement begin as part of its transaction; gives the moment that it reads as of. `memory` counts what a new
-    /// transaction keeps.
+    /// Starts a statement, opening its transaction if necessary, and returns the snapshot
+    /// timestamp. The snapshot is refreshed if possible. `memory` creates the reservation of a new
+    /// transaction.
     ///
     /// # Errors
-    /// `40001`: the transaction cannot go on.
+    /// SQLSTATE `40001` if the transaction cannot continue.
     pub fn begin_statement(
         &mut self,
         shard: &mut ShardMember,
@@ -573,20 +610,21 @@ impl Transactions {
             open.begun_by = progress.attempt;
         }
         let (first_void, end_void) = progress.void;
-        // Of one attempt, too, some may be kept before it has to wait.
+        // A single attempt can also run twice, because it may buffer some writes and then have to
+        // wait.
         let runs_again =
             (first_void..end_void).contains(&open.attempt) || progress.attempt == open.attempt;
         open.attempt = progress.attempt;
         (open.heard, open.unanswered) = (now, 0);
         open.is_changing_tables = false;
         open.settle_reads(progress);
-        // A statement that runs again, as somebody has changed a row before it got the lock, keeps it: others would be
-        // faster each time.
+        // A statement that is retried, because a row changed before it got the lock, keeps its
+        // locks. Otherwise other transactions could starve it.
         if open.goes_back(progress.last_here) && !runs_again {
             self.locks.release_above(id, progress.done);
         }
         if progress.done == 0 && open.reads.is_empty() {
-            // Its client has seen nothing yet.
+            // The client has not seen any result yet.
             open.table_versions.clear();
         }
         let incompatible_since = |table: &TableId| shard.store.incompatible_since(*table);
@@ -624,7 +662,7 @@ impl Transactions {
             }
         }
         if open.moves != moves || open.is_doubtful && validity != Validity::Valid {
-            // Rows that came since are not of its moment.
+            // The old snapshot is unusable, because it lacks migrated rows or prepared writes.
             return Err(match validity {
                 Validity::StatementOutdated => SqlError::statement_outdated(),
                 _ => read_changed(),
@@ -638,10 +676,10 @@ impl Transactions {
         Ok(open.at)
     }
 
-    /// Fixes what a transaction reads here to this moment.
+    /// Refreshes the transaction's snapshot to the latest timestamp and pins it there.
     ///
     /// # Errors
-    /// As [`Transactions::begin_statement`].
+    /// The same as [`Transactions::begin_statement`].
     pub fn fix_snapshot(
         &mut self,
         shard: &mut ShardMember,
@@ -649,7 +687,8 @@ impl Transactions {
         new: (Mono, impl FnOnce() -> Memory),
     ) -> SqlResult<()> {
         if progress.first_answered.is_none() {
-            // Nobody was told of what earlier attempts have read, which would hold this one back at their moment.
+            // The client never saw the reads of earlier attempts, and they could prevent the
+            // refresh.
             self.open.remove(&progress.id);
         } else if let Some(open) = self.open.get_mut(&progress.id) {
             open.is_fixed = false;
@@ -664,31 +703,31 @@ impl Transactions {
         Ok(())
     }
 
-    /// Whether a statement is still what its transaction waits for.
+    /// Returns whether `progress` belongs to the transaction's latest statement attempt.
     pub fn is_within(&self, progress: TransactionProgress) -> bool {
         let open = self.open.get(&progress.id);
         open.is_some_and(|open| open.attempt == progress.attempt)
     }
 
-    /// Whether a transaction has looked at rows here and goes on.
+    /// Returns whether the transaction is open on this leader.
     pub fn is_kept(&self, id: TransactionId) -> bool {
         self.open.contains_key(&id)
     }
 
-    /// Whether a transaction may still write: nothing it has read was written to since.
+    /// Returns whether the transaction may still write, that is, whether its read set is valid.
     pub fn may_write(&mut self, shard: &ShardMember, id: TransactionId) -> bool {
         self.validity(shard, id) == Validity::Valid
     }
 
-    /// Whether what a transaction has read is as it was.
+    /// Validates the transaction's read set. An unknown transaction counts as invalidated.
     pub fn validity(&mut self, shard: &ShardMember, id: TransactionId) -> Validity {
         self.open.get_mut(&id).map_or(Validity::Overtaken, |open| open.validity(shard))
     }
 
-    /// Notes what a statement has read that another instance carries out.
+    /// Records the reads of a statement that another instance coordinates.
     ///
     /// # Errors
-    /// As [`Transactions::record_part`].
+    /// The same as [`Transactions::record_batch`].
     pub fn note_reads(
         &mut self,
         shard: &ShardMember,
@@ -700,10 +739,12 @@ impl Transactions {
         self.record_part(shard, progress, 0, &[])
     }
 
-    /// Takes over what a statement has read and written; it has failed where `writes` is `None`.
+    /// Records a statement's reads, writes and deferred foreign key checks. `writes` is `None` if
+    /// the statement failed.
     ///
     /// # Errors
-    /// As [`Transactions::record_part`].
+    /// The same as [`Transactions::record_batch`], or SQLSTATE `54000` for too many deferred
+    /// checks.
     pub fn record(
         &mut self,
         shard: &ShardMember,
@@ -728,11 +769,12 @@ impl Transactions {
         Ok(())
     }
 
-    /// Takes over a part of what a statement has written, or counts anew what its transaction keeps where that is
-    /// nothing. [`Transactions::end_statement`] must follow the last part; without it the next statement undoes them.
+    /// Buffers one batch of a statement's writes and locks their rows. With an empty batch, only
+    /// updates the memory reservation. [`Transactions::end_statement`] must follow the last batch,
+    /// or the next statement rolls the batches back.
     ///
     /// # Errors
-    /// `53200`; `40001` where the transaction is not here any more.
+    /// SQLSTATE `53200` if memory is exhausted, or `40001` if the transaction is no longer open.
     pub fn record_part(
         &mut self,
         shard: &ShardMember,
@@ -765,7 +807,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// All that the statement behind the first [`TransactionProgress::done`] has written is kept.
+    /// Marks the current statement as complete, so that its buffered writes are kept.
     pub fn end_statement(&mut self, progress: TransactionProgress) {
         if let Some(open) = self.open.get_mut(&progress.id) {
             open.last = progress.done + 1;
@@ -773,28 +815,29 @@ impl Transactions {
         }
     }
 
-    /// When the foreign keys are judged that the next statement of a transaction concerns.
+    /// Returns the foreign key check modes for the transaction's next statement.
     pub fn judged(&self, id: TransactionId) -> Judged {
         let last = self.open.get(&id).and_then(|open| open.judged.last());
         last.map_or_else(|| Judged::all(When::AsDeclared), |(_, judged)| judged.clone())
     }
 
-    /// `SET CONSTRAINTS`: when the foreign keys are judged from the next statement on.
+    /// Implements `SET CONSTRAINTS`: sets the foreign key check modes from the next statement on.
     ///
     /// # Errors
-    /// `40001`: the transaction is not here any more.
+    /// SQLSTATE `40001` if the transaction is no longer open.
     pub fn judge(&mut self, progress: TransactionProgress, judged: Judged) -> SqlResult<()> {
         let open = self.open.get_mut(&progress.id).ok_or_else(lost)?;
         open.judged.push((progress.done + 1, judged));
         Ok(())
     }
 
-    /// Rows that a transaction has left without a parent, with the numbers of its statements.
+    /// Returns the transaction's deferred foreign key checks, each with its statement number.
     pub fn orphans_of(&self, id: TransactionId) -> &[(u64, Orphan)] {
         self.open.get(&id).map_or(&[], |open| &open.orphans)
     }
 
-    /// Whether one has written to any of these tables, and is not changing them itself.
+    /// Returns whether any transaction has written to one of `tables`, ignoring transactions that
+    /// are waiting for their own schema change.
     pub fn are_writing_to(&self, tables: &BTreeSet<TableId>) -> bool {
         let writes = |open: &Open| tables.iter().any(|table| open.writes.table(*table).is_some());
         self.open.values().any(|open| !open.is_changing_tables && writes(open))
@@ -804,20 +847,23 @@ impl Transactions {
         self.open.get(&id).is_some_and(|open| open.writes.tables().next().is_some())
     }
 
-    /// Takes back what a transaction did after the statements that count, and releases the rows that it locked there.
+    /// Rolls back the statements that `progress` no longer includes and releases their locks.
     pub fn go_back(&mut self, progress: TransactionProgress) {
         let Some(open) = self.open.get_mut(&progress.id) else { return };
         if progress.attempt >= open.attempt && open.is_whole(progress) {
             open.goes_back(progress.last_here);
-            // Behind `last_here` a statement that counts may have locked rows here, and written none.
+            // Release by `done`, because a retained statement after `last_here` may have locked
+            // rows on this leader without writing any.
             self.locks.release_above(progress.id, progress.done);
         }
     }
 
-    /// Whether a transaction is here as its client knows it, and nobody else can have taken the rows that it has locked.
+    /// Checks that this leader has the complete transaction and that its row locks are still
+    /// effective.
     ///
     /// # Errors
-    /// `40001`.
+    /// SQLSTATE `40001` if the transaction was lost or a locked row has moved to another replica
+    /// set.
     pub fn check_whole(
         &mut self,
         shard: &ShardMember,
@@ -832,7 +878,8 @@ impl Transactions {
         Ok(())
     }
 
-    /// The transaction as its client knows it, without what it has taken back.
+    /// Returns the transaction's state after applying the rollbacks implied by `progress`. Fails
+    /// with `40001` if the state is missing or incomplete, or the request is stale.
     fn whole(
         &mut self,
         shard: &ShardMember,
@@ -848,10 +895,11 @@ impl Transactions {
         Ok(open)
     }
 
-    /// Whether all that a transaction has read is as it was, and it may commit now: gives what it has written.
+    /// Performs commit-time validation and returns the buffered writes.
     ///
     /// # Errors
-    /// `40001`.
+    /// SQLSTATE `40001` if the transaction was lost, a table it used has changed, or its read set
+    /// conflicts with a committed or prepared write.
     pub fn validate(
         &mut self,
         shard: &ShardMember,
@@ -872,7 +920,7 @@ impl Transactions {
             return Err(read_changed());
         }
         if !basalt_runtime::canary!(CommitUnvalidated) && open.validity(shard) != Validity::Valid {
-            basalt_runtime::sometimes!("transaction: what it read has changed when it commits");
+            basalt_runtime::sometimes!("transaction: commit validation fails");
             return Err(read_changed());
         }
         Ok(&open.writes)
@@ -880,10 +928,11 @@ impl Transactions {
 }
 
 impl ShardMember {
-    /// Whether a transaction may write to these keys: their buckets are here, and no other one has prepared to.
+    /// Checks that this replica set owns the written buckets and that no other prepared transaction
+    /// writes the same keys.
     ///
     /// # Errors
-    /// `40001`.
+    /// SQLSTATE `40001` otherwise.
     pub fn check_writes(&self, writes: &[RowWrite], id: TransactionId) -> SqlResult<()> {
         let is_here = writes.iter().all(|write| self.ledger.owns(write.bucket));
         match self.ledger.in_the_way(writes, Some(id)) {
@@ -892,15 +941,17 @@ impl ShardMember {
         }
     }
 
-    /// Whether a row was written under the definition that its table has here. Statements plan by the catalog, and a table
-    /// changes in one replica set after the other, before the catalog says so.
+    /// Returns whether a row was encoded with this replica's version of its table. The versions can
+    /// differ, because statements are planned from the catalog, which is updated only after every
+    /// replica set has applied a schema change.
     pub fn has_definition_of(&self, write: &RowWrite) -> bool {
         let Some(row) = &write.row else { return true };
         let written = row::schema_version(row);
         self.store.table(write.table).is_some_and(|table| written == Some(table.version.0 as u16))
     }
 
-    /// Without the writes that make no difference: a row that was inserted and deleted again never was there.
+    /// Removes deletes of rows that do not exist in the store, which remain when a transaction
+    /// inserts a row and deletes it again.
     pub fn that_matter(&self, mut writes: Vec<RowWrite>) -> Vec<RowWrite> {
         let there = |write: &RowWrite| {
             self.store.get(write.table, write.bucket, &write.key, Timestamp::MAX)
@@ -912,9 +963,9 @@ impl ShardMember {
     }
 }
 
-/// `40001`: others have written what the transaction read.
+/// Returns the serialization failure (`40001`) for an invalidated read set.
 pub fn read_changed() -> SqlError {
-    conflict("what it read was changed by another transaction")
+    conflict("data that it read was changed by another transaction")
 }
 
 fn conflict(why: &str) -> SqlError {
@@ -924,25 +975,30 @@ fn conflict(why: &str) -> SqlError {
         .with_hint("The transaction might succeed if retried.")
 }
 
-/// A transaction that has written so much, and goes on with pauses no longer than this, keeps buckets from leaving.
+/// A transaction with at least this many written bytes delays outgoing bucket migrations, as long
+/// as it is never idle for `LARGE_WRITER_PAUSE`.
 const LARGE_WRITE_BYTES: usize = 4 << 20;
 const LARGE_WRITER_PAUSE: Duration = Duration::from_secs(2);
 
-/// Rows that a transaction may leave to be judged when it commits: that takes a turn.
+/// The maximum number of deferred foreign key checks per transaction, because all of them run in
+/// one turn at commit.
 const ORPHANS_MAX: usize = 20_000;
 
-/// `54000`.
+/// Returns the error (`54000`) for exceeding [`DEFERRED_CHECKS_MAX`].
 fn too_many_orphans() -> SqlError {
     let message = format!("more than {ORPHANS_MAX} rows violate deferred foreign keys");
     SqlError::new(SqlState::ProgramLimitExceeded, message)
-        .with_hint("Write the rows that are referred to first, or write in several transactions.")
+        .with_hint("Write the referenced rows first, or use several transactions.")
 }
 
-/// `40001`: nobody has the transaction any more.
+/// Returns the serialization failure (`40001`) for a transaction whose state the leader no longer
+/// has.
 pub fn lost() -> SqlError {
-    basalt_runtime::sometimes!("transaction: lost with its leader");
-    let message = "could not serialize access: the transaction was given up";
+    basalt_runtime::sometimes!("transaction: state lost on the leader");
+    let message = "could not serialize access: the transaction was aborted";
     SqlError::new(SqlState::SerializationFailure, message)
-        .with_detail("Another instance leads now, or too much was written since it began. Nothing of it was done.")
+        .with_detail(
+            "The leader changed or the snapshot became too old. No changes were committed.",
+        )
         .with_hint("The transaction might succeed if retried.")
 }

@@ -88,7 +88,9 @@ impl SequenceFunctions<'_> {
 
     /// The sequence as the log defines it.
     fn counted(&self, table: &TableDef) -> SqlResult<Counted<'_>> {
-        let shard = self.shard.ok_or_else(|| SqlError::internal("no rows are at hand here"))?;
+        let shard = self
+            .shard
+            .ok_or_else(|| SqlError::internal("no local store is available to this statement"))?;
         let (bucket, _) = place(table, self.ring.bucket_count(table))?;
         if !shard.ledger.owns(bucket) {
             return Err(SqlError::rows_elsewhere());

@@ -180,7 +180,7 @@ impl State {
         body: impl FnOnce(&ExecContext<'_>) -> SqlResult<T>,
     ) -> SqlResult<T> {
         let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else {
-            return Err(SqlError::internal("no rows are at hand here"));
+            return Err(SqlError::internal("no local store is available to this statement"));
         };
         let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], Timestamp::MAX);
         let reader = reader.within(own).covering(coverage);

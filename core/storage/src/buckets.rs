@@ -1,20 +1,20 @@
-//! The buckets of a table that hold something.
+//! A sparse map from bucket ids to the trees of one table.
 //!
 //! ```text
 //!   bucket   0    1    2    3   …  3000
-//!   slot     –    1    –    0            two bytes each, as far as the highest that was written to
-//!   trees    [3] [1]                     in order of first use
-//!   in use   0101…                       a bit each: who reads all buckets does not ask each of them
+//!   slot     –    1    –    0            two bytes each, up to the highest bucket written
+//!   trees    [3] [1]                     dense, in order of first use
+//!   in use   0101…                       a bitmap, so that full scans skip empty buckets
 //! ```
-//! A sharded table is in 3,000 buckets, most of which hold nothing where it is small. A global one is in
-//! bucket 0.
+//! A sharded table has 3,000 buckets, most of which are empty while the table is small. A global
+//! table uses only bucket 0.
 
 use basalt_base::BucketId;
 
-/// No slot: at most so many buckets are in use.
+/// The slot value of an unused bucket, which also limits the number of buckets in use.
 const NONE: u16 = u16::MAX;
 
-/// Trees by bucket.
+/// A sparse map from bucket id to `T`.
 #[derive(Debug, Default)]
 pub(super) struct Buckets<T> {
     slots: Vec<u16>,
@@ -37,7 +37,7 @@ impl<T: Default> Buckets<T> {
         Some(&mut self.trees[slot].1)
     }
 
-    /// The tree of a bucket, an empty one if there is none yet.
+    /// Returns the tree of a bucket, creating an empty one if necessary.
     pub fn get_or_insert(&mut self, bucket: BucketId) -> &mut T {
         let slot = self.slot(bucket).unwrap_or_else(|| self.insert(bucket));
         &mut self.trees[slot].1
@@ -56,7 +56,7 @@ impl<T: Default> Buckets<T> {
         slot
     }
 
-    /// Takes a bucket's tree out, in constant time.
+    /// Removes and returns a bucket's tree in constant time.
     pub fn take(&mut self, bucket: BucketId) -> Option<Box<T>> {
         let slot = self.slot(bucket)?;
         let at = usize::from(bucket.0);
@@ -70,14 +70,14 @@ impl<T: Default> Buckets<T> {
         Some(tree)
     }
 
-    /// Takes any bucket's tree out.
+    /// Removes and returns an arbitrary bucket and its tree.
     pub fn pop(&mut self) -> Option<(BucketId, Box<T>)> {
         let (bucket, _) = self.trees.last()?;
         let bucket = *bucket;
         Some((bucket, self.take(bucket)?))
     }
 
-    /// The buckets from `first` on, in order.
+    /// Returns the buckets in use from `first` on, in ascending order.
     pub fn from(&self, first: BucketId) -> impl Iterator<Item = (BucketId, &T)> {
         let (start, skipped) = (usize::from(first.0) / 64, first.0 % 64);
         let words = self.in_use.iter().enumerate().skip(start);

@@ -1,17 +1,17 @@
-//! A double-ended queue that does not move its items when it grows.
+//! A double-ended queue that grows without moving its items.
 //!
-//! A `VecDeque` that is full copies all it has: with a million keys that takes 20 ms, in which nobody is answered.
-//! This one is cut into segments, and grows by one more:
+//! A full `VecDeque` copies all its items to grow, which stalls the event loop for 20 ms at a
+//! million keys. This queue is a list of segments and grows by adding one:
 //!
 //! ```text
 //!   pop_front ◄── [· · 3 4 5] [6 7 8 9 10] [11 12 · · ·] ◄── push_back
 //! ```
 //!
-//! No segment is empty, but for the last one left, which stays for the next item.
+//! No segment is empty, except that the last remaining one is kept for reuse.
 
 use std::collections::VecDeque;
 
-/// Items of a full segment.
+/// The number of items in a full segment.
 const SEGMENT_ITEMS: usize = 1 << 10;
 
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ impl<T> SegmentedQueue<T> {
         self.segments.back()?.back()
     }
 
-    /// Front to back.
+    /// Returns the items from front to back.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &T> {
         self.segments.iter().flatten()
     }
@@ -76,13 +76,14 @@ impl<T> SegmentedQueue<T> {
         Some(item)
     }
 
-    /// How many items `precedes` is true for: it has to be for all before some place, and for none behind it.
+    /// Returns the number of items that satisfy `precedes`. These items must form a prefix of the
+    /// queue.
     pub fn partition_point(&self, precedes: impl Fn(&T) -> bool) -> usize {
         let (segment, at) = self.place_of(precedes);
         self.segments.iter().take(segment).map(VecDeque::len).sum::<usize>() + at
     }
 
-    /// Puts an item behind those that precede it, as [`SegmentedQueue::partition_point`] says.
+    /// Inserts an item at the [`SegmentedQueue::partition_point`] of `precedes`.
     pub fn insert_behind(&mut self, item: T, precedes: impl Fn(&T) -> bool) {
         let (segment, at) = self.place_of(precedes);
         let Some(items) = self.segments.get_mut(segment) else { return self.push_back(item) };
@@ -94,7 +95,7 @@ impl<T> SegmentedQueue<T> {
         }
     }
 
-    /// The segment of the first item that `precedes` is false for, and its place there.
+    /// Returns the segment and offset of the first item that does not satisfy `precedes`.
     fn place_of(&self, precedes: impl Fn(&T) -> bool) -> (usize, usize) {
         let precedes = &precedes;
         let segment = self.segments.partition_point(|items| items.back().is_some_and(precedes));

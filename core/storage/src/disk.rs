@@ -1,13 +1,13 @@
-//! Asking for disk operations, from state machines and from `async fn`s.
+//! Submission of disk operations from state machines and from async tasks.
 //!
-//! One handle an instance numbers the operations and the open files, and queues what was asked for
-//! until the turn's end. A result goes to whoever awaits it; if nobody does, it is handed back, for
-//! the state machine that knows the operation's id:
+//! Each instance has one handle, which assigns operation and file ids and queues operations until
+//! the end of the turn. A result wakes the task that awaits it. If no task does, the result is
+//! returned to the caller, for the state machine that knows the operation id:
 //!
 //! ```text
-//!   submit(op) ─┐                        ┌─ a task awaits it: the task becomes ready
-//!               ├─ take_ops ─ the shell ─┤ complete(id, result)
-//!   run(op)    ─┘                        └─ nobody does: the result is handed back
+//!   submit(op) ─┐                       ┌─ a task awaits it: the task becomes ready
+//!               ├─ take_ops ─ the host ─┤ complete(id, result)
+//!   run(op)    ─┘                       └─ no task awaits it: the result is returned
 //! ```
 
 use std::cell::{Cell, RefCell};
@@ -21,10 +21,10 @@ use basalt_runtime::{
 };
 use bytes::Bytes;
 
-/// The directory all paths are relative to, as an operation names it.
+/// The path that names the data directory, to which all other paths are relative.
 pub const ROOT_DIR: &str = "";
 
-/// Queues disk operations; cheap to clone.
+/// A cheaply cloneable handle that queues disk operations for the host.
 #[derive(Clone, Debug)]
 pub struct DiskHandle {
     shared: Rc<Shared>,
@@ -52,7 +52,7 @@ impl DiskHandle {
         }
     }
 
-    /// Asks for an operation whose result comes back from [`DiskHandle::complete`].
+    /// Queues an operation whose result will be returned by [`DiskHandle::complete`].
     pub fn submit(&self, op: DiskOp) -> OpId {
         let id = OpId(self.shared.next_op.get());
         self.shared.next_op.set(id.0 + 1);
@@ -60,12 +60,13 @@ impl DiskHandle {
         id
     }
 
-    /// Carries out an operation: for tasks.
+    /// Queues an operation and awaits its result.
     pub async fn run(&self, op: DiskOp) -> DiskResult {
         ended(self.start(op).await)
     }
 
-    /// Asks for an operation that a task will wait for later; [`ended`] tells its result.
+    /// Queues an operation to be awaited later. Pass the completion's output to
+    /// [`result_or_canceled`].
     pub(super) fn start(&self, op: DiskOp) -> Completion<DiskResult> {
         let id = self.submit(op);
         let (completion, resolver) = self.shared.spawner.completion();
@@ -73,19 +74,19 @@ impl DiskHandle {
         completion
     }
 
-    /// A file id that was never used before.
+    /// Allocates a new file id.
     pub fn new_file(&self) -> FileId {
         let file = FileId(self.shared.next_file.get());
         self.shared.next_file.set(file.0 + 1);
         file
     }
 
-    /// The operations asked for since the last call, in order.
+    /// Takes the operations queued since the last call, in submission order.
     pub fn take_ops(&self) -> Vec<(OpId, DiskOp)> {
         self.shared.queued.take()
     }
 
-    /// Gives a result to the task that awaits it, or back if none does.
+    /// Delivers a result to the task that awaits it, or returns the result if no task does.
     pub fn complete(&self, op: OpId, result: DiskResult) -> Option<DiskResult> {
         match self.shared.awaited.borrow_mut().remove(&op) {
             Some(resolver) => {
@@ -96,7 +97,7 @@ impl DiskHandle {
         }
     }
 
-    /// The names in `dir`, sorted.
+    /// Returns the sorted names of the entries in `dir`.
     pub async fn list(&self, dir: &str) -> Result<Vec<String>, DiskError> {
         match self.run(DiskOp::List { dir: dir.into() }).await? {
             DiskOk::Names(names) => Ok(names),
@@ -104,7 +105,7 @@ impl DiskHandle {
         }
     }
 
-    /// Opens a file; gives its id and its length in bytes.
+    /// Opens a file and returns its id and its length in bytes.
     pub async fn open(&self, path: &str, mode: OpenMode) -> Result<(FileId, u64), DiskError> {
         let file = self.new_file();
         match self.run(DiskOp::Open { file, path: path.into(), mode }).await? {
@@ -113,17 +114,17 @@ impl DiskHandle {
         }
     }
 
-    /// Up to `len` bytes from `offset`; fewer only at the end of the file.
+    /// Reads `len` bytes at `offset`. Returns fewer only at the end of the file.
     pub async fn read_at(&self, file: FileId, offset: u64, len: u32) -> Result<Bytes, DiskError> {
         bytes_read(self.run(DiskOp::ReadAt { file, offset, len }).await)
     }
 
-    /// Everything in a file of `len` bytes.
+    /// Reads a whole file of `len` bytes. Fails for files of 4 GiB or more.
     pub async fn read_all(&self, file: FileId, len: u64) -> Result<Bytes, DiskError> {
         let Ok(len) = u32::try_from(len) else {
             return Err(DiskError {
                 kind: DiskErrorKind::Io,
-                message: format!("a file of {len} bytes is too large to be one of ours"),
+                message: format!("a file of {len} bytes is too large to read at once"),
             });
         };
         self.read_at(file, 0, len).await
@@ -141,14 +142,15 @@ impl DiskHandle {
     }
 }
 
-/// The result of an operation that was waited for; without one, nobody will carry it out any more.
+/// Unwraps the result of an awaited operation. `None` means that it was dropped during shutdown,
+/// which becomes an I/O error.
 pub(super) fn ended(result: Option<DiskResult>) -> DiskResult {
     result.unwrap_or_else(|| {
         Err(DiskError { kind: DiskErrorKind::Io, message: "the instance is stopping".into() })
     })
 }
 
-/// What a read gave.
+/// Extracts the bytes from the result of a read.
 pub(super) fn bytes_read(result: DiskResult) -> Result<Bytes, DiskError> {
     match result? {
         DiskOk::Read(bytes) => Ok(bytes),
@@ -156,7 +158,10 @@ pub(super) fn bytes_read(result: DiskResult) -> Result<Bytes, DiskError> {
     }
 }
 
-/// The shell answered with the result of another kind of operation.
+/// Returns the error for a host result whose type does not match the operation.
 fn unexpected(operation: &str, got: &DiskOk) -> DiskError {
-    DiskError { kind: DiskErrorKind::Io, message: format!("{operation} was answered by {got:?}") }
+    DiskError {
+        kind: DiskErrorKind::Io,
+        message: format!("unexpected result for {operation}: {got:?}"),
+    }
 }

@@ -1,9 +1,10 @@
-//! Copies of buckets that left while a snapshot was being written.
+//! Copies of buckets that were migrated away while a snapshot was being written.
 //!
-//! A snapshot shows the store as of one log position, and takes many turns. Versions keep it apart from later writes, but a
-//! bucket that is given away goes with all its versions. So the store copies the bucket for each scan that has yet to read
-//! its table. Without the copy the snapshot would own a bucket and lack its rows, and the log behind it would replay
-//! differently: a unique index that these rows once refused would be built.
+//! A snapshot captures the store at one log index but takes many turns to write. MVCC isolates it
+//! from later writes, but a migrated bucket is dropped with all its versions. The store therefore
+//! copies the bucket for each scan that has not finished its table. Without the copy, the snapshot
+//! would own a bucket but lack its rows, and the following log would replay differently: a unique
+//! index that these rows had caused to fail would be built.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -15,12 +16,12 @@ use super::key::KeyRef;
 use crate::mvcc_tree::{BucketTree, Chain};
 use crate::ordered_map::ALL_KEYS;
 
-/// The buckets that one scan still needs, by the [number](super::table::Table::number) of their table's rows.
+/// The dropped buckets that one snapshot scan still needs, keyed by `Table::storage_id`.
 #[derive(Debug, Default)]
 pub struct DroppedBuckets {
-    /// Has an entry for each table that the scan has not finished.
+    /// The copied buckets of each table that the scan has not finished.
     of_tables: BTreeMap<u64, BTreeMap<BucketId, BucketTree>>,
-    /// Memory held by all the copies, in bytes.
+    /// The memory used by all copies in bytes.
     bytes: u64,
 }
 
@@ -30,15 +31,16 @@ impl DroppedBuckets {
         DroppedBuckets { of_tables, bytes: 0 }
     }
 
-    /// Memory held by the copies, in bytes.
+    /// Returns the memory used by the copies in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Copies a bucket that is dropped. If it comes back and goes again, the first copy stays: it has the scan's rows.
+    /// Copies a bucket that is being dropped. If the bucket returns and is dropped again, the first
+    /// copy is kept, because it has the rows as of the snapshot.
     pub fn keep(&mut self, table: u64, bucket: BucketId, tree: &BucketTree) {
         if let Some(buckets) = self.of_tables.get_mut(&table) {
-            basalt_runtime::sometimes!("snapshots: a bucket leaves while it is being scanned");
+            basalt_runtime::sometimes!("snapshots: a bucket is dropped during the scan");
             if let Entry::Vacant(place) = buckets.entry(bucket) {
                 self.bytes += place.insert(tree.clone()).bytes();
             }
@@ -54,13 +56,13 @@ impl DroppedBuckets {
         }
     }
 
-    /// Frees the copies of a table that the scan has finished, and makes no more.
+    /// Frees the copies of a table that the scan has finished, and stops copying its buckets.
     pub fn release(&mut self, table: u64) {
         let passed = self.of_tables.remove(&table).unwrap_or_default();
         self.bytes -= passed.values().map(BucketTree::bytes).sum::<u64>();
     }
 
-    /// The keys in a table's copies behind a position, in bucket and key order.
+    /// Returns the keys of a table's copies after the position `from`, in bucket and key order.
     pub fn keys_of(
         &self,
         table: u64,
@@ -72,7 +74,7 @@ impl DroppedBuckets {
     }
 }
 
-/// The keys of `buckets`; of the bucket `first`, only those behind `after`.
+/// Returns the keys of `buckets` in order. In the bucket `first`, skips the keys up to `after`.
 pub fn keys_behind<'a>(
     buckets: impl Iterator<Item = (BucketId, &'a BucketTree)>,
     (first, after): (BucketId, Option<&[u8]>),

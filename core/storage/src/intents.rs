@@ -1,17 +1,18 @@
-//! Intents: what a transaction writes that is too large for one entry of the log.
+//! Write intents: the provisional rows of a transaction that is too large for one log entry.
 //!
-//! Its rows come in several entries and are put in their places as they come; nobody sees them there. The last
-//! entry decides: all of them were written at that moment, or none ever was. A reader then takes that one moment
-//! for all of them. The versions themselves get it, or go, some at a time, once the decision is committed:
+//! The rows arrive in several entries and are inserted as invisible versions. A final entry commits
+//! or aborts all of them atomically, and readers then use its timestamp for every intent. Once that
+//! decision is committed, the intents are resolved incrementally, by stamping or removing them:
 //!
 //! ```text
-//!   log        I  I  I  …  I  D          I: rows        D: the decision, committed as of 70
-//!   readers    see none of them │ see all of them, as of 70
-//!   versions   –  –  –  …  –    │ 70 70 –  …  –         resolved, as many a turn as there is time for
+//!   log        I  I  I  …  I  D          I: intents     D: the decision, commit timestamp 70
+//!   readers    see none of them │ see all of them, at timestamp 70
+//!   versions   –  –  –  …  –    │ 70 70 –  …  –         resolved in batches, one per turn
 //! ```
 //!
-//! There is one such transaction at a time, and while it has intents in a table nobody else writes to that table
-//! ([`Store::has_intents_in`]): an intent is always the newest version of its key.
+//! A store has intents of at most one transaction, and no other transaction may write to a table
+//! that contains intents ([`Store::has_intents_in`]). An intent is therefore always the newest
+//! version of its key.
 
 use std::collections::BTreeSet;
 
@@ -24,45 +25,45 @@ use super::store::{Store, Touched, pop_above};
 use super::version::{AsOf, VersionRef};
 use crate::deque::SegmentedQueue;
 
-/// What the entry at `at` says of all intents.
+/// The commit or abort decision for all intents, logged at index `at`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Decision {
     at: LogIndex,
-    /// `None`: they were never written.
+    /// The commit timestamp, or `None` if the transaction aborted.
     commit: Option<Timestamp>,
 }
 
-/// The intents there are.
+/// The unresolved intents of a store.
 #[derive(Debug, Default)]
 pub(super) struct Intents {
     tables: BTreeSet<TableId>,
     decision: Option<Decision>,
-    /// Keys with an intent, in log order.
+    /// The keys with an unresolved intent, in log order.
     pub keys: SegmentedQueue<Touched>,
-    /// Keys whose intent has been resolved, and that are of interest to garbage collection.
+    /// The keys whose intent is resolved and that garbage collection or read validation still
+    /// needs.
     pub resolved: SegmentedQueue<Touched>,
 }
 
 impl Intents {
-    /// When they were written, if they were.
+    /// Returns the commit position, or `None` if the intents are undecided or aborted.
     pub fn commit(&self) -> Option<AsOf> {
         let Decision { at, commit } = self.decision?;
         Some(AsOf { ts: commit?, log_index: at })
     }
 }
 
-/// What a transaction with intents has written, after all of them were resolved.
+/// The write history of a large transaction whose intents are all committed and resolved.
 #[derive(Debug)]
 pub(super) struct LargeWrite {
     pub commit: AsOf,
     pub tables: BTreeSet<TableId>,
-    /// Those that garbage collection has not looked at.
+    /// The written keys that garbage collection has not processed yet.
     pub keys: SegmentedQueue<Touched>,
 }
 
 impl Store {
-    /// Applies an entry with rows of a transaction that is still to be decided. `false` and no effect if the entry
-    /// was applied before.
+    /// Applies a log entry of intents. Returns `false` and does nothing if it was already applied.
     pub fn put_intents(&mut self, log_index: LogIndex, writes: &[RowWrite]) -> bool {
         if !self.advance_applied(log_index) {
             return false;
@@ -71,13 +72,13 @@ impl Store {
         true
     }
 
-    /// Puts rows of a transaction that is still to be decided in their places, each by the entry at its index.
+    /// Inserts intents, each with the index of its log entry. The transaction must be undecided.
     pub(super) fn add_intents<'a>(
         &mut self,
         writes: impl Iterator<Item = (LogIndex, &'a RowWrite)>,
     ) {
         let mut intents = self.intents.take().unwrap_or_default();
-        assert!(intents.decision.is_none(), "intents behind a decision");
+        assert!(intents.decision.is_none(), "intent written after the decision");
         for (log_index, write) in writes {
             let RowWrite { table, bucket, .. } = *write;
             let version = VersionRef::intent(log_index, write.row.as_deref());
@@ -93,13 +94,13 @@ impl Store {
         self.intents = Some(intents);
     }
 
-    /// The first entry with intents that nothing was decided about.
+    /// Returns the log index of the first intent, if there are undecided intents.
     pub(super) fn open_intents_begin(&self) -> Option<LogIndex> {
         let intents = self.intents.as_ref().filter(|intents| intents.decision.is_none())?;
         intents.keys.front().map(|first| first.log_index)
     }
 
-    /// The intents that nothing was decided about behind the first `done`, in log order.
+    /// Returns the intents in log order, skipping the first `done`.
     pub(super) fn intents_behind(&self, done: usize) -> impl Iterator<Item = (LogIndex, RowWrite)> {
         let keys = self.intents.iter().flat_map(|intents| intents.keys.iter());
         keys.skip(done).filter_map(|touched| {
@@ -111,8 +112,8 @@ impl Store {
         })
     }
 
-    /// Applies the entry that decides what becomes of all intents: written as of `commit`, or never. `false` and no
-    /// effect if the entry was applied before.
+    /// Applies the entry that commits all intents at the timestamp `commit`, or aborts them if it
+    /// is `None`. Returns `false` and does nothing if the entry was already applied.
     pub fn decide_intents(&mut self, log_index: LogIndex, commit: Option<Timestamp>) -> bool {
         if !self.advance_applied(log_index) {
             return false;
@@ -128,43 +129,44 @@ impl Store {
         true
     }
 
-    /// When the intents were written, if they were.
+    /// Returns the commit position of the unresolved intents, if their transaction has committed.
     pub(super) fn commit_of_intents(&self) -> Option<AsOf> {
         self.intents.as_ref()?.commit()
     }
 
-    /// Whether a transaction has intents that are not resolved yet.
+    /// Returns whether the store has unresolved intents.
     pub fn has_intents(&self) -> bool {
         self.intents.is_some()
     }
 
-    /// The tables with intents.
+    /// Returns the tables that contain intents.
     pub fn tables_with_intents(&self) -> BTreeSet<TableId> {
         self.intents.as_ref().map(|intents| intents.tables.clone()).unwrap_or_default()
     }
 
-    /// Whether there are intents that nothing was decided about.
+    /// Returns whether the store has intents without a commit or abort decision.
     pub fn has_open_intents(&self) -> bool {
         self.intents.as_ref().is_some_and(|intents| intents.decision.is_none())
     }
 
-    /// Whether there are intents in a table: nobody else may write to it.
+    /// Returns whether `table` contains intents, in which case no other transaction may write to
+    /// it.
     pub fn has_intents_in(&self, table: TableId) -> bool {
         self.intents.as_ref().is_some_and(|intents| intents.tables.contains(&table))
     }
 
-    /// Whether there are intents whose decision is committed.
+    /// Returns whether the store has intents whose decision entry is committed.
     pub fn can_resolve_intents(&self) -> bool {
         let decision = self.intents.as_ref().and_then(|intents| intents.decision);
         decision.is_some_and(|decision| decision.at <= self.committed)
     }
 
-    /// The entry with the newest decision by which intents were resolved.
+    /// Returns the log index of the latest decision for which intent resolution has started.
     pub fn last_resolved_decision(&self) -> LogIndex {
         self.last_resolved_decision
     }
 
-    /// Resolves up to `budget` intents, if the decision about them is committed; gives how many.
+    /// Resolves up to `budget` intents if their decision is committed, and returns how many.
     pub fn resolve_intents(&mut self, budget: usize) -> usize {
         if !self.can_resolve_intents() {
             return 0;
@@ -187,7 +189,7 @@ impl Store {
             let Touched { table, bucket, key, .. } = &touched;
             let resolve =
                 self.change(*table, |rows| rows.resolve_intent(*bucket, key.as_slice(), commit));
-            // As in `put`.
+            // As in `put`, remember the key only if garbage collection or read validation needs it.
             if resolve.is_some_and(|collect| collect || self.may_be_asked()) {
                 self.queued_bytes += touched.bytes();
                 intents.resolved.push_back(touched);
@@ -203,14 +205,15 @@ impl Store {
         resolved
     }
 
-    /// Takes back the decision about intents, if it is above `index`. Intents stay as far as they are not above it.
+    /// Rolls back the decision about the intents if it was logged after `index`. Does not remove
+    /// intents.
     pub(super) fn undo_decision_above(&mut self, index: LogIndex) {
         if let Some(intents) = &mut self.intents {
             intents.decision.take_if(|decision| decision.at > index);
         }
     }
 
-    /// Takes out the newest intent above `index`, if there is one.
+    /// Removes the newest intent if it was logged after `index`, and returns whether it did.
     pub(super) fn undo_intent_above(&mut self, index: LogIndex) -> bool {
         let Some(intents) = &mut self.intents else { return false };
         let Some(touched) = pop_above(&mut intents.keys, index) else { return false };

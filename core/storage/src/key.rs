@@ -1,14 +1,15 @@
-//! A key as trees hold it: short ones inline, so that a comparison stays in the node.
+//! Key types for the storage trees. Short keys are stored inline, so that comparing them follows no
+//! pointer.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 
 use basalt_runtime::memory::allocation_bytes;
 
-/// Longest key that needs no allocation.
+/// The maximum length in bytes of a key that is stored inline.
 const INLINE_BYTES: usize = 22;
 
-/// Bytes compared as bytes; 24 bytes in size.
+/// An owned key, ordered bytewise. The struct is 24 bytes in size.
 #[derive(Clone)]
 pub struct Key(Repr);
 
@@ -30,7 +31,7 @@ impl Key {
         Key(Repr::Inline { len: key.len() as u8, bytes })
     }
 
-    /// A key of two parts.
+    /// Creates a key by concatenating two slices.
     fn join(first: &[u8], second: &[u8]) -> Key {
         let (middle, len) = (first.len(), first.len() + second.len());
         if len > INLINE_BYTES {
@@ -49,7 +50,7 @@ impl Key {
         }
     }
 
-    /// Bytes allocated besides the key itself.
+    /// Returns the bytes allocated on the heap, which is 0 for an inline key.
     pub fn heap_bytes(&self) -> u64 {
         match &self.0 {
             Repr::Inline { .. } => 0,
@@ -90,7 +91,8 @@ impl std::fmt::Debug for Key {
     }
 }
 
-/// A key where it is stored: first what it shares with its neighbours, then the rest.
+/// A borrowed, prefix-compressed key: the prefix shared within its leaf, followed by its own
+/// suffix.
 #[derive(Clone, Copy)]
 pub struct KeyRef<'a> {
     shared: &'a [u8],
@@ -102,7 +104,7 @@ impl<'a> KeyRef<'a> {
         KeyRef { shared, rest }
     }
 
-    #[expect(clippy::len_without_is_empty, reason = "nobody asks")]
+    #[expect(clippy::len_without_is_empty, reason = "no caller needs `is_empty`")]
     pub fn len(self) -> usize {
         self.shared.len() + self.rest.len()
     }
@@ -120,7 +122,7 @@ impl<'a> KeyRef<'a> {
         out.extend_from_slice(self.rest);
     }
 
-    /// Without the first bytes.
+    /// Returns the key without its first `bytes` bytes.
     pub fn skip(self, bytes: usize) -> KeyRef<'a> {
         let (shared, rest) = (self.shared, self.rest);
         let in_rest = bytes.saturating_sub(shared.len());
@@ -130,7 +132,7 @@ impl<'a> KeyRef<'a> {
         }
     }
 
-    /// The first bytes only.
+    /// Returns the first `bytes` bytes of the key.
     pub fn truncated(self, bytes: usize) -> KeyRef<'a> {
         let (shared, rest) = (self.shared, self.rest);
         let in_rest = bytes.saturating_sub(shared.len());
@@ -140,7 +142,7 @@ impl<'a> KeyRef<'a> {
         }
     }
 
-    /// How many bytes both begin with.
+    /// Returns the length of the common prefix of the two keys.
     pub fn common_bytes(self, other: KeyRef<'_>) -> usize {
         self.bytes().zip(other.bytes()).take_while(|(a, b)| a == b).count()
     }
@@ -158,7 +160,7 @@ impl<'a> From<&'a [u8]> for KeyRef<'a> {
 
 impl Ord for KeyRef<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        // Neighbours share the same bytes.
+        // Fast path: keys of the same leaf have prefixes of equal length.
         if self.shared.len() == other.shared.len() {
             return (self.shared, self.rest).cmp(&(other.shared, other.rest));
         }

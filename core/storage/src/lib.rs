@@ -1,4 +1,4 @@
-//! Rows in memory, their versions and indexes; the write-ahead log; temporary files.
+//! Storage: in-memory MVCC tables and indexes, snapshots, the write-ahead log and spill files.
 
 mod btree;
 mod buckets;

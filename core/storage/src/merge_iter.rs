@@ -1,4 +1,4 @@
-//! A table's rows in key order: a merge of its buckets.
+//! A k-way merge of a table's buckets, which yields the rows in key order.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -8,12 +8,12 @@ use basalt_base::BucketId;
 use super::key::KeyRef;
 use crate::mvcc_tree::{Chain, Rows};
 
-/// Gives the smallest key of all buckets, again and again.
+/// An iterator that merges the rows of several buckets in ascending key order.
 pub struct Merge<'a> {
     heads: BinaryHeap<Head<'a>>,
 }
 
-/// The next row of one bucket, and those after it.
+/// The next row of one bucket, and the iterator over its remaining rows.
 struct Head<'a> {
     key: KeyRef<'a>,
     bucket: BucketId,
@@ -43,7 +43,7 @@ fn head<'a>(bucket: BucketId, mut rest: Rows<'a>) -> Option<Head<'a>> {
 }
 
 impl Ord for Head<'_> {
-    /// The smallest key is the greatest head: a heap gives the greatest first.
+    /// Reverses the key order, because `BinaryHeap` is a max-heap.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.key, other.bucket).cmp(&(self.key, self.bucket))
     }

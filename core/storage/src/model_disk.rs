@@ -1,8 +1,7 @@
-//! A disk for tests: it keeps what was written apart from what is durable, and can lose and tear the
-//! difference.
+//! An in-memory disk for tests, which models lost and torn writes in a crash.
 //!
-//! Contents: unsynced writes survive a crash sector by sector, at random. Names: changes survive in
-//! order, up to a random one. An allocation is durable when done.
+//! Each unsynced sector of a file survives a crash at random. Of the unsynced directory changes, a
+//! random prefix survives. Preallocation is durable once it completes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -21,7 +20,7 @@ const SECTOR: usize = 512;
 struct Inode {
     content: Vec<u8>,
     durable: Vec<u8>,
-    /// Sectors that cannot be read, by where they begin.
+    /// The start offsets of unreadable sectors.
     spoilt: BTreeSet<usize>,
 }
 
@@ -32,7 +31,7 @@ enum NameChange {
     Remove(String),
 }
 
-/// See the module.
+/// An in-memory file system that tracks written and durable state separately.
 #[derive(Clone, Debug, Default)]
 pub struct ModelDisk {
     inodes: Vec<Inode>,
@@ -40,18 +39,19 @@ pub struct ModelDisk {
     durable_names: BTreeMap<String, usize>,
     unsynced_names: Vec<NameChange>,
     open: BTreeMap<FileId, usize>,
-    /// Operations to carry out before every further one is ignored; `None` for no limit.
+    /// The number of operations left before the crash point, after which all are ignored. `None`
+    /// means no crash point.
     pub ops_left: Option<u64>,
-    /// So many reads go well, and the one behind them fails.
+    /// The number of reads that succeed before one read fails. `None` means no failure.
     pub fail_read_after: Option<u64>,
 }
 
 impl ModelDisk {
-    /// Carries out one operation; `None` once the crash point is reached.
+    /// Executes one operation. Returns `None` once the crash point is reached.
     pub fn run(&mut self, op: DiskOp) -> Option<DiskResult> {
         if let Some(left) = &mut self.ops_left {
             if *left == 0 {
-                // The operation under way when the power goes may have happened in part.
+                // The write in flight during a power loss may partly reach the disk.
                 if let DiskOp::WriteAt { file, offset, data, .. } = op {
                     self.write(file, offset, &data);
                 }
@@ -62,7 +62,7 @@ impl ModelDisk {
         Some(self.carry_out(op))
     }
 
-    /// Crashes: keeps a random part of what was not durable.
+    /// Simulates a power loss, in which a random subset of the unsynced changes survives.
     pub fn crash(&mut self, rng: &mut Rng) {
         for inode in &mut self.inodes {
             let mut survived = inode.durable.clone();
@@ -89,7 +89,7 @@ impl ModelDisk {
         self.ops_left = None;
     }
 
-    /// Ends the process: what it wrote stays, its open files are gone.
+    /// Simulates a process exit, which closes all files but loses no writes.
     pub fn close_all(&mut self) {
         self.open.clear();
     }
@@ -98,20 +98,20 @@ impl ModelDisk {
         self.open.len()
     }
 
-    /// The content of a file, to look at or to damage.
+    /// Returns the contents of a file, for inspection or corruption.
     pub fn file(&mut self, path: &str) -> &mut Vec<u8> {
         let inode = self.names[path];
         &mut self.inodes[inode].content
     }
 
-    /// Makes a file with this content.
+    /// Creates a durable file with the given contents.
     pub fn put(&mut self, path: &str, content: Vec<u8>) {
         self.inodes.push(Inode { durable: content.clone(), content, ..Inode::default() });
         self.names.insert(path.to_owned(), self.inodes.len() - 1);
         self.durable_names = self.names.clone();
     }
 
-    /// Makes the sector of a file unreadable that this byte is in, until somebody writes to it.
+    /// Makes the sector that contains offset `at` unreadable until it is written again.
     pub fn spoil(&mut self, path: &str, at: usize) {
         let inode = self.names[path];
         self.inodes[inode].spoilt.insert(at - at % SECTOR);
@@ -125,7 +125,8 @@ impl ModelDisk {
         self.names.keys().cloned().collect()
     }
 
-    /// Runs what was asked for until `task` is done, or the crash point: then `None`.
+    /// Runs `task` and its disk operations to completion. Returns `None` if the crash point is
+    /// reached first.
     pub fn block_on<T: 'static>(
         &mut self,
         executor: &mut Executor,
@@ -142,7 +143,7 @@ impl ModelDisk {
             }
             for (id, op) in disk.take_ops() {
                 let result = self.run(op)?;
-                assert_eq!(disk.complete(id, result), None, "only the task asks");
+                assert_eq!(disk.complete(id, result), None, "only the task submits operations");
             }
             executor.run_until_stalled();
         }

@@ -1,13 +1,14 @@
-//! The rows of one bucket of one table, with their versions.
+//! MVCC storage for the rows of one table in one bucket.
 //!
 //! ```text
-//!   newest   a b c d e f g h        a packed tree: for most rows there is nothing else
+//!   newest   a b c d e f g h        a packed B+tree; most rows have no other version
 //!                │   │
-//!   older        2   5              what somebody may still read, or an undo bring back
+//!   older        2   5              versions that a snapshot may read or a rollback may restore
 //!                1
 //! ```
-//! A write puts the row that was there among the older ones, and garbage collection takes it away there: a hot key
-//! gets its next version in constant time, however many somebody holds.
+//! A write moves the previous version to a side map, from which garbage collection later removes
+//! it. Adding a version to a hot key therefore takes constant time, however many old versions are
+//! pinned.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -19,44 +20,45 @@ use super::version::{AsOf, Version, VersionRef};
 use crate::btree::{self, Merge, PackedTree, Record, SettledRows};
 use crate::ordered_map::{KeyRange, OrderedIndex};
 
-/// The versions of a key.
+/// The version chain of a key.
 #[derive(Clone, Copy, Debug)]
 pub struct Chain<'a> {
     pub newest: VersionRef<'a>,
-    /// By timestamp, then by log index.
+    /// The superseded versions in ascending order of timestamp, then log index.
     older: &'a [Version],
 }
 
 impl<'a> Chain<'a> {
-    /// Oldest first.
+    /// Returns the versions, oldest first.
     pub fn versions(self) -> impl DoubleEndedIterator<Item = VersionRef<'a>> {
         self.older.iter().map(Version::get).chain([self.newest])
     }
 
-    /// Whether there is only one version.
+    /// Returns whether the key has only one version.
     pub fn is_single(self) -> bool {
         self.older.is_empty()
     }
 
-    /// The version a reader at `at` sees, and when it was written; an intent was at `commit`, or not yet.
+    /// Returns the version visible at `at` and its commit position. An intent counts as committed
+    /// at `commit`, or is invisible if that is `None`.
     #[inline]
     pub fn as_of(self, at: AsOf, commit: Option<AsOf>) -> Option<(VersionRef<'a>, AsOf)> {
         let seen = |version: VersionRef<'a>| {
             let written = version.written(commit)?;
             at.includes(written).then_some((version, written))
         };
-        // Nearly always the newest one.
+        // The newest version is nearly always the visible one.
         seen(self.newest).or_else(|| self.older.iter().rev().map(Version::get).find_map(seen))
     }
 
-    /// Whether garbage collection has something to do for the newest version: it stands above another one or is a
-    /// delete.
+    /// Returns whether the key will need garbage collection, because it has older versions or its
+    /// newest version is a tombstone.
     pub fn is_garbage_ahead(self) -> bool {
         !self.is_single() || self.newest.row.is_none()
     }
 }
 
-/// See the module.
+/// The row versions of one table in one bucket, ordered by primary key.
 #[derive(Clone, Debug, Default)]
 pub struct BucketTree {
     newest: PackedTree,
@@ -64,7 +66,7 @@ pub struct BucketTree {
 }
 
 impl BucketTree {
-    /// Keys.
+    /// Returns the number of keys, including deleted keys that are not yet collected.
     pub fn len(&self) -> usize {
         self.newest.len()
     }
@@ -73,17 +75,17 @@ impl BucketTree {
         self.newest.is_empty()
     }
 
-    /// Bytes allocated.
+    /// Returns the allocated bytes.
     pub fn bytes(&self) -> u64 {
         self.newest.bytes() + self.older.bytes
     }
 
-    /// The same, counted anew.
+    /// Recomputes [`Self::bytes`] from scratch, for verification.
     pub fn recount_bytes(&self) -> u64 {
         self.newest.recount_bytes() + self.older.recount_bytes()
     }
 
-    /// Bytes of older versions, which are not needed for good.
+    /// Returns the bytes of superseded versions, which garbage collection will eventually free.
     pub fn older_bytes(&self) -> u64 {
         self.older.bytes
     }
@@ -94,12 +96,13 @@ impl BucketTree {
         Some(Chain { newest: record.version, older })
     }
 
-    /// The keys in `range`, in order; none if it ends before it starts.
+    /// Returns the keys in `range` in order, with their versions. An inverted range is empty.
     pub fn range(&self, range: KeyRange<'_>) -> Rows<'_> {
         Rows { newest: self.newest.range(range), older: Some(&self.older) }
     }
 
-    /// Puts a version in its place; gives the one of the same log index and timestamp it replaces.
+    /// Inserts a version into the key's chain. Returns the replaced version if one had the same
+    /// timestamp and log index.
     pub fn put(&mut self, key: &[u8], version: VersionRef<'_>) -> Option<Version> {
         let mut replaced = None;
         self.newest.put(key, version, |Record { version: found, has_older }| {
@@ -117,7 +120,7 @@ impl BucketTree {
         replaced
     }
 
-    /// Adds keys in order behind all there are, each with its only version.
+    /// Bulk-loads sorted keys with one version each. They must sort after all existing keys.
     pub fn append<'a>(&mut self, rows: &[(&'a [u8], VersionRef<'a>)]) {
         let entry = |&(key, version): &(&'a [u8], VersionRef<'a>)| {
             (KeyRef::from(key), Record { version, has_older: false })
@@ -125,13 +128,14 @@ impl BucketTree {
         self.newest.append(&rows.iter().map(entry).collect::<Vec<_>>());
     }
 
-    /// Makes the newest version of a key, an intent, an ordinary one; gives the versions there are.
+    /// Commits the intent that is the key's newest version at `commit`, and returns the version
+    /// chain.
     pub fn resolve(&mut self, key: &[u8], commit: AsOf) -> Option<Chain<'_>> {
         self.newest.resolve(key, commit);
         self.get(key)
     }
 
-    /// Takes out the versions for which `keep` is false.
+    /// Removes and returns the versions of `key` for which `keep` returns `false`.
     pub fn take_unless(
         &mut self,
         key: &[u8],
@@ -147,8 +151,9 @@ impl BucketTree {
         taken
     }
 
-    /// Takes out what no reader at `horizon` or later can see: everything below the version seen at
-    /// `horizon`, and that version too if it is a delete and the newest.
+    /// Removes and returns the versions that no snapshot at or after `horizon` can see: all
+    /// versions older than the one visible at `horizon`, and that one too if it is the newest and a
+    /// tombstone.
     pub fn prune(&mut self, key: &[u8], horizon: AsOf) -> Vec<Version> {
         let Some(Chain { newest, older }) = self.get(key) else { return Vec::new() };
         let is_seen = |version: VersionRef<'_>| {
@@ -170,7 +175,8 @@ impl BucketTree {
         taken
     }
 
-    /// Takes the last key out, and shows its versions.
+    /// Removes the last key and calls `visit` with each of its versions. Returns `None` if the tree
+    /// is empty.
     pub fn pop_last(&mut self, mut show: impl FnMut(KeyRef<'_>, VersionRef<'_>)) -> Option<()> {
         let BucketTree { newest, older } = self;
         newest.pop_last(|key, record| {
@@ -194,7 +200,7 @@ impl BucketTree {
         taken
     }
 
-    /// Takes the newest version of a key out. The next one takes its place, if there is one.
+    /// Removes the newest version of a key and promotes the next older version, if any.
     fn take_newest(&mut self, key: &[u8]) -> Option<Version> {
         let Record { version, has_older } = self.newest.get(key)?;
         let taken = version.into();
@@ -214,7 +220,7 @@ impl BucketTree {
     }
 }
 
-/// Keys in order, with their versions.
+/// An iterator over keys and their version chains, in key order.
 #[derive(Clone, Debug, Default)]
 pub struct Rows<'a> {
     newest: btree::Range<'a>,
@@ -222,7 +228,7 @@ pub struct Rows<'a> {
 }
 
 impl<'a> Rows<'a> {
-    /// As [`packed::Range::next_settled`].
+    /// Returns the next run of all-visible rows. See [`packed::Range::next_all_visible`].
     pub fn next_settled(&mut self, at: AsOf, most: usize) -> Option<SettledRows<'a>> {
         self.newest.next_settled(at, most)
     }
@@ -252,7 +258,7 @@ impl DoubleEndedIterator for Rows<'_> {
     }
 }
 
-/// Versions below the newest one, oldest first.
+/// The superseded versions of each key, oldest first.
 #[derive(Clone, Debug, Default)]
 struct OlderVersions {
     /// No list is empty.
@@ -265,7 +271,8 @@ impl OlderVersions {
         self.versions.get(key).map_or(&[], Vec::as_slice)
     }
 
-    /// Puts a version in its place; gives the one of the same log index and timestamp it replaces.
+    /// Inserts a version in order. Returns the replaced version if one had the same timestamp and
+    /// log index.
     fn add(&mut self, key: &[u8], version: VersionRef<'_>) -> Option<Version> {
         let added = Version::from(version);
         self.bytes += added.heap_bytes();
@@ -294,7 +301,8 @@ impl OlderVersions {
         replaced
     }
 
-    /// Changes the versions of a key by `take`, which gives those it took out.
+    /// Calls `take` to remove versions from the key's list, updates the byte count, and returns the
+    /// removed versions.
     fn take(
         &mut self,
         key: &[u8],
@@ -307,7 +315,7 @@ impl OlderVersions {
         if versions.is_empty() {
             self.bytes -= self.versions.remove_entry(key).map_or(0, |(key, _)| entry_bytes(&key));
         } else {
-            // A list that was long once is not for ever.
+            // Release the capacity left over from a once long chain.
             if versions.len() < versions.capacity() / 4 {
                 versions.shrink_to_fit();
             }

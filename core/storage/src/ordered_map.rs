@@ -1,4 +1,4 @@
-//! An ordered map from keys to values: what tables and indexes are made of.
+//! An ordered map with byte-string keys and a per-entry memory estimate.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::{Entry, Range};
@@ -8,13 +8,13 @@ use basalt_runtime::memory::allocation_bytes;
 
 use super::key::Key;
 
-/// A range of keys, by its ends.
+/// A key range, given as its start and end bounds.
 pub type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
-/// Every key.
+/// The unbounded key range.
 pub const ALL_KEYS: KeyRange<'static> = (Bound::Unbounded, Bound::Unbounded);
 
-/// Keys in order of their bytes.
+/// A map ordered bytewise by key.
 #[derive(Clone, Debug)]
 pub struct OrderedIndex<V> {
     tree: BTreeMap<Key, V>,
@@ -27,8 +27,8 @@ impl<V> Default for OrderedIndex<V> {
 }
 
 impl<V> OrderedIndex<V> {
-    /// Bytes an entry takes in the tree, a share of the nodes' free room included. The standard library's
-    /// nodes have room for 11 entries; keys that arrive in ascending order leave 6 in each and put one above.
+    /// The estimated bytes per entry, including a share of unused node capacity. A `BTreeMap` node
+    /// holds 11 entries, and ascending inserts leave 6 in each node and move one to its parent.
     pub const ENTRY_BYTES: u64 = {
         let leaf = 11 * (size_of::<Key>() + size_of::<V>()) + 16;
         let branch = leaf + 12 * size_of::<usize>();
@@ -63,13 +63,13 @@ impl<V> OrderedIndex<V> {
         self.tree.pop_first()
     }
 
-    /// The entries in `range`, in order; none if it ends before it starts.
+    /// Returns the entries in `range` in order. An inverted range is empty.
     pub fn range(&self, range: KeyRange<'_>) -> Range<'_, Key, V> {
         if is_backwards(range) { Range::default() } else { self.tree.range::<[u8], _>(range) }
     }
 }
 
-/// Whether a range ends before it starts.
+/// Returns whether the range is inverted, or empty because its equal bounds exclude the key.
 pub fn is_backwards((start, end): KeyRange<'_>) -> bool {
     use Bound::{Excluded, Included, Unbounded};
     match (start, end) {

@@ -1,11 +1,11 @@
-//! Reading a file from front to back.
+//! Sequential file reading with read-ahead.
 //!
 //! ```text
-//!   taken │ pieces that are here │ under way │ not asked for yet
-//!   ──────┴──────────────────────┴───────────┴──────────────────
+//!   consumed │ buffered blocks │ in flight │ not requested yet
+//!   ─────────┴─────────────────┴───────────┴──────────────────
 //! ```
-//! To hand a read to the disk and be told of its end takes longer than to read some hundred KiB. So a file is read in
-//! large pieces, the next one while this one is used.
+//! The round trip of submitting a read costs more than reading a few hundred KiB. The file is
+//! therefore read in large blocks, and the next block is fetched while the current one is consumed.
 
 use std::collections::VecDeque;
 
@@ -14,30 +14,30 @@ use bytes::Bytes;
 
 use super::disk::{DiskHandle, bytes_read, ended};
 
-/// A file on its way into memory; who opened it closes it.
+/// A sequential reader that prefetches the next block. The caller opens and closes the file.
 #[derive(Debug)]
 pub struct ReadAhead {
     disk: DiskHandle,
     file: FileId,
-    /// Bytes that are asked for at once.
+    /// The size of each read in bytes.
     piece_bytes: usize,
-    /// In order, none of them empty.
+    /// The buffered blocks in file order. None of them is empty.
     pieces: VecDeque<Bytes>,
-    /// Where they end.
+    /// The file offset at which the buffered blocks end.
     read_to: u64,
-    /// The piece behind them.
+    /// The pending read of the next block.
     under_way: Option<Completion<DiskResult>>,
-    /// Where reading ends.
+    /// The file offset at which reading stops.
     end: u64,
 }
 
 impl ReadAhead {
-    /// Reads from the beginning up to `end`.
+    /// Creates a reader for the first `end` bytes of a file.
     pub fn new(disk: &DiskHandle, file: FileId, end: u64, piece_bytes: usize) -> ReadAhead {
         ReadAhead::of_part(disk, file, 0..end, piece_bytes)
     }
 
-    /// Reads a part of a file.
+    /// Creates a reader for a byte range of a file.
     pub fn of_part(
         disk: &DiskHandle,
         file: FileId,
@@ -56,10 +56,11 @@ impl ReadAhead {
         }
     }
 
-    /// The next `count` bytes, and perhaps some behind them; fewer only at the end.
+    /// Returns at least the next `count` bytes without consuming them. Returns fewer only at the
+    /// end.
     ///
     /// # Errors
-    /// One of these bytes cannot be read.
+    /// Fails if one of these `count` bytes is unreadable.
     pub async fn peek(&mut self, count: usize) -> Result<Bytes, DiskError> {
         let mut held: usize = self.pieces.iter().map(Bytes::len).sum();
         while held < count && self.read_to < self.end {
@@ -72,7 +73,7 @@ impl ReadAhead {
         }
     }
 
-    /// Goes behind the next `count` bytes, whether they were looked at or not.
+    /// Consumes the next `count` bytes, whether or not they were read.
     pub fn skip(&mut self, mut count: usize) {
         while let Some(first) = self.pieces.front_mut()
             && count > 0
@@ -86,7 +87,7 @@ impl ReadAhead {
             }
         }
         if count > 0 {
-            // The piece under way begins before that.
+            // Discard the pending read, because it starts before the new position.
             self.under_way = None;
             self.read_to = self.end.min(self.read_to + count as u64);
         }
@@ -100,8 +101,9 @@ impl ReadAhead {
         bytes.into()
     }
 
-    /// Adds another piece, and asks for the one behind it; gives how many bytes there are more. Only the next `needed`
-    /// bytes have to be readable.
+    /// Buffers the next block, prefetches the following one, and returns the number of bytes added.
+    /// After an I/O error, retries with smaller blocks, so that only the next `needed` bytes must
+    /// be readable.
     async fn read_more(&mut self, needed: usize) -> Result<usize, DiskError> {
         loop {
             let under_way = self.under_way.take().unwrap_or_else(|| self.ask());
@@ -114,7 +116,7 @@ impl ReadAhead {
                 }
             };
             if piece.is_empty() {
-                // The file is shorter than it was.
+                // The file was truncated after it was opened.
                 self.end = self.read_to;
                 return Ok(0);
             }
@@ -141,8 +143,8 @@ mod tests {
 
     const LEN: usize = 20_000;
 
-    /// Takes parts of random length of a file, and leaves out some bytes behind each where it `skips`; gives what was
-    /// read, with zeros for the rest, and the error that ended it.
+    /// Reads a file in pieces of random length, skipping some bytes after each if `skips` is set.
+    /// Returns the data, with zeros for skipped bytes, and the error that ended the read, if any.
     fn read(disk: &mut ModelDisk, seed: u64, skips: bool) -> (Vec<u8>, Option<DiskError>) {
         disk.close_all();
         let mut executor = Executor::new();
@@ -185,7 +187,7 @@ mod tests {
             let (found, error) = read(&mut disk, seed, false);
             assert_eq!(error.map(|error| error.kind), Some(DiskErrorKind::Io));
             assert_eq!(found, content[..found.len()]);
-            // Whatever was asked for with it is not there.
+            // The whole request that overlaps the bad sector fails.
             assert!((10_240 - 3_000..=10_240).contains(&found.len()), "{}", found.len());
         }
     }

@@ -1,4 +1,4 @@
-//! The rows of one bucket as a reader sees them, with a shorter way to those that everybody sees.
+//! MVCC range scans of one bucket, with a bulk fast path for all-visible leaves.
 
 use basalt_base::{LogIndex, Timestamp};
 
@@ -8,20 +8,20 @@ use super::version::AsOf;
 use crate::btree::SettledRows;
 use crate::mvcc_tree::Rows;
 
-/// The keys of a range in order, with what is seen of each.
+/// An iterator over the keys of a range in order, each with the version visible at the snapshot.
 #[derive(Clone, Debug)]
 pub struct BucketScan<'a> {
     pub(super) rows: Rows<'a>,
     pub(super) at: Timestamp,
-    /// When intents were written, if they were.
+    /// The commit position of the store's unresolved intents, if their transaction has committed.
     pub(super) commit: Option<AsOf>,
-    /// Entries up to here are committed; the highest number there is if all are.
+    /// The commit index, or `u64::MAX` if every applied entry is committed.
     pub(super) committed: LogIndex,
 }
 
 impl<'a> BucketScan<'a> {
-    /// The next rows, some dozens that are all seen and committed, but at most `most`; `None` where each has to be
-    /// looked at.
+    /// Consumes a run of up to `max_rows` rows of one leaf that are all visible and committed.
+    /// Returns `None` if the next rows need individual visibility checks.
     pub fn next_settled(&mut self, most: usize) -> Option<SettledRows<'a>> {
         self.rows.next_settled(AsOf { ts: self.at, log_index: self.committed }, most)
     }

@@ -1,9 +1,9 @@
-//! Secondary indexes: per table, over all its buckets on this shard.
+//! Secondary indexes. Each covers all of its table's buckets on this shard.
 //!
-//! The key is the indexed columns' encodings followed by the primary key, so entries are unique and
-//! lead back to their row (a primary key belongs to one bucket only). An entry exists as long as *any* version of its row has the indexed
-//! values; a reader fetches the row's version it sees and skips the entry if that version has
-//! other values:
+//! An index key is the encoded indexed columns followed by the primary key, so it is unique and
+//! identifies its row (a primary key belongs to exactly one bucket). Entries are not versioned: an
+//! entry exists as long as *any* version of its row has the indexed values. A reader fetches the
+//! row version visible to it and skips the entry if that version has different values:
 //!
 //! ```text
 //!   row 7:  versions  (a=2, ts 30)  (a=1, ts 10)      index on a:  1·7 → 1 version   2·7 → 1 version
@@ -22,26 +22,26 @@ use super::sorted_runs::SortedRuns;
 use super::version::VersionRef;
 use crate::ordered_map::OrderedIndex;
 
-/// Where an index entry leads.
+/// The value of an index entry: the location of its row and a reference count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IndexEntry {
     pub bucket: BucketId,
-    /// How many bytes at the key's end are the primary key.
+    /// The length in bytes of the primary key at the end of the index key.
     primary_key_bytes: u16,
-    /// Versions of the row that have these values.
+    /// The number of row versions that have this index key.
     pub versions: u32,
 }
 
 const _: () = assert!(size_of::<IndexEntry>() == 8);
 
 impl IndexEntry {
-    /// The primary key in an index key.
+    /// Extracts the primary key from this entry's index key.
     pub fn primary_key(self, index_key: &[u8]) -> &[u8] {
         &index_key[index_key.len() - usize::from(self.primary_key_bytes)..]
     }
 }
 
-/// An indexed column.
+/// The position, type and sort order of an indexed column.
 #[derive(Clone, Copy, Debug)]
 struct IndexedColumn {
     column: usize,
@@ -49,19 +49,20 @@ struct IndexedColumn {
     order: KeyOrder,
 }
 
-/// One index of one table.
+/// A secondary index of one table.
 #[derive(Debug)]
 pub struct SecondaryIndex {
     def: IndexDef,
     columns: Vec<IndexedColumn>,
     entries: OrderedIndex<IndexEntry>,
     bytes: u64,
-    /// Entries of a snapshot that is being loaded. Their bytes are not counted yet.
+    /// Entries from a snapshot that is being loaded. They are not yet inserted or counted in
+    /// `bytes`.
     loaded: SortedRuns<IndexEntry>,
 }
 
 impl SecondaryIndex {
-    /// An empty index. Columns the table does not have are left out.
+    /// Creates an empty index. Indexed columns that the table does not have are ignored.
     pub fn new(table: &TableDef, def: &IndexDef) -> SecondaryIndex {
         let columns = def.columns.iter().filter_map(|indexed| {
             let column = usize::from(indexed.column);
@@ -81,7 +82,7 @@ impl SecondaryIndex {
         &self.def
     }
 
-    /// Whether it is what a definition asks for, under whatever name.
+    /// Returns whether this index implements `def`, ignoring its name.
     pub fn serves(&self, def: &IndexDef) -> bool {
         let IndexDef { id, columns, unique, is_partial, .. } = &self.def;
         (id, columns, unique, is_partial) == (&def.id, &def.columns, &def.unique, &def.is_partial)
@@ -101,15 +102,16 @@ impl SecondaryIndex {
         self.bytes
     }
 
-    /// The index key of a row; `None` if the index is partial and has it not, or is no tree, or if the row's bytes
-    /// cannot be read, which a row that was checked when it was written never is.
+    /// Returns the index key of a row. Returns `None` if a partial index excludes the row, the
+    /// index is not a tree, or the row cannot be decoded, which cannot happen to a row that was
+    /// validated when written.
     pub fn key_of(&self, layout: &RowLayout, row: &[u8], primary_key: &[u8]) -> Option<Vec<u8>> {
         let mut key = Vec::with_capacity(primary_key.len() + 16);
         self.write_key(layout, row, primary_key, &mut key)?;
         Some(key)
     }
 
-    /// As [`SecondaryIndex::key_of`], into an empty buffer.
+    /// Like [`SecondaryIndex::key_of`], but writes the key into the empty buffer `key`.
     fn write_key(
         &self,
         layout: &RowLayout,
@@ -132,8 +134,8 @@ impl SecondaryIndex {
         Some(())
     }
 
-    /// Takes note of rows of a snapshot, each with its only version. [`SecondaryIndex::fill_loaded`] puts them in their
-    /// places.
+    /// Queues the entries for rows loaded from a snapshot, which have one version each.
+    /// [`SecondaryIndex::fill_loaded`] inserts them.
     pub fn load(&mut self, layout: &RowLayout, bucket: BucketId, rows: &[(&[u8], VersionRef<'_>)]) {
         let mut key = Vec::new();
         for (primary_key, version) in rows {
@@ -148,7 +150,7 @@ impl SecondaryIndex {
         }
     }
 
-    /// Puts up to `budget` entries that were loaded in their places; gives how many.
+    /// Inserts up to `budget` queued entries in key order and returns how many.
     pub fn fill_loaded(&mut self, budget: usize) -> usize {
         let mut filled = 0;
         while filled < budget
@@ -160,8 +162,9 @@ impl SecondaryIndex {
         filled
     }
 
-    /// The index's id and the row's values, which no other row may share; `None` if the index is not unique, a value is
-    /// NULL, or the row is not in a partial index.
+    /// Returns the key that identifies a row's unique value: the index id followed by the indexed
+    /// values. Returns `None` if the index is not unique, a value is NULL, or a partial index
+    /// excludes the row.
     pub fn unique_key(&self, layout: &RowLayout, row: &[u8]) -> Option<Vec<u8>> {
         if !self.def.unique {
             return None;
@@ -170,7 +173,7 @@ impl SecondaryIndex {
         let mut key = self.def.id.0.to_be_bytes().to_vec();
         for (at, indexed) in self.columns.iter().enumerate() {
             let value = row.datum(indexed.column).ok()?;
-            // The first column of a partial index is its condition.
+            // The first column of a partial index holds the result of its predicate.
             let is_outside = at == 0 && self.def.is_partial && value != Datum::Bool(true);
             if value.is_null() || is_outside {
                 return None;
@@ -180,7 +183,7 @@ impl SecondaryIndex {
         Some(key)
     }
 
-    /// A version with this key came to be.
+    /// Adds a reference from a new row version to the entry `key`, creating the entry if necessary.
     pub fn add(&mut self, key: &[u8], bucket: BucketId, primary_key: &[u8]) {
         let Ok(primary_key_bytes) = u16::try_from(primary_key.len()) else { return };
         self.insert(Key::new(key), IndexEntry { bucket, primary_key_bytes, versions: 1 });
@@ -197,7 +200,8 @@ impl SecondaryIndex {
         }
     }
 
-    /// A version with this key is gone.
+    /// Drops a removed row version's reference to the entry `key`, and the entry with its last
+    /// reference.
     pub fn remove(&mut self, key: &[u8]) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         entry.versions -= 1;
@@ -207,7 +211,7 @@ impl SecondaryIndex {
         }
     }
 
-    /// Drops up to `budget` entries; gives how many.
+    /// Frees up to `budget` entries of a dropped index and returns how many.
     pub fn sweep(&mut self, budget: usize) -> usize {
         let mut swept = 0;
         while swept < budget
@@ -222,7 +226,7 @@ impl SecondaryIndex {
         swept
     }
 
-    /// The bytes as counted from nothing.
+    /// Recomputes [`Self::bytes`] from scratch, for verification.
     pub fn recount_bytes(&self) -> u64 {
         self.entries.range(crate::ordered_map::ALL_KEYS).map(|(key, _)| entry_bytes(key)).sum()
     }

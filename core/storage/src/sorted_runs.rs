@@ -1,9 +1,10 @@
-//! Entries that come in any order and leave in order, a few at a time.
+//! An incremental in-memory merge sort.
 //!
 //! ```text
-//!   add ──> newest │ runs, each sorted when it is full ──> a heap of their first entries ──> pop
+//!   add ──> current run │ full runs, each sorted ──> a heap of their first entries ──> pop
 //! ```
-//! A map takes many keys much sooner in order than in any other, and no step of this takes long.
+//! Inserting many keys into a map is much faster in sorted order. Sorting them in runs keeps every
+//! single step short enough for a time slice.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -11,16 +12,17 @@ use std::collections::binary_heap::PeekMut;
 
 use super::key::Key;
 
-/// Entries of a run: about a millisecond to sort.
+/// The number of entries per run, which take about a millisecond to sort.
 const RUN_ENTRIES: usize = if cfg!(test) { 16 } else { 1 << 14 };
 
-/// A merge sort in runs, all of it in memory.
+/// A sorter that accepts entries in any order and returns them in ascending key order.
 #[derive(Debug)]
 pub struct SortedRuns<V> {
     newest: Vec<(Key, V)>,
-    /// Each in descending order.
+    /// The completed runs, each in descending key order.
     runs: Vec<Vec<(Key, V)>>,
-    /// The first entry of each run that has one, taken out of it, once something was popped.
+    /// The merge heap, which holds the smallest remaining entry of each run. Filled by the first
+    /// `pop`.
     firsts: BinaryHeap<First<V>>,
 }
 
@@ -38,7 +40,7 @@ struct First<V> {
 }
 
 impl<V> Ord for First<V> {
-    /// The lowest key is the greatest, and comes first.
+    /// Reverses the key order, because `BinaryHeap` is a max-heap.
     fn cmp(&self, other: &First<V>) -> Ordering {
         other.key.cmp(&self.key)
     }
@@ -59,7 +61,7 @@ impl<V> PartialEq for First<V> {
 impl<V> Eq for First<V> {}
 
 impl<V> SortedRuns<V> {
-    /// Adds an entry. Only before the first [`SortedRuns::pop`], or after the last.
+    /// Adds an entry. Must not be called between the first [`SortedRuns::pop`] and the last.
     pub fn add(&mut self, key: Key, value: V) {
         self.newest.push((key, value));
         if self.newest.len() == RUN_ENTRIES {
@@ -73,7 +75,7 @@ impl<V> SortedRuns<V> {
         self.runs.push(run);
     }
 
-    /// Takes the entry with the lowest key out.
+    /// Removes and returns the entry with the smallest key.
     pub fn pop(&mut self) -> Option<(Key, V)> {
         if self.firsts.is_empty() {
             self.begin();

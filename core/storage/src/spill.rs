@@ -1,10 +1,12 @@
-//! Temporary files: blocks that are written one behind the other, and then read in the same order.
+//! Spill files: temporary files whose blocks are written sequentially and read back in the same
+//! order.
 //!
 //! ```text
-//!   make the directory ─► open ─► remove the name ─► write blocks ─► read blocks ─► close
+//!   create the directory ─► open ─► unlink ─► write blocks ─► read blocks ─► close
 //! ```
-//! Without a name a file is gone with whoever has it open, also where a process is killed. Nothing in it outlives
-//! anything, so nothing is synced; how long each block is and its checksum are kept in memory.
+//! A file is unlinked right after it is opened, so that it disappears even if the process is
+//! killed. Its contents need not survive a crash, so it is never synced, and the length and
+//! checksum of each block are kept in memory.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -21,12 +23,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::disk::{DiskHandle, bytes_read, ended};
 
-/// Where the files are while they have a name.
+/// The directory in which spill files exist until they are unlinked.
 pub const TEMPORARY_DIR: &str = "temporary";
-/// Blocks of a file that are on their way to the disk before whoever writes has to wait.
+/// The maximum number of in-flight block writes per file, beyond which the writer waits.
 const WRITES_MAX: usize = 2;
 
-/// What the temporary files of an instance take, and may take; cheap to clone.
+/// A cheaply cloneable handle to an instance's spill files and their shared disk quota.
 #[derive(Clone, Debug)]
 pub struct TemporarySpace {
     shared: Rc<Usage>,
@@ -37,20 +39,20 @@ struct Usage {
     disk: DiskHandle,
     bytes: Cell<u64>,
     bytes_max: u64,
-    /// Each file has a number as its name.
+    /// The number that names the next file.
     next_name: Cell<u64>,
     has_dir: Cell<bool>,
 }
 
 impl TemporarySpace {
-    /// For files of so many bytes together.
+    /// Creates a space whose files may use `bytes_max` bytes in total.
     pub fn new(disk: &DiskHandle, bytes_max: u64) -> TemporarySpace {
         let (disk, bytes, has_dir) = (disk.clone(), Cell::new(0), Cell::new(false));
         let next_name = Cell::new(1);
         TemporarySpace { shared: Rc::new(Usage { disk, bytes, bytes_max, next_name, has_dir }) }
     }
 
-    /// An empty file, which is opened when something is written to it.
+    /// Returns an empty spill file, which is created on disk before its first write.
     pub fn file(&self) -> TemporaryFile {
         TemporaryFile {
             space: self.shared.clone(),
@@ -66,7 +68,7 @@ impl TemporarySpace {
     }
 }
 
-/// Removes the names that an earlier life has left: it may have ended while a file was being opened.
+/// Removes the spill files left by a previous run that ended between opening and unlinking them.
 pub async fn sweep(disk: &DiskHandle) -> Result<(), DiskError> {
     for name in disk.list(TEMPORARY_DIR).await? {
         let path = format!("{TEMPORARY_DIR}/{name}").into();
@@ -75,7 +77,8 @@ pub async fn sweep(disk: &DiskHandle) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// See the module. Whoever polls is woken when there is more to do. Dropped, it leaves nothing on the disk.
+/// A spill file. A pending `poll_*` call wakes the polling task when it can make progress. Dropping
+/// the file frees its disk space.
 #[derive(Debug)]
 pub struct TemporaryFile {
     space: Rc<Usage>,
@@ -83,17 +86,17 @@ pub struct TemporaryFile {
     path: Arc<str>,
     stage: Stage,
     blocks: Vec<Block>,
-    /// Of all blocks.
+    /// The total size of the blocks in bytes.
     bytes: u64,
-    /// Those on their way to the disk.
+    /// The in-flight writes, oldest first.
     writes: VecDeque<Completion<DiskResult>>,
-    /// The block that is given next.
+    /// The position of the next block to return.
     next: usize,
-    /// It is on its way from the disk.
+    /// The in-flight read of the next block.
     read: Option<Completion<DiskResult>>,
 }
 
-/// How far the file is on its way to be written to.
+/// The progress of opening a spill file.
 #[derive(Debug)]
 enum Stage {
     New,
@@ -111,27 +114,31 @@ struct Block {
 }
 
 impl TemporaryFile {
-    /// Bytes written to it.
+    /// Returns the bytes written to the file.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Ready when another block may be written.
+    /// Opens the file if necessary, and returns `Ready` once another block may be written.
     pub fn poll_room(&mut self) -> Poll<Result<(), DiskError>> {
         ready!(self.poll_open())?;
         self.poll_writes(WRITES_MAX - 1)
     }
 
-    /// Writes a block for which there is [room](TemporaryFile::poll_room).
+    /// Starts writing a block. [`SpillFile::poll_writable`] must have returned `Ready` first.
     ///
     /// # Errors
-    /// `NoSpace` where all files together would take too much.
+    /// `NoSpace` if the total size of all spill files would exceed the quota.
     pub fn write(&mut self, block: Bytes) -> Result<(), DiskError> {
-        assert!(matches!(self.stage, Stage::Open), "a block for a file that is {:?}", self.stage);
+        assert!(
+            matches!(self.stage, Stage::Open),
+            "write to a spill file in stage {:?}",
+            self.stage
+        );
         let space = &self.space;
         let (Ok(len), all) = (u32::try_from(block.len()), space.bytes.get() + block.len() as u64)
         else {
-            return Err(failed(DiskErrorKind::Io, "a block of 4 GiB".into()));
+            return Err(failed(DiskErrorKind::Io, "block size exceeds 4 GiB".into()));
         };
         if all > space.bytes_max {
             let message = format!("temporary files need more than {} bytes", space.bytes_max);
@@ -146,15 +153,15 @@ impl TemporaryFile {
         Ok(())
     }
 
-    /// Ready when all blocks are written.
+    /// Returns `Ready` once all writes have completed.
     pub fn poll_written(&mut self) -> Poll<Result<(), DiskError>> {
         self.poll_writes(0)
     }
 
-    /// The next block, from the first one on; `None` behind the last.
+    /// Returns the next block in write order, or `None` after the last.
     ///
     /// # Errors
-    /// Also where it is not as it was written.
+    /// Fails on an I/O error or a checksum mismatch.
     pub fn poll_next(&mut self) -> Poll<Result<Option<Bytes>, DiskError>> {
         ready!(self.poll_written())?;
         let Some(block) = self.blocks.get(self.next) else { return Poll::Ready(Ok(None)) };
@@ -164,7 +171,7 @@ impl TemporaryFile {
         };
         let bytes = bytes_read(ready!(poll_done(read)))?;
         if xxh3_64(&bytes) != block.hash {
-            let message = "a temporary file is not as it was written".into();
+            let message = "checksum mismatch in a temporary file".into();
             return Poll::Ready(Err(failed(DiskErrorKind::Io, message)));
         }
         self.next += 1;
@@ -173,7 +180,7 @@ impl TemporaryFile {
         Poll::Ready(Ok(Some(bytes)))
     }
 
-    /// Waits until no more than so many blocks are on their way.
+    /// Returns `Ready` once at most `max_in_flight` writes are in flight.
     fn poll_writes(&mut self, most: usize) -> Poll<Result<(), DiskError>> {
         while self.writes.len() > most {
             ready!(poll_done(&mut self.writes[0]))?;
@@ -199,7 +206,7 @@ impl TemporaryFile {
                 Stage::Opening(done) => {
                     if let Err(error) = ready!(poll_done(done)) {
                         self.stage = Stage::New;
-                        // Somebody may have removed it.
+                        // The directory may have been removed, so create it again next time.
                         space.has_dir.set(false);
                         return Poll::Ready(Err(error));
                     }
@@ -230,7 +237,7 @@ impl Drop for TemporaryFile {
     fn drop(&mut self) {
         let Usage { disk, bytes, .. } = &*self.space;
         bytes.set(bytes.get() - self.bytes);
-        // Nobody waits for what becomes of these.
+        // The results of these operations are ignored.
         if !matches!(self.stage, Stage::New | Stage::MakingDirectory(_)) {
             disk.submit(DiskOp::Close { file: self.file });
         }
@@ -244,7 +251,7 @@ fn read_of(file: FileId, block: &Block) -> DiskOp {
     DiskOp::ReadAt { file, offset: block.offset, len: block.len }
 }
 
-/// What came of an operation. A completion knows the task that polls it, and needs no waker.
+/// Polls a disk operation. A completion tracks the polling task itself, so a no-op waker suffices.
 fn poll_done(operation: &mut Completion<DiskResult>) -> Poll<DiskResult> {
     let mut context = Context::from_waker(Waker::noop());
     Pin::new(operation).poll(&mut context).map(ended)
@@ -264,7 +271,7 @@ mod tests {
 
     const SPACE: u64 = 10_000;
 
-    /// Runs a task with files on a disk, and carries out what it leaves to be done.
+    /// Runs a task with a spill space on `disk`, then executes the operations it left queued.
     fn on<F: Future<Output = ()> + 'static>(
         disk: &mut ModelDisk,
         task: impl FnOnce(TemporarySpace) -> F,

@@ -1,26 +1,26 @@
-//! The rows of one Raft group's tables.
+//! The in-memory MVCC store for the tables of one Raft group.
 //!
 //! # Model
 //!
-//! A key leads to its versions, newest first, each with the timestamp of its transaction and the
-//! index of the log entry that made it. Readers name a timestamp and see the newest version at or
-//! below it. A leader applies an entry when it appends it; should it lose leadership, the versions
-//! above the commit index are popped:
+//! Each key has a chain of versions, and each version carries its transaction's commit timestamp
+//! and the index of the log entry that wrote it. A reader at a given timestamp sees the newest
+//! version at or before it. A leader applies an entry speculatively when it proposes it, and rolls
+//! back the versions above the commit index if it loses leadership:
 //!
 //! ```text
 //!   log     1   2   3   4   5          undo list: the keys written by 4 and 5
-//!                   │       │          committed(4): forget 4's
-//!            committed   applied       undo_above(3): pop the versions of 4 and 5
+//!                   │       │          committed(4): drops the keys of 4 from the list
+//!            committed   applied       undo_above(3): removes the versions of 4 and 5
 //! ```
 //!
-//! # Garbage
+//! # Garbage collection
 //!
-//! Each write over an older version queues its key. Once no reader can be below the write's
-//! timestamp, what is under it goes: work follows writes, never table sizes. What a snapshot scan
-//! still needs is kept by a hold. Dropped tables, indexes and buckets disappear at once and are freed
-//! in slices.
+//! Each write that supersedes a version queues its key. Once no reader can precede the write's
+//! timestamp, the older versions are freed, so the cost is proportional to the number of writes and
+//! not to the table size. A [`GcPin`] protects the versions that a reader or snapshot scan needs.
+//! Dropped tables, indexes and buckets become invisible immediately and are freed in slices.
 //!
-//! Everything here is the same on every replica, except how much garbage is left.
+//! The store's contents are identical on all replicas, except for uncollected garbage.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -46,13 +46,13 @@ use crate::merge_iter::Merge;
 use crate::mvcc_tree::{BucketTree, Chain};
 use crate::ordered_map::{KeyRange, OrderedIndex};
 
-/// Bytes of a key of an index, before anybody knows them.
+/// The assumed size of an index key in bytes, for memory estimates.
 const INDEX_KEY_BYTES: usize = 32;
 
-/// Bytes that a row takes in its tree besides those of its key and its own, at most.
+/// An upper bound on the per-row overhead in a tree, in bytes.
 const ENTRY_BYTES: usize = 32;
 
-/// A key a log entry wrote to.
+/// A key written by a log entry, as queued for rollback, read validation and garbage collection.
 #[derive(Clone, Debug)]
 pub(super) struct Touched {
     pub log_index: LogIndex,
@@ -73,17 +73,17 @@ impl Touched {
     }
 }
 
-/// Takes the last key out of a queue in log order, if an entry above `index` wrote to it.
+/// Pops the last key of a queue in log order if it was written by an entry after `index`.
 pub(super) fn pop_above(queue: &mut SegmentedQueue<Touched>, index: LogIndex) -> Option<Touched> {
     let is_above = queue.back().is_some_and(|touched| touched.log_index > index);
     is_above.then(|| queue.pop_back()).flatten()
 }
 
-/// What was dropped and is being freed.
+/// A dropped object that is waiting to be freed incrementally.
 #[derive(Debug)]
 enum Doomed {
     Table(Box<DroppedTable>),
-    /// Of a store in whose place this one came.
+    /// A table of a store that this store has replaced.
     Replaced(Box<Table>),
     Index(SecondaryIndex),
     Bucket {
@@ -91,11 +91,11 @@ enum Doomed {
         bucket: BucketId,
         tree: Box<BucketTree>,
     },
-    /// Of a bucket whose table is gone, or belongs to a store in whose place this one came.
+    /// A bucket whose table was dropped or belonged to a replaced store.
     Rows(Box<BucketTree>),
 }
 
-/// A dropped or truncated table. It stays whole for whoever reads as of a time when it was there.
+/// A dropped or truncated table, which stays intact until the snapshot scans that need it finish.
 #[derive(Debug)]
 struct DroppedTable {
     table: Table,
@@ -108,15 +108,16 @@ impl DroppedTable {
     }
 }
 
-/// The rows that a table has at some time. Another one may take them over, or it gets others.
+/// A reference to the physical storage that a table has at one time. A truncation or rewrite gives
+/// the table different storage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct TableRows {
     pub table: TableId,
-    /// Different for all rows that tables of a store ever had.
+    /// The storage id, which is unique over the lifetime of the store.
     pub number: u64,
 }
 
-/// The keys of a table from a bucket on, in it only those behind a key.
+/// Returns a table's keys after the position `from`, in bucket and key order.
 fn rows_of<'a>(
     table: &'a Table,
     from: (BucketId, Option<&[u8]>),
@@ -124,9 +125,10 @@ fn rows_of<'a>(
     keys_behind(table.buckets_from(from.0), from)
 }
 
-/// A promise that garbage collection keeps what a reader as of some time needs, until it is dropped.
+/// A guard that prevents garbage collection of the versions visible at an MVCC position until it is
+/// dropped.
 #[derive(Debug)]
-#[must_use = "without it the versions may go"]
+#[must_use = "the versions may be collected once the pin is dropped"]
 pub struct Hold(Rc<AsOf>);
 
 impl Hold {
@@ -135,44 +137,47 @@ impl Hold {
     }
 }
 
-/// The tables of a group.
+/// The MVCC store that holds all tables of one Raft group.
 #[derive(Debug, Default)]
 pub struct Store {
     tables: BTreeMap<TableId, Table>,
-    /// When each table was created, truncated or got another definition: the `table_changes` of that time.
+    /// The value of `table_changes` when each table was last created, truncated or altered.
     shaped: BTreeMap<TableId, u64>,
     table_changes: u64,
-    /// As `shaped`, but without definitions that are compatible with the one before.
+    /// Like `definition_epochs`, but not updated by compatible definition changes.
     incompatible_since: BTreeMap<TableId, u64>,
-    /// The `table_changes` when each table was created or truncated.
+    /// The value of `table_changes` when each table was last created, truncated or rewritten.
     born: BTreeMap<TableId, u64>,
-    /// The highest entry applied.
+    /// The index of the last applied entry.
     applied: LogIndex,
-    /// Entries up to here are never undone.
+    /// The commit index. Entries up to it are never rolled back.
     pub(super) committed: LogIndex,
-    /// Keys written by entries above `committed`, in log order.
+    /// The keys written by entries after `committed`, in log order.
     undo: SegmentedQueue<Touched>,
-    /// Keys with something to collect, in log order.
+    /// The written keys that garbage collection or read validation still needs, in log order.
     superseded: SegmentedQueue<Touched>,
-    /// Tables whose rows are those of another one now, while `superseded` may name them.
+    /// Maps the id of a table whose rows were moved by a rewrite to the table that now has them,
+    /// for as long as `superseded` may refer to the old id.
     replaced: BTreeMap<TableId, TableId>,
-    /// Of a transaction that commits in several entries of the log.
+    /// The unresolved intents of a large transaction, if any.
     pub(super) intents: Option<Intents>,
-    /// The newest decision by which intents were resolved; never above `committed`.
+    /// The log index of the latest decision for which intent resolution has started. Never above
+    /// `committed`.
     pub(super) last_resolved_decision: LogIndex,
-    /// What such transactions have written, with something to collect, in log order.
+    /// The resolved large transactions that garbage collection has not finished, in log order.
     pub(super) large_writes: VecDeque<LargeWrite>,
-    /// Bytes of the keys in all queues.
+    /// The bytes of the keys in all queues.
     pub(super) queued_bytes: u64,
-    /// Bytes of `tables` and `doomed`.
+    /// The bytes of `tables` and `pending_free`.
     held_bytes: u64,
     doomed: VecDeque<Doomed>,
     holds: Vec<Weak<AsOf>>,
-    /// Those of `holds` that need the tables there were, too, and the `table_changes` when they began.
+    /// The pins that also protect dropped tables, each with the value of `table_changes` at its
+    /// creation.
     scans: Vec<(u64, Weak<AsOf>)>,
-    /// Where the scans of snapshots want copies of the buckets that are dropped.
+    /// The containers into which dropped buckets are copied, one for each snapshot scan.
     dropped_buckets: Vec<Weak<RefCell<DroppedBuckets>>>,
-    /// Reads below this may miss versions that were collected.
+    /// The oldest readable timestamp. Earlier reads could miss collected versions.
     readable_from: Timestamp,
     work: WorkMeter,
 }
@@ -182,19 +187,19 @@ impl Store {
         Store::default()
     }
 
-    /// An empty store that counts what it does on its instance's meter.
+    /// Creates an empty store that charges its work to `work`.
     pub fn with_work(work: &WorkMeter) -> Store {
         Store { work: work.clone(), ..Store::default() }
     }
 
-    /// Counts what is done to this store, and with it.
+    /// Returns the meter to which work on this store is charged.
     pub fn work(&self) -> &WorkMeter {
         &self.work
     }
 
     // Tables
 
-    /// Adds an empty table; an existing one with its id is altered.
+    /// Creates an empty table, or alters the table if its id already exists.
     pub fn create_table(&mut self, def: TableRef) {
         if self.tables.contains_key(&def.id) {
             return self.alter_table(def);
@@ -204,8 +209,8 @@ impl Store {
         self.tables.insert(def.id, Table::new(def, self.table_changes));
     }
 
-    /// Takes a table's changed definition. New indexes are filled from its rows, vanished ones go.
-    /// Columns may only have been added at the end.
+    /// Applies a changed table definition. New indexes are built synchronously unless already
+    /// backfilled, and removed ones are freed incrementally. Columns may only have been appended.
     pub fn alter_table(&mut self, def: TableRef) {
         let id = def.id;
         let Some(known) = self.table(id).filter(|known| **known != def) else { return };
@@ -225,7 +230,8 @@ impl Store {
         self.incompatible_since.remove(&table);
         self.born.remove(&table);
         let Some(table) = self.tables.remove(&table) else { return };
-        // Its dropped buckets are not those of a later table with the same id.
+        // Detach its dropped buckets, so that they are not attributed to a later table with this
+        // id.
         for doomed in &mut self.doomed {
             if let Doomed::Bucket { table: id, tree, .. } = doomed
                 && *id == table.def().id
@@ -240,11 +246,11 @@ impl Store {
         self.doomed.push_back(Doomed::Table(Box::new(dropped)));
     }
 
-    /// Frees another store, whose place this one takes, little by little.
+    /// Takes ownership of a store that this one replaces, to free it incrementally.
     pub fn free(&mut self, replaced: Store) {
         let tables = replaced.tables.into_values().map(|table| Doomed::Replaced(Box::new(table)));
         let dropped = replaced.doomed.into_iter().map(|doomed| match doomed {
-            // Nobody goes on reading a store that was replaced.
+            // No scan continues on a replaced store, so its dropped tables need not be retained.
             Doomed::Table(dropped) => Doomed::Replaced(Box::new(dropped.table)),
             Doomed::Bucket { tree, .. } => Doomed::Rows(tree),
             other => other,
@@ -255,7 +261,7 @@ impl Store {
         }
     }
 
-    /// Drops all rows of a table.
+    /// Removes all rows of a table.
     pub fn truncate_table(&mut self, id: TableId) {
         let Some(def) = self.table(id).cloned() else { return };
         self.finish_buckets(id);
@@ -263,8 +269,8 @@ impl Store {
         self.create_table(def);
     }
 
-    /// Gives a table a new definition, and the rows of another one in the place of its own. The other one is gone then;
-    /// nothing happens if there is none.
+    /// Replaces a table's definition with `def` and its rows with those of the table `rows`, which
+    /// is removed. Does nothing if `rows` does not exist.
     pub fn replace_table(&mut self, def: TableRef, rows: TableId) {
         self.finish_buckets(rows);
         self.finish_buckets(def.id);
@@ -280,7 +286,7 @@ impl Store {
         self.tables.insert(def.id, table);
     }
 
-    /// Drops the rows of a bucket in all tables.
+    /// Drops a bucket's rows from all tables.
     pub fn drop_bucket(&mut self, bucket: BucketId) {
         let ids: Vec<TableId> = self.tables.keys().copied().collect();
         for id in ids {
@@ -293,31 +299,34 @@ impl Store {
                 }
                 self.doomed.push_back(Doomed::Bucket { table: id, bucket, tree });
             }
-            // What fills an index must not meet rows of a bucket that is gone and came back.
+            // Free the rows now, because an index backfill must not mix them with the rows of the
+            // same bucket if it returns.
             if self.building(id).is_some() {
                 self.finish_buckets(id);
             }
         }
     }
 
-    /// Tells one shape of a table from another: it changes when the table is truncated or gets another
-    /// definition. `None`: there is no such table.
+    /// Returns a value that changes whenever the table is truncated or altered, or `None` if the
+    /// table does not exist.
     pub fn shape_of(&self, table: TableId) -> Option<u64> {
         self.shaped.get(&table).copied()
     }
 
-    /// As [`Store::shape_of`], but it changes only with definitions that are
-    /// [incompatible](crate::base::schema::TableDef::is_compatible_with) with the one before.
+    /// Like [`Store::definition_epoch`], but does not change for a definition that is compatible
+    /// with the previous one (`TableDef::is_compatible_with`).
     pub fn incompatible_since(&self, table: TableId) -> Option<u64> {
         self.incompatible_since.get(&table).copied()
     }
 
-    /// Tells the rows of a table from those it had before it was truncated. `None`: there is no such table.
+    /// Returns a value that changes whenever the table is truncated or rewritten, or `None` if the
+    /// table does not exist.
     pub fn born(&self, table: TableId) -> Option<u64> {
         self.born.get(&table).copied()
     }
 
-    /// Changes of tables so far: what [`Store::born`] gives is higher for those that were created or emptied since.
+    /// Returns the number of table changes so far. Tables that are created, truncated or rewritten
+    /// later have a higher [`Store::generation`].
     pub fn table_changes(&self) -> u64 {
         self.table_changes
     }
@@ -327,13 +336,14 @@ impl Store {
         self.shaped.insert(table, self.table_changes);
     }
 
-    /// Notes a definition that is incompatible with the one before.
+    /// Records a definition change that is incompatible with the previous definition.
     fn redefine_incompatibly(&mut self, table: TableId) {
         self.shape(table);
         self.incompatible_since.insert(table, self.table_changes);
     }
 
-    /// Changes a table and counts what it takes; `None` if there is none.
+    /// Runs `change` on a table and updates the byte count. Returns `None` if the table does not
+    /// exist.
     pub(super) fn change<T>(
         &mut self,
         id: TableId,
@@ -353,26 +363,26 @@ impl Store {
         }
     }
 
-    // Indexes in the making
+    // Incremental index builds
 
-    /// Begins to build an index of a definition that comes into force with [`Store::alter_table`].
-    /// Readers do not see it before. `false`: there is no such table or index.
+    /// Starts building `index` of the future definition `def`. Readers do not see the index until
+    /// [`Store::alter_table`] applies `def`. Returns `false` if the table or index does not exist.
     pub fn begin_index(&mut self, def: &TableRef, index: IndexId) -> bool {
         let Some(index) = def.indexes.iter().find(|i| i.id == index) else { return false };
         self.finish_buckets(def.id);
         self.change(def.id, |table| table.begin_index(def, index)).is_some()
     }
 
-    /// Puts up to `budget` more rows of a table into the index being built; gives how many. Fewer than
-    /// `budget`: it is complete.
+    /// Backfills up to `budget` rows into the index being built and returns how many. A result
+    /// below `budget` means that the backfill is complete.
     pub fn fill_index(&mut self, table: TableId, budget: usize) -> usize {
         let filled = self.change(table, |table| table.fill_index(budget)).unwrap_or(0);
         self.work.add(WorkKind::Apply, filled);
         filled
     }
 
-    /// What a complete index being built holds, as [`Store::index_scan`] tells it, with the rows as of
-    /// a position of the log.
+    /// Scans a completely backfilled index that is not yet in effect, like [`Store::index_scan`]
+    /// but with the rows as of the log index `at`.
     pub fn scan_building(
         &self,
         table: TableId,
@@ -386,12 +396,12 @@ impl Store {
         hits.into_iter().flatten()
     }
 
-    /// The index of a table that was begun and is not in force yet.
+    /// Returns the id of the table's index that is being built, if any.
     pub fn index_being_built(&self, table: TableId) -> Option<IndexId> {
         Some(self.tables.get(&table)?.building()?.index().def().id)
     }
 
-    /// Gives up the index being built.
+    /// Abandons the index being built and frees it incrementally.
     pub fn abandon_index(&mut self, table: TableId) {
         let gone = self.change(table, Table::abandon_index);
         self.doom_indexes(gone.flatten().into_iter());
@@ -401,7 +411,7 @@ impl Store {
         self.tables.get(&table)?.building()
     }
 
-    /// An estimate of what one more index of a table adds, for admission.
+    /// Estimates the bytes that an additional index on `table` would use, for admission control.
     pub fn index_bytes(&self, table: TableId) -> u64 {
         let entry = OrderedIndex::<IndexEntry>::ENTRY_BYTES + allocation_bytes(INDEX_KEY_BYTES);
         self.table_keys(table) * entry
@@ -417,7 +427,7 @@ impl Store {
 
     // Reads
 
-    /// What a read at `at` finds under a key; `None` if the key has no version at all.
+    /// Returns the version of a key that is visible at `at`, or `None` if the key has no versions.
     pub fn get(
         &self,
         table: TableId,
@@ -428,7 +438,7 @@ impl Store {
         Some(see(self.chain(table, bucket, key)?, AsOf::ts(at), self.commit_of_intents()))
     }
 
-    /// All versions of a key, oldest first.
+    /// Returns all versions of a key, oldest first.
     pub fn versions(
         &self,
         table: TableId,
@@ -438,8 +448,9 @@ impl Store {
         self.chain(table, bucket, key).into_iter().flat_map(Chain::versions)
     }
 
-    /// The keys written to after `at`, a key as often as that happened; of large transactions only where they wrote
-    /// to a table that is `wanted`. Complete for whoever has held `at` since then.
+    /// Returns the keys written after `at`, once per write. Large transactions that wrote to no
+    /// `wanted` table may be omitted. The result is complete only if `at` has been pinned
+    /// continuously.
     pub fn written_after(
         &self,
         at: Timestamp,
@@ -460,8 +471,8 @@ impl Store {
         all.map(|touched| (touched.table, touched.bucket, touched.key.as_slice()))
     }
 
-    /// The keys under which an index has led to a row since `at`, and led to it then; none if there is no such
-    /// index.
+    /// Returns a row's index keys for the version visible at `at` and for all later committed
+    /// versions. Empty if the index does not exist.
     pub fn index_keys_since(
         &self,
         (table, index): (TableId, IndexId),
@@ -481,7 +492,8 @@ impl Store {
         })
     }
 
-    /// The key under which an index would lead to a row; `None` if there is no such index.
+    /// Returns the key that a row would have in an index, or `None` if the index does not exist or
+    /// excludes the row.
     pub fn index_key(
         &self,
         (table, index): (TableId, IndexId),
@@ -492,7 +504,8 @@ impl Store {
         table.index(index)?.key_of(table.layout(), row, primary_key)
     }
 
-    /// The [values](SecondaryIndex::unique_key) that nobody else may have from a write on, and that its row did not have before.
+    /// Returns the [unique keys](SecondaryIndex::unique_key) that `write` adds, that is, those that
+    /// the row's current version does not have.
     pub fn new_unique_keys(&self, write: &RowWrite) -> Vec<Vec<u8>> {
         let (Some(table), Some(row)) = (self.tables.get(&write.table), &write.row) else {
             return Vec::new();
@@ -511,19 +524,20 @@ impl Store {
         unique.filter_map(new).collect()
     }
 
-    /// How many keys [`Store::written_after`] tells.
+    /// Returns the approximate number of keys that [`Store::written_after`] would return.
     pub fn writes_after(&self, at: Timestamp) -> usize {
         let large = self.large_writes.iter().filter(|write| write.commit.ts > at);
         let large: usize = large.map(|write| write.keys.len()).sum();
         large + self.superseded.len() - self.superseded.partition_point(|touched| touched.ts <= at)
     }
 
-    /// Every key with its newest version, as a write that makes another store the same there.
+    /// Returns the newest version of every key as a write, including deletes.
     pub fn writes(&self) -> impl Iterator<Item = RowWrite> {
         self.writes_from((TableId(0), BucketId(0), None))
     }
 
-    /// The next `limit` of [`Store::writes`] behind one of them; from the first on without one.
+    /// Returns the next `limit` of [`Store::writes`] after the write `after`, or the first ones if
+    /// it is `None`.
     pub fn writes_behind(&self, after: Option<&RowWrite>, limit: usize) -> Vec<RowWrite> {
         let start = (TableId(0), BucketId(0), None);
         let from = after.map_or(start, |write| (write.table, write.bucket, Some(&write.key[..])));
@@ -543,8 +557,8 @@ impl Store {
         })
     }
 
-    /// The keys of a bucket in order, with what a read at `at` finds: also deletes and rows that are
-    /// newer than the read, with `row` being `None`.
+    /// Scans a key range of one bucket at `at`. Keys that are deleted or only written later are
+    /// included, with `row` set to `None`.
     pub fn scan(
         &self,
         table: TableId,
@@ -554,19 +568,19 @@ impl Store {
     ) -> BucketScan<'_> {
         let tree = self.tables.get(&table).and_then(|t| t.bucket(bucket));
         let rows = tree.map(|tree| tree.range(range)).unwrap_or_default();
-        // What was undone may have had a higher log index than all there are.
+        // Use the maximum, because a leaf's upper bound may stem from a rolled-back entry.
         let is_all_committed = self.committed >= self.applied;
         let committed = if is_all_committed { LogIndex(u64::MAX) } else { self.committed };
         BucketScan { rows, at, commit: self.commit_of_intents(), committed }
     }
 
-    /// The buckets of a table that hold something, in order, from `first` on.
+    /// Returns the table's buckets in use, in ascending order from `first`.
     pub fn buckets_from(&self, table: TableId, first: BucketId) -> impl Iterator<Item = BucketId> {
         let table = self.tables.get(&table).into_iter();
         table.flat_map(move |table| table.buckets_from(first)).map(|(bucket, _)| bucket)
     }
 
-    /// As [`Store::scan`], bucket after bucket: in key order only within each.
+    /// Like [`Store::scan`], for each bucket in turn. Keys are ordered only within a bucket.
     pub fn scan_buckets<'a>(
         &'a self,
         table: TableId,
@@ -581,7 +595,7 @@ impl Store {
         })
     }
 
-    /// As [`Store::scan`], over all buckets, in key order: a merge.
+    /// Like [`Store::scan`], for all buckets merged in key order.
     pub fn scan_ordered<'a>(
         &'a self,
         table: TableId,
@@ -595,8 +609,8 @@ impl Store {
             .map(move |(bucket, key, chain)| (bucket, key, see(chain)))
     }
 
-    /// The entries of a secondary index in order. Those whose `seen.row` is `None` are no result, but
-    /// tell of versions that were seen or are newer.
+    /// Scans a secondary index in key order. Entries whose `seen.row` is `None` do not match at
+    /// `at`, but are returned so that the caller can track the versions it observed.
     pub fn index_scan<'a>(
         &'a self,
         table: TableId,
@@ -611,13 +625,15 @@ impl Store {
         hits.into_iter().flatten()
     }
 
-    /// Whether a read at `at` still finds everything. 40001 if versions it needs may be gone.
+    /// Fails with SQLSTATE `40001` if garbage collection may have removed versions visible at `at`.
     pub fn check_readable(&self, at: Timestamp) -> SqlResult<()> {
         if at >= self.readable_from {
             return Ok(());
         }
         Err(SqlError::new(SqlState::SerializationFailure, "snapshot too old")
-            .with_detail("The transaction is older than the versions that are kept.")
+            .with_detail(
+                "Row versions that the transaction needs have been removed by garbage collection.",
+            )
             .with_hint("Retry the transaction."))
     }
 
@@ -627,13 +643,13 @@ impl Store {
 
     // Writes
 
-    /// Applies a log entry's writes; never fails. `false` and no effect if the entry was applied
-    /// before. Writes to a table that was dropped earlier in the log are left out.
+    /// Applies a log entry's writes at timestamp `ts`. Returns `false` and does nothing if the
+    /// entry was already applied. Writes to a dropped table are skipped.
     pub fn apply(&mut self, log_index: LogIndex, ts: Timestamp, writes: &[RowWrite]) -> bool {
         self.apply_each(log_index, writes.iter().map(|write| (ts, write)))
     }
 
-    /// As [`Store::apply`], with a timestamp a row: rows that came from another shard keep theirs.
+    /// Like [`Store::apply`], but with a timestamp per row, so that migrated rows keep theirs.
     pub fn apply_moved(&mut self, log_index: LogIndex, rows: &[(Timestamp, RowWrite)]) -> bool {
         self.apply_each(log_index, rows.iter().map(|(ts, write)| (*ts, write)))
     }
@@ -652,7 +668,7 @@ impl Store {
         true
     }
 
-    /// Notes that an entry is being applied; `false` if it was before.
+    /// Advances the applied index to `log_index`. Returns `false` if the entry was already applied.
     pub(super) fn advance_applied(&mut self, log_index: LogIndex) -> bool {
         let is_new = log_index > self.applied;
         self.applied = self.applied.max(log_index);
@@ -669,7 +685,7 @@ impl Store {
         let Some((collect, indexes)) = self.change(id, put) else { return };
         self.work.add(WorkKind::Apply, 1 + indexes);
         let touched = Touched::new(log_index, ts, write);
-        // A new row is nothing to collect, but whoever holds what was there before may ask for it.
+        // An insert creates no garbage, but an open transaction may need it for read validation.
         if collect || self.may_be_asked() {
             self.queued_bytes += touched.bytes();
             self.superseded.push_back(touched.clone());
@@ -680,8 +696,8 @@ impl Store {
         }
     }
 
-    /// Puts rows in their places that come from another replica set, by a committed entry. Nobody reads their bucket
-    /// yet, so nobody will ask what was there before: they are older than everything else.
+    /// Inserts the migrated rows of a committed entry. They get timestamp 0 and no history, because
+    /// their bucket is not served yet and so has no readers.
     pub fn put_arrived(&mut self, log_index: LogIndex, writes: &[RowWrite]) {
         for write in writes {
             let version = VersionRef { ts: Timestamp(0), log_index, row: write.row.as_deref() };
@@ -690,8 +706,8 @@ impl Store {
         self.work.add(WorkKind::Apply, writes.len());
     }
 
-    /// Adds rows of a snapshot to a bucket, in order behind all it has. Only while nothing was applied yet. `false`:
-    /// there is no such table.
+    /// Bulk-loads snapshot rows, which must sort after the bucket's existing keys. Only valid
+    /// before any entry is applied. Returns `false` if the table does not exist.
     pub(super) fn load(
         &mut self,
         table: TableId,
@@ -702,7 +718,8 @@ impl Store {
         self.change(table, |table| table.load(bucket, rows)).is_some()
     }
 
-    /// Puts up to `budget` rows that were loaded into the indexes; gives how many. Fewer than `budget`: all are there.
+    /// Inserts up to `budget` index entries for loaded rows and returns how many. A result below
+    /// `budget` means that the indexes are complete.
     pub(super) fn fill_loaded(&mut self, budget: usize) -> usize {
         let tables: Vec<TableId> = self.tables.keys().copied().collect();
         let mut filled = 0;
@@ -713,7 +730,7 @@ impl Store {
         filled
     }
 
-    /// Declares everything up to `index` applied and committed: at the end of loading a snapshot.
+    /// Completes a snapshot restore by marking everything up to `at` as applied and committed.
     pub(super) fn loaded(&mut self, at: AsOf) {
         assert_eq!(self.applied, LogIndex(0), "a snapshot is loaded into an empty store");
         self.fill_loaded(usize::MAX);
@@ -722,17 +739,17 @@ impl Store {
         self.committed(at.log_index);
     }
 
-    /// Timestamp of the newest write to a table, whether it was undone since or not.
+    /// Returns the timestamp of the newest write to a table, even if that write was rolled back.
     pub fn newest_write(&self, table: TableId) -> Timestamp {
         self.tables.get(&table).map_or(Timestamp(0), Table::newest_write)
     }
 
-    /// The highest entry applied.
+    /// Returns the index of the last applied entry.
     pub fn applied(&self) -> LogIndex {
         self.applied
     }
 
-    /// Entries up to `index` are committed and will never be undone.
+    /// Records that the entries up to `index` are committed, and drops their undo information.
     pub fn committed(&mut self, index: LogIndex) {
         self.committed = self.committed.max(index);
         while let Some(touched) = self.undo.front()
@@ -743,8 +760,9 @@ impl Store {
         }
     }
 
-    /// Pops the versions of entries above `index`, which must not be below what is committed, up to `budget` of them;
-    /// `true` once all are gone. Until then nothing may be applied.
+    /// Rolls back the entries after `index`, which must not precede the commit index, in at most
+    /// `budget` steps. Returns `true` once the rollback is complete. No entry may be applied until
+    /// then.
     pub fn undo_above(&mut self, index: LogIndex, budget: usize) -> bool {
         assert!(
             index >= self.committed,
@@ -766,7 +784,7 @@ impl Store {
         false
     }
 
-    /// Takes the versions of a key out that are not to be kept.
+    /// Removes the versions of a key for which `keep` returns `false`.
     pub(super) fn take_out(&mut self, touched: Touched, keep: impl Fn(VersionRef<'_>) -> bool) {
         let Touched { table: id, bucket, key, .. } = touched;
         self.work.add(WorkKind::Undo, 1);
@@ -775,23 +793,24 @@ impl Store {
         });
         let newest = self.chain(id, bucket, key.as_slice()).map(|chain| chain.newest);
         if let Some(VersionRef { ts, log_index, row: None }) = newest {
-            // Its turn may have come while a version stood above it.
+            // Requeue the uncovered tombstone, because garbage collection may have passed it while
+            // a newer version covered it.
             let touched = Touched { ts, log_index, table: id, bucket, key };
             self.queued_bytes += touched.bytes();
             self.superseded.insert_behind(touched, |other| other.log_index < log_index);
         }
     }
 
-    // Garbage
+    // Garbage collection
 
-    /// Keeps what a reader at `at` needs for as long as the hold lives.
+    /// Protects the versions visible at `at` from garbage collection while the returned pin lives.
     pub fn hold(&mut self, at: AsOf) -> Hold {
         let at = Rc::new(at);
         self.holds.push(Rc::downgrade(&at));
         Hold(at)
     }
 
-    /// As [`Store::hold`], for one that reads all tables there are now, dropped meanwhile or not.
+    /// Like [`Store::pin`], but also retains all current tables, even if they are dropped later.
     pub fn hold_tables(&mut self, at: AsOf) -> Hold {
         let hold = self.hold(at);
         self.scans.retain(|(_, scan)| scan.strong_count() > 0);
@@ -799,7 +818,7 @@ impl Store {
         hold
     }
 
-    /// Has buckets that are dropped from now on copied to what this returns, for as long as that lives.
+    /// Returns a container into which dropped buckets are copied for as long as it lives.
     pub(super) fn keep_dropped_buckets(&mut self) -> Rc<RefCell<DroppedBuckets>> {
         let numbers = self.tables.values().map(Table::number);
         let copies = Rc::new(RefCell::new(DroppedBuckets::of_tables(numbers)));
@@ -808,29 +827,31 @@ impl Store {
         copies
     }
 
-    /// Whether a hold is this store's.
+    /// Returns whether `pin` was created by this store.
     pub fn keeps(&self, hold: &Hold) -> bool {
         self.holds.iter().any(|known| hold.is(known))
     }
 
-    /// Holds that live.
+    /// Returns the number of live pins.
     pub fn holds(&self) -> usize {
         self.holds.iter().filter(|hold| hold.strong_count() > 0).count()
     }
 
-    /// Whether somebody may ask what was written since some time: snapshots, which also hold versions, do not.
+    /// Returns whether a reader may call [`Store::written_after`], that is, whether any pin does
+    /// not belong to a snapshot scan.
     pub(super) fn may_be_asked(&self) -> bool {
         self.holds.len() > self.scans.len()
     }
 
-    /// Rows with versions that wait to be freed.
+    /// Returns the number of keys queued for garbage collection.
     pub fn superseded(&self) -> usize {
         let large = self.large_writes.iter().map(|write| write.keys.len());
         self.superseded.len() + large.sum::<usize>()
     }
 
-    /// Frees what no reader at or above `watermark` needs, up to `budget` rows. `true` if the budget
-    /// ended it and there may be more.
+    /// Frees up to `budget` rows' versions that neither a pin nor a reader at or after `watermark`
+    /// needs, then dropped objects. Returns `true` if the budget ran out, so more garbage may
+    /// remain.
     pub fn gc(&mut self, watermark: Timestamp, budget: usize) -> bool {
         let is_clean = self.superseded.is_empty() && self.large_writes.is_empty();
         if self.holds.is_empty() && is_clean && self.doomed.is_empty() {
@@ -857,7 +878,7 @@ impl Store {
         left == 0
     }
 
-    /// Prunes the key whose turn it is; `false` if it is too early for it.
+    /// Prunes the oldest queued key. Returns `false` if no queued write precedes `horizon`.
     fn collect_one(&mut self, horizon: AsOf) -> bool {
         let is_ripe = |t: &Touched| t.ts <= horizon.ts && t.log_index <= horizon.log_index;
         let touched = match self.superseded.front().is_some_and(is_ripe) {
@@ -875,7 +896,7 @@ impl Store {
         true
     }
 
-    /// The next key of the oldest large write, unless it is too early for it.
+    /// Pops the next key of the oldest large transaction, if it committed at or before `horizon`.
     fn next_of_large_write(&mut self, horizon: AsOf) -> Option<Touched> {
         while let Some(oldest) = self.large_writes.front_mut()
             && horizon.includes(oldest.commit)
@@ -888,7 +909,8 @@ impl Store {
         None
     }
 
-    /// Frees up to `budget` rows of what is at this place of the dropped; gives how many.
+    /// Frees up to `budget` rows of the dropped object at queue position `at`, and returns how
+    /// many.
     fn sweep_doomed(&mut self, at: usize, budget: usize) -> usize {
         let Some(mut doomed) = self.doomed.remove(at) else { return 0 };
         let before = doomed.bytes();
@@ -910,8 +932,8 @@ impl Store {
         swept
     }
 
-    /// Frees a table's dropped buckets at once: they are in the indexes it has, not in those it will
-    /// have.
+    /// Synchronously frees a table's dropped buckets. Must precede a change of its indexes, because
+    /// these rows are referenced by the current indexes but would be missing from new ones.
     fn finish_buckets(&mut self, id: TableId) {
         let is_bucket = |d: &Doomed| matches!(d, Doomed::Bucket { table, .. } if *table == id);
         if !self.doomed.iter().any(is_bucket) {
@@ -927,55 +949,56 @@ impl Store {
         }
     }
 
-    /// Whether indexes may have entries of buckets that are gone.
+    /// Returns whether indexes may still have entries for dropped buckets.
     fn has_doomed_buckets(&self) -> bool {
         self.doomed.iter().any(|doomed| matches!(doomed, Doomed::Bucket { .. }))
     }
 
-    /// Parts dropped and not freed yet.
+    /// Returns the number of dropped objects that are not completely freed.
     pub fn doomed(&self) -> usize {
         self.doomed.len()
     }
 
-    // Measures
+    // Statistics
 
-    /// Bytes of everything here.
+    /// Returns the total memory usage of the store in bytes.
     pub fn bytes(&self) -> u64 {
         self.held_bytes + self.queued_bytes + self.copied_bytes()
     }
 
-    /// Bytes of the dropped buckets that were copied for snapshots.
+    /// Returns the bytes of the dropped buckets that were copied for snapshot scans.
     pub(super) fn copied_bytes(&self) -> u64 {
         let copies = self.dropped_buckets.iter().filter_map(Weak::upgrade);
         copies.map(|copies| copies.borrow().bytes()).sum()
     }
 
-    /// Bytes of a table's rows and indexes; those of buckets being freed included.
+    /// Returns the bytes of a table's rows and indexes, including dropped buckets that are not yet
+    /// freed.
     pub fn table_bytes(&self, table: TableId) -> u64 {
         self.tables.get(&table).map_or(0, Table::bytes)
     }
 
-    /// Keys of a table, deleted ones that garbage collection has not reached included.
+    /// Returns the number of keys in a table, including uncollected tombstones.
     pub fn table_keys(&self, table: TableId) -> u64 {
         let buckets = self.tables.get(&table).into_iter().flat_map(Table::buckets);
         buckets.map(|(_, tree)| tree.len() as u64).sum()
     }
 
-    /// An estimate of what writing a row adds, for admission.
+    /// Estimates the bytes that applying `write` adds, for admission control.
     pub fn write_bytes(write: &RowWrite) -> u64 {
         let row = write.row.as_ref().map_or(0, |row| row.len());
         allocation_bytes(write.key.len() + row + ENTRY_BYTES) + 2 * size_of::<Touched>() as u64
     }
 
-    /// The memory that writes need which are applied together.
+    /// Returns the memory needed to apply `writes` together.
     pub fn memory_for(writes: &[RowWrite]) -> Wanted {
         let grows = writes.iter().any(|write| write.row.is_some());
         let demand = if grows { Demand::Growth } else { Demand::Delete };
         Wanted { bytes: writes.iter().map(Self::write_bytes).sum(), demand }
     }
 
-    /// A hash over every definition and every row there is now, equal on replicas that applied the
-    /// same entries. Asked again, it looks at the buckets that were written to since.
+    /// Returns a hash of all table definitions and current rows, which is equal on replicas that
+    /// have applied the same entries. Repeated calls only rehash the buckets that changed.
     pub fn state_hash(&self) -> u64 {
         let mut hash = Xxh3::new();
         for (id, table) in &self.tables {
@@ -986,7 +1009,7 @@ impl Store {
         hash.digest()
     }
 
-    /// The keys behind a position, in table, bucket and key order.
+    /// Returns the keys after a position, in table, bucket and key order.
     fn rows_from(
         &self,
         (table, bucket, after): (TableId, BucketId, Option<&[u8]>),
@@ -998,13 +1021,14 @@ impl Store {
         })
     }
 
-    /// The rows of the tables there are now, by table id.
+    /// Returns references to the current storage of all tables, ordered by table id.
     pub(super) fn table_rows(&self) -> impl Iterator<Item = TableRows> {
         self.tables.iter().map(|(id, table)| TableRows { table: *id, number: table.number() })
     }
 
-    /// The keys of these rows behind a position, in bucket and key order, wherever they are now. Complete for whoever has
-    /// held them.
+    /// Returns the keys of the storage `rows` after a position, in bucket and key order, even if
+    /// its table was since dropped or rewritten. Complete only under a pin from
+    /// [`Store::pin_tables`].
     pub(super) fn keys_of(
         &self,
         rows: TableRows,
@@ -1033,7 +1057,8 @@ impl Store {
         self.tables.values()
     }
 
-    /// Rows of a table's buckets that were dropped and are not freed: its indexes have them.
+    /// Returns a table's dropped buckets that are not yet freed, and which its indexes still
+    /// reference.
     pub(super) fn doomed_rows(&self, id: TableId) -> impl Iterator<Item = (BucketId, &BucketTree)> {
         self.doomed.iter().filter_map(move |doomed| match doomed {
             Doomed::Bucket { table, bucket, tree } if *table == id => Some((*bucket, &**tree)),
@@ -1041,7 +1066,7 @@ impl Store {
         })
     }
 
-    /// Bytes of the keys in the queues, counted anew.
+    /// Recomputes `queued_bytes` from scratch, for verification.
     pub(super) fn recount_queued(&self) -> u64 {
         let queues = [&self.undo, &self.superseded].into_iter();
         let intents = self.intents.iter().flat_map(|intents| [&intents.keys, &intents.resolved]);
@@ -1049,13 +1074,13 @@ impl Store {
         queues.chain(intents).chain(large).flat_map(SegmentedQueue::iter).map(Touched::bytes).sum()
     }
 
-    /// Bytes of what was dropped.
+    /// Returns the bytes of the dropped objects that are not yet freed.
     pub(super) fn doomed_bytes(&self) -> u64 {
         self.doomed.iter().map(Doomed::bytes).sum()
     }
 }
 
-/// Drops up to `budget` rows that no index has any more; gives how many.
+/// Frees up to `budget` rows that no index references, and returns how many.
 fn sweep_rows(tree: &mut BucketTree, budget: usize) -> usize {
     (0..budget).take_while(|_| tree.pop_last(|_, _| ()).is_some()).count()
 }
@@ -1070,7 +1095,7 @@ impl Doomed {
             Doomed::Table(dropped) => dropped.table.bytes(),
             Doomed::Replaced(table) => table.bytes(),
             Doomed::Index(index) => index.bytes(),
-            // Still counted by its table.
+            // These rows are still counted in their table's size.
             Doomed::Bucket { .. } | Doomed::Rows(_) => 0,
         }
     }

@@ -1,4 +1,4 @@
-//! The store against a naive model: a map from keys to lists of versions.
+//! Model-based tests that compare the store with a map from keys to version lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -28,7 +28,7 @@ fn column(name: &str, ty: SqlType) -> ColumnDef {
     ColumnDef::plain(name, ty, -1)
 }
 
-/// A table (id int8 primary key, value int4, pad text), with or without an index on value.
+/// Returns a table `(id int8 primary key, value int4, pad text)`, optionally indexed on `value`.
 pub fn table(id: u32, indexed: bool) -> TableRef {
     let index = IndexDef {
         id: INDEX,
@@ -91,7 +91,7 @@ pub fn write(table: u32, bucket: u16, id: i64, row: Option<Bytes>) -> RowWrite {
     RowWrite { table: TableId(table), bucket: BucketId(bucket), key: key(id), row }
 }
 
-/// A row with a value for the index.
+/// Returns a write of a row with the given indexed value.
 pub fn put(table: u32, bucket: u16, id: i64, value: i32) -> RowWrite {
     write(table, bucket, id, Some(row(id, Some(value), "pad")))
 }
@@ -99,11 +99,11 @@ pub fn put(table: u32, bucket: u16, id: i64, value: i32) -> RowWrite {
 type ModelKey = (TableId, BucketId, Bytes);
 type ModelVersions = Vec<(Timestamp, LogIndex, Option<Bytes>)>;
 
-/// The store and its model, moved in step.
+/// A store and its model, to which the same operations are applied.
 struct Pair {
     rng: Rng,
     store: Store,
-    /// Newest first. Nothing is ever collected here.
+    /// The versions of each key, newest first. The model is never garbage collected.
     model: BTreeMap<ModelKey, ModelVersions>,
     applied: u64,
     committed: u64,
@@ -115,12 +115,12 @@ struct Pair {
     large: Option<Large>,
 }
 
-/// A transaction that commits in several entries.
+/// A large transaction, which is written as intents.
 #[derive(Default)]
 struct Large {
-    /// Each with its entry, also where it is decided.
+    /// The intents with their log indexes, kept after the decision too.
     writes: Vec<(u64, RowWrite)>,
-    /// The entry that decides, and when they were written.
+    /// The log index of the decision and the commit timestamp, which is `None` for an abort.
     decision: Option<(u64, Option<Timestamp>)>,
 }
 
@@ -163,7 +163,7 @@ impl Pair {
     fn apply(&mut self) {
         self.applied += self.rng.range(1, 2);
         self.clock += 1;
-        // A transaction over several shards may commit below versions of other keys.
+        // A distributed transaction may commit at an earlier timestamp than versions of other keys.
         let back = if self.rng.chance(300_000) { self.rng.below(5) } else { 0 };
         let ts = Timestamp(self.clock.saturating_sub(back).max(self.watermark + 1));
         let index = LogIndex(self.applied);
@@ -184,7 +184,7 @@ impl Pair {
         }
     }
 
-    /// Nobody sees them, so the model does not have them.
+    /// Writes intents to the store only, because they are invisible until they commit.
     fn put_intents(&mut self) {
         if self.large.as_ref().is_some_and(|large| large.decision.is_some()) {
             return;
@@ -225,14 +225,14 @@ impl Pair {
         let budget = self.rng.below(4) as usize;
         let is_final = self.store.can_resolve_intents();
         let resolved = self.store.resolve_intents(budget);
-        assert!(is_final || resolved == 0, "an intent whose fate is not committed");
+        assert!(is_final || resolved == 0, "resolved an intent before its decision was committed");
         if self.large.is_some() && !self.store.has_intents() {
             self.large = None;
         }
     }
 
     fn draw_write(&mut self) -> RowWrite {
-        // A primary key has one bucket.
+        // Each primary key always maps to the same bucket.
         let id = self.rng.below(12) as i64;
         let bucket = (id % 3) as u16;
         let table = self.rng.range(1, 2) as u32;
@@ -278,7 +278,7 @@ impl Pair {
         self.store.alter_table(table(1, self.indexed));
     }
 
-    /// Row by row, as an index comes to be beside other work.
+    /// Advances an incremental index build by a few rows.
     fn build_index(&mut self) {
         if self.indexed {
             return;
@@ -303,7 +303,7 @@ impl Pair {
         if self.large.is_some() {
             return;
         }
-        // What was dropped is committed: a hand-over is never undone.
+        // Commit everything first, because a bucket migration is never rolled back.
         self.committed = self.applied;
         self.store.committed(LogIndex(self.committed));
         let bucket = BucketId(self.rng.below(3) as u16);
@@ -351,7 +351,7 @@ impl Pair {
         assert_eq!(self.digest_afresh(), self.store.state_hash());
     }
 
-    /// The hash as a store says that was never asked before.
+    /// Returns the state hash of a new store built from the model, which has no cached digests.
     fn digest_afresh(&self) -> u64 {
         let mut afresh = Store::new();
         afresh.create_table(table(1, self.indexed));
@@ -382,7 +382,7 @@ impl Pair {
         assert_eq!(scanned, expected, "table {id} at {at}");
         for (bucket, key, row) in &expected {
             let key = key.to_vec();
-            let seen = self.store.get(id, *bucket, &key, at).expect("it is there");
+            let seen = self.store.get(id, *bucket, &key, at).expect("the scanned row exists");
             assert_eq!(seen.row, Some(*row));
         }
         let mut in_key_order = expected.clone();
@@ -439,7 +439,8 @@ impl Pair {
         assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), expected);
     }
 
-    /// Drops every reader: then one version a row is left, and equal state has an equal hash.
+    /// Releases all readers, then checks that garbage collection leaves one version per row and
+    /// that equal states have equal hashes.
     fn end(mut self) {
         self.hold = None;
         self.decide_intents();
@@ -469,7 +470,7 @@ impl Pair {
     }
 }
 
-/// The rows, without a look at each where that is possible.
+/// Collects the rows of a scan, using the all-visible fast path where possible.
 fn taken_together(mut scan: BucketScan<'_>) -> Vec<&[u8]> {
     let mut rows = Vec::new();
     loop {
@@ -483,7 +484,7 @@ fn taken_together(mut scan: BucketScan<'_>) -> Vec<&[u8]> {
     }
 }
 
-/// A reply waits for what it shows to be committed: rows that are not are told apart.
+/// Uncommitted rows must not use the fast path, because a reply that contains them has to wait.
 #[test]
 fn rows_are_taken_together_once_they_are_committed() {
     let mut store = Store::new();
@@ -498,7 +499,7 @@ fn rows_are_taken_together_once_they_are_committed() {
     assert_eq!(together(&store), 2);
     assert!(store.apply(LogIndex(2), Timestamp(2), &[put(1, 1, 3, 1)]));
     assert_eq!(together(&store), 0);
-    // What was undone leaves a later log index behind.
+    // The rolled-back entry leaves its higher log index in the leaf header.
     assert!(store.undo_above(LogIndex(1), usize::MAX));
     assert_eq!(together(&store), 2);
 }
@@ -606,7 +607,7 @@ fn a_renamed_index_is_not_built_anew() {
     renamed.indexes[0].name = "another".into();
     store.alter_table(Arc::new(renamed));
     assert_ne!(store.shape_of(TableId(1)), shape);
-    assert_eq!(store.doomed(), 0, "the old one was not thrown away");
+    assert_eq!(store.doomed(), 0, "the existing index is reused");
     assert_eq!(store.table(TableId(1)).unwrap().indexes[0].name, "another");
     assert_eq!(store.index_scan(TableId(1), INDEX, ALL_KEYS, Timestamp::MAX).count(), 100);
     assert_eq!(store.check(), Ok(()));
@@ -624,7 +625,7 @@ fn a_truncated_table_is_another_one() {
     store.drop_bucket(BucketId(2));
     store.truncate_table(TableId(1));
     assert_ne!(shapes(&store)[0], first);
-    assert_eq!(shapes(&store)[1], second, "only that one");
+    assert_eq!(shapes(&store)[1], second, "other tables are unaffected");
     store.apply(LogIndex(2), Timestamp(2), &[put(1, 2, 8, 8)]);
     while store.gc(Timestamp(2), 1) {}
     assert_eq!(store.scan_buckets(TableId(1), ALL_KEYS, Timestamp::MAX).count(), 1);
@@ -670,5 +671,5 @@ fn a_row_of_100_bytes_takes_less_than_120() {
         store.committed(LogIndex(id));
         store.apply(LogIndex(id), Timestamp(id), &[write]);
     }
-    assert!(store.bytes() / 10_000 < 120, "{} bytes a row", store.bytes() / 10_000);
+    assert!(store.bytes() / 10_000 < 120, "{} bytes per row", store.bytes() / 10_000);
 }

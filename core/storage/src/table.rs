@@ -1,4 +1,4 @@
-//! One table on this shard: a primary tree a bucket, and its secondary indexes.
+//! One table on a shard: a primary tree per bucket, and the table's secondary indexes.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,27 +17,28 @@ use super::version::{AsOf, Version, VersionRef};
 use crate::mvcc_tree::{BucketTree, Chain};
 use crate::ordered_map::{ALL_KEYS, KeyRange};
 
-/// What a read found under a key.
+/// The version of a key that is visible to a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Seen<'a> {
-    /// The row as of the read; `None` if it did not exist then.
+    /// The row, or `None` if it was deleted or did not exist at the time of the read.
     pub row: Option<&'a [u8]>,
-    /// Of the version that was seen, a delete included; zero where there was none yet.
+    /// The commit timestamp of the visible version, which may be a tombstone. Zero if no version is
+    /// visible.
     pub ts: Timestamp,
     pub log_index: LogIndex,
 }
 
-/// An entry of a secondary index that a scan met.
+/// A secondary index entry returned by a scan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IndexHit<'a> {
     pub index_key: &'a [u8],
     pub bucket: BucketId,
     pub primary_key: &'a [u8],
-    /// Its `row` is `None` also where the version seen has other values in the indexed columns.
+    /// The visible version. Its `row` is also `None` if that version has different indexed values.
     pub seen: Seen<'a>,
 }
 
-/// How much of a table an index has: rows in order of bucket and key.
+/// The progress of an index backfill, which proceeds in bucket and key order.
 #[derive(Debug)]
 enum Filled {
     Nothing,
@@ -45,7 +46,8 @@ enum Filled {
     Everything,
 }
 
-/// An index that is being filled. Readers do not see it; writes to rows it has keep it right.
+/// An index that is being backfilled. It is invisible to readers, and writes maintain it for the
+/// rows that the backfill has passed.
 #[derive(Debug)]
 pub struct Building {
     index: SecondaryIndex,
@@ -57,7 +59,7 @@ impl Building {
         &self.index
     }
 
-    /// Whether the versions of this row are in it.
+    /// Returns whether the backfill has passed this row, so that its versions are indexed.
     pub fn covers(&self, bucket: BucketId, key: &[u8]) -> bool {
         match &self.filled {
             Filled::Nothing => false,
@@ -67,34 +69,35 @@ impl Building {
     }
 }
 
-/// A table's rows, indexes and byte count.
+/// The rows, secondary indexes and memory accounting of one table.
 #[derive(Debug)]
 pub struct Table {
     def: TableRef,
-    /// The digest of the definition, once it was asked for: each transaction makes tables of its own for its writes.
+    /// The digest of the definition. It is computed lazily, because every transaction creates its
+    /// own tables to buffer writes.
     def_digest: OnceCell<u64>,
     layout: RowLayout,
-    /// Made when first written to.
+    /// The primary tree of each bucket, created on its first write.
     buckets: Buckets<BucketTree>,
     indexes: Vec<SecondaryIndex>,
     building: Option<Building>,
-    /// Of rows, without indexes.
+    /// The bytes of the primary trees, excluding indexes.
     row_bytes: u64,
     newest_write: Timestamp,
     digests: RefCell<Digests>,
     number: u64,
 }
 
-/// What of the rows is in a table's digest already. Nothing is kept where nobody asks.
+/// The cached per-bucket digests of a table. It stays empty until a digest is first requested.
 #[derive(Debug, Default)]
 struct Digests {
-    /// Those that have been written to since somebody asked, once somebody has.
+    /// The buckets written since the last request, or `None` before the first request.
     changed: Option<BTreeSet<BucketId>>,
-    /// Of the buckets with rows.
+    /// The digest of each nonempty bucket.
     of_bucket: BTreeMap<BucketId, u64>,
-    /// Their sum: the digest of the rows, whatever order they were looked at in.
+    /// The wrapping sum of the bucket digests, which is independent of their order.
     sum: u64,
-    /// What is digested.
+    /// A scratch buffer for the hash input.
     buffer: Vec<u8>,
 }
 
@@ -117,7 +120,7 @@ impl Digests {
 }
 
 impl Table {
-    /// One without rows; `number` tells those it gets from those of other tables.
+    /// Creates an empty table. `storage_id` must be unique within the store.
     pub fn new(def: TableRef, number: u64) -> Table {
         let layout = RowLayout::new(&def.columns, 0);
         let indexes = def.indexes.iter().map(|index| SecondaryIndex::new(&def, index)).collect();
@@ -135,7 +138,8 @@ impl Table {
         }
     }
 
-    /// As it was given to [`Table::new`]; it stays with the rows where another table takes them over.
+    /// Returns the id of the table's physical storage, like PostgreSQL's relfilenode. It stays with
+    /// the rows when a rewrite moves them to another table.
     pub fn number(&self) -> u64 {
         self.number
     }
@@ -144,23 +148,23 @@ impl Table {
         &self.def
     }
 
-    /// Timestamp of the newest version that was ever put here.
+    /// Returns the highest commit timestamp ever written to this table.
     pub fn newest_write(&self) -> Timestamp {
         self.newest_write
     }
 
-    /// Bytes of rows and indexes.
+    /// Returns the bytes of the rows and indexes.
     pub fn bytes(&self) -> u64 {
         self.row_bytes + self.all_indexes().map(SecondaryIndex::bytes).sum::<u64>()
     }
 
-    /// Every index, the one being filled included.
+    /// Returns all indexes, including one that is being backfilled.
     fn all_indexes(&self) -> impl Iterator<Item = &SecondaryIndex> {
         self.indexes.iter().chain(self.building().map(Building::index))
     }
 
-    /// Takes a changed definition: new indexes are filled unless they are already, vanished ones are
-    /// given back.
+    /// Applies a changed definition and returns the indexes that it removes. New indexes are built
+    /// synchronously unless their backfill is already complete.
     pub fn alter(&mut self, def: TableRef) -> Vec<SecondaryIndex> {
         self.layout = RowLayout::new(&def.columns, 0);
         let built = self.building.take_if(|b| matches!(b.filled, Filled::Everything));
@@ -186,7 +190,7 @@ impl Table {
         gone
     }
 
-    /// Takes a definition that differs in its names and ids only.
+    /// Applies a definition that differs only in names and ids.
     pub fn rename(&mut self, def: TableRef) {
         assert_eq!(
             self.def.columns.len(),
@@ -198,26 +202,26 @@ impl Table {
         self.def = def;
     }
 
-    /// Begins to fill an index of a definition that is not in force yet: it comes into force with
-    /// [`Table::alter`].
+    /// Starts backfilling an index of the future definition `def`, which [`Table::alter`] later
+    /// applies.
     pub fn begin_index(&mut self, def: &TableRef, index: &IndexDef) {
-        assert!(self.building.is_none(), "one index of a table at a time");
+        assert!(self.building.is_none(), "an index backfill is already in progress");
         let index = SecondaryIndex::new(def, index);
         self.building = Some(Building { index, filled: Filled::Nothing });
     }
 
-    /// The index being filled.
+    /// Returns the index backfill in progress, if any.
     pub fn building(&self) -> Option<&Building> {
         self.building.as_ref()
     }
 
-    /// Gives up the index being filled.
+    /// Abandons the backfill in progress and returns its index.
     pub fn abandon_index(&mut self) -> Option<SecondaryIndex> {
         self.building.take().map(|building| building.index)
     }
 
-    /// Puts up to `budget` more rows into the index being filled; gives how many. Fewer than `budget`:
-    /// it is complete.
+    /// Backfills up to `budget` more rows and returns how many. A result below `budget` means that
+    /// the backfill is complete.
     pub fn fill_index(&mut self, budget: usize) -> usize {
         let Some(mut building) = self.building.take() else { return 0 };
         let (first, after) = match &building.filled {
@@ -252,12 +256,12 @@ impl Table {
         filled
     }
 
-    /// The buckets that were written to, in order.
+    /// Returns the buckets that have been written to, in ascending order.
     pub fn buckets(&self) -> impl Iterator<Item = (BucketId, &BucketTree)> {
         self.buckets_from(BucketId(0))
     }
 
-    /// As [`Table::buckets`], but for those before `first`.
+    /// Like [`Table::buckets`], starting at `first`.
     pub fn buckets_from(&self, first: BucketId) -> impl Iterator<Item = (BucketId, &BucketTree)> {
         self.buckets.from(first)
     }
@@ -282,7 +286,9 @@ impl Table {
         self.indexes.iter().find(|index| index.def().id == id)
     }
 
-    /// What an index holds in `range`, with the rows as of `at`; intents were written at `commit`, or not yet.
+    /// Scans `range` of an index and looks up the rows as of `at`. `commit` is the commit position
+    /// of unresolved intents, if any. `rows_pending_sweep` means that the index may have entries of
+    /// dropped buckets.
     pub fn index_scan<'a>(
         &'a self,
         index: &'a SecondaryIndex,
@@ -293,10 +299,10 @@ impl Table {
         index.entries().range(range).filter_map(move |(index_key, entry)| {
             let index_key = index_key.as_slice();
             let primary_key = entry.primary_key(index_key);
-            // The bucket may have been dropped and the entry not yet be swept.
+            // The entry may belong to a dropped bucket that has not been swept yet.
             let chain = self.chain(entry.bucket, primary_key)?;
             let mut seen = see(chain, at, commit);
-            // The only version of a row is the one its only index entry stands for.
+            // A row with a single version has a single index entry, so the key needs no recheck.
             let only = chain.is_single() && !rows_pending_sweep;
             if let Some(row) = seen.row
                 && !only
@@ -308,8 +314,8 @@ impl Table {
         })
     }
 
-    /// Adds a version. `true` if garbage collection will have something to do for it: it stands
-    /// above another one or is a delete.
+    /// Inserts and indexes a version. Returns whether the key will need garbage collection, because
+    /// the version supersedes another or is a tombstone.
     pub fn put(&mut self, bucket: BucketId, key: &[u8], version: VersionRef<'_>) -> bool {
         if !version.is_intent() {
             self.newest_write = self.newest_write.max(version.ts);
@@ -327,8 +333,8 @@ impl Table {
         version.row.is_none() || !is_new && self.chain(bucket, key).is_some_and(|c| !c.is_single())
     }
 
-    /// Adds rows of a snapshot to a bucket, in order behind all it has, each with its only version. Indexes have them
-    /// once [`Table::fill_loaded`] is done.
+    /// Bulk-loads snapshot rows with one version each, which must sort after the bucket's existing
+    /// keys. They are indexed by [`Table::fill_loaded`].
     pub fn load(&mut self, bucket: BucketId, rows: &[(&[u8], VersionRef<'_>)]) {
         let newest = rows.iter().map(|(_, version)| version.ts).max();
         self.newest_write = self.newest_write.max(newest.unwrap_or(Timestamp(0)));
@@ -340,18 +346,19 @@ impl Table {
         self.row_bytes = self.row_bytes + tree.bytes() - before;
     }
 
-    /// Puts up to `budget` entries that were loaded into its indexes; gives how many.
+    /// Inserts up to `budget` index entries for loaded rows and returns how many.
     pub fn fill_loaded(&mut self, budget: usize) -> usize {
         let fill = |filled, index: &mut SecondaryIndex| filled + index.fill_loaded(budget - filled);
         self.indexes.iter_mut().fold(0, fill)
     }
 
-    /// Intents of this table count as written at `commit`.
+    /// Records that the table's intents committed at `commit`.
     pub fn intents_committed(&mut self, commit: AsOf) {
         self.newest_write = self.newest_write.max(commit.ts);
     }
 
-    /// Makes the intent on a key an ordinary version, written at `commit`. `true` as [`Table::put`] gives it.
+    /// Converts the intent at `key` to a version committed at `commit`. Returns whether the key
+    /// will need garbage collection.
     pub fn resolve_intent(&mut self, bucket: BucketId, key: &[u8], commit: AsOf) -> bool {
         self.digests.get_mut().written(bucket);
         let tree = self.buckets.get_mut(bucket).expect("a key with an intent has a version");
@@ -361,7 +368,7 @@ impl Table {
         collect
     }
 
-    /// Changes the versions of a key by `take`, which gives those it took out.
+    /// Calls `take` to remove versions of a key, then updates the byte count and the indexes.
     pub fn take_versions(
         &mut self,
         bucket: BucketId,
@@ -376,14 +383,14 @@ impl Table {
         taken.iter().for_each(|version| self.forget(bucket, key.into(), version.get()));
     }
 
-    /// Takes a bucket's tree out, in constant time. Its rows stay counted and indexed until
-    /// [`Table::sweep_rows`] is done with it.
+    /// Detaches a bucket's tree in constant time. Its rows stay counted and indexed until
+    /// [`Table::sweep_rows`] frees them.
     pub fn take_bucket(&mut self, bucket: BucketId) -> Option<Box<BucketTree>> {
         self.digests.get_mut().written(bucket);
         self.buckets.take(bucket)
     }
 
-    /// Drops up to `budget` rows of a bucket's tree that was taken out; gives how many.
+    /// Frees and unindexes up to `budget` rows of a detached bucket, and returns how many.
     pub fn sweep_rows(&mut self, bucket: BucketId, tree: &mut BucketTree, budget: usize) -> usize {
         let mut swept = 0;
         let before = tree.bytes();
@@ -396,7 +403,7 @@ impl Table {
         swept
     }
 
-    /// Drops up to `budget` rows or index entries of a table that was dropped; gives how many.
+    /// Frees up to `budget` index entries or rows of a dropped table, and returns how many.
     pub fn sweep(&mut self, budget: usize) -> usize {
         self.indexes.extend(self.building.take().map(|building| building.index));
         let mut swept = 0;
@@ -429,7 +436,7 @@ impl Table {
         }
     }
 
-    /// Takes a version that left its tree out of the indexes.
+    /// Removes the index references of a version that was removed from its tree.
     fn forget(&mut self, bucket: BucketId, key: KeyRef<'_>, version: VersionRef<'_>) {
         let Some(row) = version.row else { return };
         if self.indexes.is_empty() && self.building.is_none() {
@@ -447,8 +454,8 @@ impl Table {
         }
     }
 
-    /// A digest of the definition and of every row there is now. Where there are intents, `commit` says when they
-    /// were written.
+    /// Returns a digest of the definition and all current rows. `intents` is `Some` if the table
+    /// has intents, and then contains their commit position, if any.
     pub fn digest(&self, intents: Option<Option<AsOf>>) -> u64 {
         if let Some(commit) = intents {
             let mut buffer = Vec::new();
@@ -481,10 +488,12 @@ fn digest_of(def: &TableRef) -> u64 {
     xxh3_64(&encoded.into_vec())
 }
 
-/// Digest of a bucket whose rows are all deleted: another replica may have freed it.
+/// The digest of a bucket without live rows. It equals that of a missing bucket, because another
+/// replica may already have freed it.
 const NO_ROWS: u64 = 0;
 
-/// The sum of its rows' digests; intents were written at `commit`, or not yet. `buffer` is for what is digested.
+/// Returns the sum of the digests of a bucket's live rows. `commit` is the commit position of
+/// unresolved intents, if any, and `buffer` is scratch space.
 fn digest_of_rows(
     bucket: BucketId,
     tree: &BucketTree,
@@ -509,7 +518,8 @@ fn digest_of_rows(
     sum
 }
 
-/// What a reader at `at` sees of a chain; intents were written at `commit`, or not yet.
+/// Returns the version in `chain` that is visible at `at`. `commit` is the commit position of
+/// unresolved intents, if any.
 #[inline]
 pub fn see(chain: Chain<'_>, at: AsOf, commit: Option<AsOf>) -> Seen<'_> {
     match chain.as_of(at, commit) {

@@ -1,6 +1,6 @@
-//! Whether a store is what it says it is: looked at from outside, by tests and the simulator.
+//! Consistency checks of a store, for tests and the simulator.
 //!
-//! Everything here looks at every version of every row: for small stores.
+//! These functions visit every version of every row, so they only suit small stores.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use super::table::Table;
 use crate::mvcc_tree::BucketTree;
 use crate::ordered_map::ALL_KEYS;
 
-/// Rows of one bucket.
+/// A bucket and its rows.
 type Rows<'a> = (BucketId, &'a BucketTree);
 
 impl Store {
-    /// Every entry of an index stands for versions there are, and every version has its entry; the
-    /// bytes are those one counts. `Err` says what is wrong.
+    /// Verifies that the index entries correspond exactly to the row versions and that the byte
+    /// count is accurate. Returns a description of the first inconsistency.
     pub fn check(&self) -> Result<(), String> {
         for table in self.each_table() {
             self.check_table(table).map_err(|why| format!("table {}: {why}", table.def().name))?;
@@ -26,10 +26,10 @@ impl Store {
         if counted == there {
             return Ok(());
         }
-        Err(format!("{counted} bytes are counted and {there} are there"))
+        Err(format!("{counted} bytes are accounted for, but {there} are in use"))
     }
 
-    /// The bytes as counted from nothing.
+    /// Recomputes the store's size in bytes from scratch.
     pub(super) fn recount_bytes(&self) -> u64 {
         let rows =
             |table: &Table| self.rows(table).map(|(_, tree)| tree.recount_bytes()).sum::<u64>();
@@ -39,8 +39,8 @@ impl Store {
         tables + self.recount_queued() + self.doomed_bytes() + self.copied_bytes()
     }
 
-    /// The bytes that the newest rows take with their index entries, one version each: what is here beyond
-    /// that is old, undone, deleted or dropped, and goes once nobody needs it.
+    /// Returns the bytes needed for the newest version of each row and for the indexes. Anything
+    /// beyond that is superseded, rolled back, deleted or dropped data awaiting garbage collection.
     pub fn needed_bytes(&self) -> u64 {
         let rows = |(_, tree): Rows<'_>| {
             let deletes = tree.range(ALL_KEYS).filter(|(_, chain)| chain.newest.row.is_none());
@@ -52,7 +52,7 @@ impl Store {
         self.each_table().map(|table| rows(table) + entries(table)).sum()
     }
 
-    /// What it keeps beyond the newest rows, for whoever looks for the reason.
+    /// Describes the data retained beyond the newest row versions, for diagnosing leaks.
     pub fn describe_surplus(&self) -> String {
         let (mut old, mut deleted, mut intents) = (0, 0, 0);
         let trees = self.each_table().flat_map(Table::buckets);
@@ -63,12 +63,12 @@ impl Store {
         }
         let (queued, dropped) = (self.queued_bytes, self.doomed_bytes());
         format!(
-            "{old} old versions, {deleted} deleted rows and {intents} intents, {queued} bytes in queues, {dropped} of \
-             what was dropped"
+            "{old} old versions, {deleted} deleted rows and {intents} intents, {queued} bytes in queues, {dropped} bytes of \
+             dropped data"
         )
     }
 
-    /// A table's rows, those of dropped buckets that its indexes still have included.
+    /// Returns a table's buckets, including dropped buckets that its indexes still reference.
     fn rows<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = Rows<'a>> {
         let id: TableId = table.def().id;
         table.buckets().chain(self.doomed_rows(id))
@@ -101,7 +101,7 @@ impl Store {
                 for row in chain.versions().filter_map(|version| version.row) {
                     let index_key = index.key_of(table.layout(), row, key);
                     let index_key =
-                        index_key.ok_or_else(|| format!("row {key:02x?} is damaged"))?;
+                        index_key.ok_or_else(|| format!("row {key:02x?} is corrupt"))?;
                     expected.entry(index_key).or_insert((bucket, 0)).1 += 1;
                 }
             }
@@ -109,7 +109,7 @@ impl Store {
         for (key, entry) in index.entries().range(ALL_KEYS) {
             let found = expected.remove(key.as_slice());
             if found != Some((entry.bucket, entry.versions)) {
-                return Err(format!("{key:?} is {entry:?}, and {found:?} is there"));
+                return Err(format!("entry {key:?} is {entry:?}, but the rows imply {found:?}"));
             }
         }
         match expected.first_key_value() {

@@ -1,27 +1,29 @@
-//! One version of one row: where it stands, and since when.
+//! Row versions and MVCC read positions.
 //!
-//! An *intent* is a version of a transaction that commits in several entries of the log, before the last of them
-//! ([`intents`](super::intents)): its timestamp is [`Timestamp::MAX`], and it is the newest version of its key.
+//! An *intent* is an unresolved version written by a transaction that spans several log entries
+//! ([`intents`](super::intents)). Its timestamp is [`Timestamp::MAX`], and it is always the newest
+//! version of its key.
 //!
-//! Timestamps grow. Log indexes usually do too, but a transaction over several
-//! shards may commit below a version of another key, and moved rows keep their old timestamps.
+//! Timestamps usually increase with log indexes, but not across keys: a distributed transaction may
+//! commit at an earlier timestamp than a version of another key, and migrated rows may keep their
+//! old timestamps.
 
 use basalt_base::{LogIndex, Timestamp};
 use basalt_runtime::memory::allocation_bytes;
 
 const HEADER: usize = 17;
 
-/// A version, wherever its row is.
+/// A borrowed row version with its commit timestamp and log index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VersionRef<'a> {
     pub ts: Timestamp,
     pub log_index: LogIndex,
-    /// `None` for a delete.
+    /// The encoded row, or `None` for a tombstone.
     pub row: Option<&'a [u8]>,
 }
 
 impl<'a> VersionRef<'a> {
-    /// A version without a timestamp: nobody sees it before its transaction has committed.
+    /// Creates an intent, which has no timestamp and is invisible until its transaction commits.
     pub fn intent(log_index: LogIndex, row: Option<&'a [u8]>) -> VersionRef<'a> {
         VersionRef { ts: Timestamp::MAX, log_index, row }
     }
@@ -30,7 +32,8 @@ impl<'a> VersionRef<'a> {
         self.ts == Timestamp::MAX
     }
 
-    /// When it was written. An intent was at `commit`, or not yet.
+    /// Returns the version's commit position. For an intent, this is `commit`, which is `None`
+    /// unless its transaction has committed.
     #[inline]
     pub fn written(self, commit: Option<AsOf>) -> Option<AsOf> {
         if self.is_intent() {
@@ -39,20 +42,20 @@ impl<'a> VersionRef<'a> {
         Some(AsOf { ts: self.ts, log_index: self.log_index })
     }
 
-    /// What the versions of a key are in order of.
+    /// Returns the sort key of the version within its chain.
     pub fn rank(self) -> (Timestamp, LogIndex) {
         (self.ts, self.log_index)
     }
 }
 
-/// A version on its own:
+/// An owned row version, stored in one allocation:
 ///
-/// | offset | bytes | field                       |
-/// |--------|-------|-----------------------------|
-/// | 0      | 8     | commit timestamp            |
-/// | 8      | 8     | log index                   |
-/// | 16     | 1     | 1 for a row, 0 for a delete |
-/// | 17     |       | the row                     |
+/// | offset | bytes | field                          |
+/// |--------|-------|--------------------------------|
+/// | 0      | 8     | commit timestamp               |
+/// | 8      | 8     | log index                      |
+/// | 16     | 1     | 1 for a row, 0 for a tombstone |
+/// | 17     |       | the row                        |
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Version(Box<[u8]>);
 
@@ -87,7 +90,8 @@ impl Version {
     }
 }
 
-/// A place in time: versions with a timestamp and a log index at or below these exist for it.
+/// An MVCC position. A version is visible at it if neither its timestamp nor its log index is
+/// later.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AsOf {
     pub ts: Timestamp,
@@ -95,17 +99,18 @@ pub struct AsOf {
 }
 
 impl AsOf {
-    /// As of a timestamp, whatever the log index: what transactions read.
+    /// Returns the position of a transaction's snapshot, which is bounded only by a timestamp.
     pub fn ts(ts: Timestamp) -> AsOf {
         AsOf { ts, log_index: LogIndex(u64::MAX) }
     }
 
+    /// Returns whether a version committed at `written` is visible at this position.
     #[inline]
     pub fn includes(self, written: AsOf) -> bool {
         written.ts <= self.ts && written.log_index <= self.log_index
     }
 
-    /// The earlier of both, in each respect.
+    /// Returns the componentwise minimum of two positions.
     pub fn min(self, other: AsOf) -> AsOf {
         AsOf { ts: self.ts.min(other.ts), log_index: self.log_index.min(other.log_index) }
     }

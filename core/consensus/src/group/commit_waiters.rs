@@ -1,14 +1,15 @@
-//! Who waits for a position of a log.
+//! Replies that wait for a Raft log entry to commit.
 //!
-//! A reply waits for an entry: the one at a position, of a term, of the log of the rows or of the ring's.
-//! While the member that took it leads, the commit index answers. After it has lost the lead the entry may
-//! still be committed, by the next leader, or another one may take its place; what is applied at that
-//! position tells which, so the wait goes on for a while before it is given up:
+//! Each waiter names an entry by index and term, in the log of a replica set or of the ring. While
+//! the member that proposed the entry is the leader, its commit index releases the waiters. After
+//! it loses leadership, the next leader may either commit the entry or overwrite it. The term of
+//! the entry that is eventually applied at that index shows which happened, so waiters are kept
+//! until a deadline before their outcome is reported as unknown:
 //!
 //! ```text
-//!   gates, by position:   [5 t2] [6 t2] [7 t2]        the lead of term 2 is lost
-//!   applied here next:     5 t2   6 t3                by the leader of term 3
-//!   released:            Committed  Undone  Undone    terms do not decrease along a log
+//!   waiters, by index:   [5 t2]     [6 t2]   [7 t2]    the leader of term 2 steps down
+//!   applied next:         5 t2       6 t3              replicated by the leader of term 3
+//!   outcome:             Committed  Overwritten        7 too, because terms never decrease
 //! ```
 
 use std::collections::VecDeque;
@@ -16,21 +17,22 @@ use std::collections::VecDeque;
 use basalt_base::{LogIndex, Term};
 use basalt_runtime::{Mono, Resolver};
 
-/// How the wait for a position ends.
+/// The outcome of waiting for a log entry to commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Release {
     Committed,
-    /// Another entry is committed in its place: it never happened.
+    /// A different entry was committed at this index, so the awaited entry has no effect.
     Undone,
-    /// It may be committed or not: nobody will tell this member.
+    /// The entry may or may not have been committed, and this member cannot find out.
     Lost,
 }
 
-/// Somebody who hears of a release.
+/// A callback that receives the outcome of a log entry.
 pub trait Gated {
-    /// The lead is lost, and the wait goes on.
+    /// Reports that leadership was lost, so the entry is in doubt. The wait continues.
     fn doubt(&self) {}
 
+    /// Ends the wait with the entry's outcome.
     fn release(self: Box<Self>, release: Release);
 }
 
@@ -42,31 +44,32 @@ impl Gated for Resolver<Release> {
 
 struct Waiting {
     index: LogIndex,
-    /// Of the entry at `index`.
+    /// The term of the entry at `index`.
     term: Term,
     waiter: Box<dyn Gated>,
-    /// Until when, once its leader leads no more.
+    /// The deadline of the wait. `Mono::NEVER` until the proposing leader steps down.
     until: Mono,
 }
 
-/// Everybody who waits.
+/// The waiters for uncommitted entries of one Raft log.
 #[derive(Default)]
 pub struct Gates {
-    /// For the leader that this member is, by position.
+    /// Waiters for entries of the current leadership term, ordered by log index.
     waiting: VecDeque<Waiting>,
-    /// Their leader, which was this member, leads no more.
+    /// In-doubt waiters, whose entries were still uncommitted when this member lost leadership.
     orphaned: Vec<Waiting>,
 }
 
 impl Gates {
-    /// Tells `waiter` how the entry of `term` at `index`, which this member has as a leader, ends.
+    /// Registers `waiter` for the outcome of the entry at `index` and `term`. This member must be
+    /// the leader.
     pub fn add(&mut self, index: LogIndex, term: Term, waiter: Box<dyn Gated>) {
-        // Positions are asked for in ascending order but for reads between writes.
+        // Indexes mostly arrive in ascending order, but a read may wait for an earlier write.
         let at = self.waiting.partition_point(|other| other.index <= index);
         self.waiting.insert(at, Waiting { index, term, waiter, until: Mono::NEVER });
     }
 
-    /// This member leads, and everything up to `index` is committed.
+    /// Releases the waiters up to `index` as committed. Only valid while this member is the leader.
     pub fn committed(&mut self, index: LogIndex) {
         while self.waiting.front().is_some_and(|first| first.index <= index) {
             let Some(first) = self.waiting.pop_front() else { break };
@@ -74,14 +77,14 @@ impl Gates {
         }
     }
 
-    /// The lead is lost; up to `kept` everything was committed before. Whoever waits for more waits
-    /// until `until`.
+    /// Handles the loss of leadership. Waiters up to `kept` are released as committed, and the rest
+    /// become in-doubt with the deadline `until`.
     pub fn lead_lost(&mut self, kept: LogIndex, until: Mono) {
         self.committed(kept);
         if self.waiting.is_empty() {
             return;
         }
-        basalt_runtime::sometimes!("gates: a reply whose leader stepped down");
+        basalt_runtime::sometimes!("commit waiters: leader stepped down with pending replies");
         if basalt_runtime::canary!(AckAfterStepDown) {
             return self.committed(LogIndex(u64::MAX));
         }
@@ -89,7 +92,8 @@ impl Gates {
         self.orphaned.extend(self.waiting.drain(..).map(|waiting| Waiting { until, ..waiting }));
     }
 
-    /// The entry of `term` at `index` is applied here, behind all those before it.
+    /// Resolves the in-doubt waiters whose outcome follows from applying the entry at `index` and
+    /// `term`. Must be called for every entry, in log order.
     pub fn applied(&mut self, index: LogIndex, term: Term) {
         if self.orphaned.is_empty() {
             return;
@@ -98,39 +102,40 @@ impl Gates {
         for waiting in self.orphaned.extract_if(.., is_decided) {
             let same = (waiting.index, waiting.term) == (index, term);
             let release = if same || basalt_runtime::canary!(AckReplaced) {
-                basalt_runtime::sometimes!("gates: committed by the next leader");
+                basalt_runtime::sometimes!("commit waiters: entry committed by the next leader");
                 Release::Committed
             } else {
-                basalt_runtime::sometimes!("gates: replaced by the next leader");
+                basalt_runtime::sometimes!("commit waiters: entry overwritten by the next leader");
                 Release::Undone
             };
             waiting.waiter.release(release);
         }
     }
 
-    /// A snapshot took the place of the log up to `index`: which entries it stands for is not known.
+    /// Releases the in-doubt waiters up to `index` with an unknown outcome after a snapshot was
+    /// installed, because a snapshot does not record which entries it covers.
     pub fn restored(&mut self, index: LogIndex) {
         self.give_up(|waiting| waiting.index <= index);
     }
 
-    /// Gives up those that have waited for too long.
+    /// Releases the in-doubt waiters whose deadline has passed, with an unknown outcome.
     pub fn expire(&mut self, now: Mono) {
         self.give_up(|waiting| waiting.until <= now);
     }
 
-    /// When [`Gates::expire`] should be called next.
+    /// Returns the earliest deadline, at which [`CommitWaiters::expire`] should be called.
     pub fn next_wake(&self) -> Mono {
         self.orphaned.iter().map(|waiting| waiting.until).min().unwrap_or(Mono::NEVER)
     }
 
     fn give_up(&mut self, which: impl Fn(&Waiting) -> bool) {
         for waiting in self.orphaned.extract_if(.., |waiting| which(waiting)) {
-            basalt_runtime::sometimes!("gates: nobody tells how it ended");
+            basalt_runtime::sometimes!("commit waiters: outcome unknown");
             waiting.waiter.release(Release::Lost);
         }
     }
 
-    /// How many wait.
+    /// Returns the number of waiters, including in-doubt ones.
     pub fn count(&self) -> usize {
         self.waiting.len() + self.orphaned.len()
     }
@@ -154,7 +159,7 @@ mod tests {
         }
     }
 
-    /// Gates of a leader of term 2 at these positions.
+    /// Returns waiters for entries of term 2 at the given indexes, and a record of their outcomes.
     fn gates(positions: &[u64]) -> (Gates, Heard) {
         let (mut gates, heard) = (Gates::default(), Heard::default());
         for index in positions {
@@ -181,7 +186,7 @@ mod tests {
         gates.applied(LogIndex(5), Term(2));
         gates.applied(LogIndex(6), Term(3));
         let expected = [(5, Release::Committed), (6, Release::Undone), (7, Release::Undone)];
-        assert_eq!(heard.0.take(), expected, "nothing of an older term comes behind 6");
+        assert_eq!(heard.0.take(), expected, "no entry of an older term can follow 6");
         assert_eq!((gates.count(), gates.next_wake()), (0, Mono::NEVER));
     }
 
@@ -191,7 +196,7 @@ mod tests {
         gates.lead_lost(LogIndex(4), Mono(90));
         gates.add(LogIndex(6), Term(4), Box::new(Waiter(60, heard.clone())));
         gates.lead_lost(LogIndex(4), Mono(95));
-        assert_eq!(gates.next_wake(), Mono(90), "those of the first lead wait no longer for that");
+        assert_eq!(gates.next_wake(), Mono(90), "the first term's deadline is not extended");
         gates.expire(Mono(89));
         gates.applied(LogIndex(5), Term(2));
         gates.applied(LogIndex(6), Term(4));

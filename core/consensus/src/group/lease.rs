@@ -1,52 +1,57 @@
-//! The leader's lease: until when no other member can have been elected.
+//! The leader lease: the period during which no other member can have been elected.
 //!
-//! raft-rs' own lease reads only check the role, so an old leader could serve for almost an election
-//! timeout after a partition. Here the leader asks a quorum "do I still lead?", in a read-index round with
-//! its own clock reading `asked` as its context. A member that answers will not vote for anyone else for
-//! one election timeout *after* it was asked, hence after `asked`. So once a quorum has
-//! answered, nobody else leads before
+//! The lease reads of raft-rs only check the role, so a partitioned leader could serve stale reads
+//! for almost an election timeout. Instead, the leader periodically runs a read-index round whose
+//! context is its own monotonic clock reading, `sent_at`. A member that responds will not vote for
+//! another candidate for one election timeout after it received the request, which is later than
+//! `sent_at`. Once a quorum has responded, no other leader can therefore be elected before
 //!
 //! ```text
-//!     lease_until = asked + 0.8 · election_timeout
+//!     lease_until = sent_at + 0.8 · election_timeout
 //! ```
 //!
-//! 0.8 leaves room for one tick of granularity and for clocks that differ in rate by far more than
-//! the 0.05 % that is assumed. Only the *rate* of clocks matters, never what they show.
+//! The factor 0.8 allows for one tick of granularity and for far more clock drift than the assumed
+//! 0.05%. Only clock *rates* matter, not clock offsets. See section 6.4.1 of Ongaro's dissertation,
+//! "Consensus: Bridging Theory and Practice".
 //!
-//! Three promises make it true: votes need an election timeout of silence (`check_quorum` and
-//! `pre_vote`); a member that restarts refuses to vote for one election timeout, since the promise
-//! was not on disk; and a leader drops its lease before it hands leadership over, for the rest of
-//! the term, because a transfer forces votes and its message may arrive late.
+//! Safety depends on three rules:
 //!
-//! Where answers take longer than 0.8 election timeouts there is never a lease, though the followers hear the
-//! leader and elect nobody else. Such a leader steps down after some election timeouts, and so does one whose lossy links
-//! leave it without a lease for much of the time ([`LeaseGaps`]).
+//! - A member votes only after an election timeout without contact from a leader (`check_quorum`
+//!   and `pre_vote`).
+//! - A restarted member refuses to vote for one election timeout, because the time of its last
+//!   response is not durable.
+//! - A leader revokes its lease for the rest of the term before it transfers leadership, because a
+//!   transfer bypasses the first rule and its message may be delayed.
+//!
+//! If round trips take longer than 0.8 election timeouts, the leader never holds a lease, yet its
+//! followers still receive heartbeats and start no election. Such a leader steps down after several
+//! election timeouts, as does a leader whose lossy links often leave it without a lease
+//! ([`LeaseGaps`]).
 
 use std::time::Duration;
 
 use basalt_base::Term;
 use basalt_runtime::Mono;
 
-/// The lease of one member of one group.
+/// The leader lease of one member of a Raft group.
 #[derive(Debug, Default)]
 pub struct Lease {
-    /// Valid strictly before this time of this instance's monotonic clock.
+    /// The expiration time (exclusive) on this instance's monotonic clock.
     until: Mono,
-    /// The term in which `until` was earned.
+    /// The term in which the lease was acquired.
     term: Term,
-    /// A term in which leadership was offered to somebody else.
+    /// The latest term in which the lease was revoked for a leadership transfer.
     given_up: Option<Term>,
 }
 
-/// Numerator and denominator of the safe part of an election timeout.
+/// The lease duration as a fraction (numerator, denominator) of the election timeout.
 const SAFE_PART: (u32, u32) = (8, 10);
 
 impl Lease {
-    /// A quorum confirmed, in `term`, the read-index round that began at `asked`.
+    /// Extends the lease after a quorum acknowledged the read-index round sent at `sent_at` in
+    /// `term`. Does nothing if the lease was revoked in that term.
     pub fn renew(&mut self, term: Term, asked: Mono, election_timeout: Duration) {
-        if self.given_up == Some(term)
-            || basalt_runtime::buggify!("lease: an answer renews nothing")
-        {
+        if self.given_up == Some(term) || basalt_runtime::buggify!("lease: skip a renewal") {
             return;
         }
         let until = if basalt_runtime::canary!(LeaseTooLong) {
@@ -61,34 +66,36 @@ impl Lease {
         self.until = self.until.max(until);
     }
 
-    /// Whether reads may be served in `term` at `now`, a time read after the request arrived.
+    /// Returns whether reads may be served in `term` at `now`. The caller must read `now` after the
+    /// request arrived.
     pub fn is_valid(&self, term: Term, now: Mono) -> bool {
         self.term == term && now < self.until
     }
 
-    /// Leadership is about to be offered to somebody else: no lease again in this term.
+    /// Revokes the lease for the rest of `term`. Must precede a leadership transfer.
     pub fn give_up(&mut self, term: Term) {
         self.given_up = Some(term);
         self.until = Mono::default();
     }
 
-    /// Whether leadership was offered to somebody else in `term`.
+    /// Returns whether the lease was revoked in `term` for a leadership transfer.
     pub fn is_given_up(&self, term: Term) -> bool {
         self.given_up == Some(term)
     }
 
-    /// The end of the lease, for checks and metrics.
+    /// Returns the expiration time of the lease.
     pub fn until(&self) -> Mono {
         self.until
     }
 }
 
-/// A leaky bucket of the time that a leader is without a lease. Time with a lease drains it at a third of the rate, so it fills up
-/// where the lease is missing for more than a quarter of the time.
+/// A leaky bucket that accumulates the time a leader spends without a lease. Time with a lease
+/// drains the bucket at a third of the fill rate, so the level rises if the lease is missing more
+/// than a quarter of the time.
 #[derive(Debug, Default)]
 pub struct LeaseGaps {
     thirds_of_ticks: u64,
-    /// Ticks that are not yet accounted for.
+    /// Elapsed ticks that are not yet reflected in the level.
     unsettled: u64,
 }
 
@@ -97,8 +104,8 @@ impl LeaseGaps {
         self.unsettled += ticks;
     }
 
-    /// Accounts for the ticks counted since the last call, given for how many the lease has been missing now. Returns the
-    /// level of the bucket in ticks.
+    /// Accounts for the ticks counted since the last call, given that the lease expired
+    /// `lapsed_ticks` ago (0 if it is valid). Returns the level of the bucket in ticks.
     pub fn settle(&mut self, lapsed_ticks: u64) -> u64 {
         let ticks = std::mem::take(&mut self.unsettled);
         let without = ticks.min(lapsed_ticks);
@@ -119,7 +126,7 @@ mod tests {
         lease.renew(Term(3), Mono(1_000_000_000), TIMEOUT);
         assert!(lease.is_valid(Term(3), Mono(1_079_999_999)));
         assert!(!lease.is_valid(Term(3), Mono(1_080_000_000)));
-        assert!(!lease.is_valid(Term(4), Mono(1_000_000_001)), "a lease is of one term");
+        assert!(!lease.is_valid(Term(4), Mono(1_000_000_001)), "a lease is valid for one term");
     }
 
     #[test]

@@ -1,9 +1,9 @@
-//! One Raft group on one instance: time, lease, and messages held until they are durable.
+//! One instance's member of a Raft group: timers, the leader lease, and message durability.
 //!
-//! [`Group`] wraps a [`raft::Node`](crate::raft::Node) with what every group needs whatever its state
-//! machine: ticks from the event's time, the leader's [`lease`], and the order "durable first" for a
-//! follower's answers. The owner (the instance) persists what [`Group::take_ready`] returns, applies
-//! what is committed, and says when it is durable.
+//! [`Group`] wraps a Raft [`Node`] with the logic that is independent of the state machine. It
+//! derives ticks from event timestamps, maintains the leader [`lease`], and withholds a follower's
+//! responses until the state they acknowledge is durable. The caller persists the output of
+//! [`Group::take_ready`], applies committed entries, and reports completed WAL syncs.
 //!
 //! ```text
 //!   message ─┐                      ┌─> entries, hard state ──> WAL ──┐
@@ -12,8 +12,9 @@
 //!                                   └─> held messages <───────────────┘─> peers
 //! ```
 //!
-//! A leader that is to hand its lead over takes nothing more, commits its log, and only then lets its successor
-//! campaign: whoever waits for an entry hears from the one that took it how it ended.
+//! To transfer leadership, a leader stops accepting proposals, commits its log, and only then lets
+//! the successor campaign. Every pending reply therefore gets a definite outcome from the leader
+//! that proposed its entry.
 
 pub mod commit_waiters;
 pub mod lease;
@@ -32,14 +33,14 @@ use crate::raft::{
 };
 use lease::{Lease, LeaseGaps};
 
-/// Times of a group, all multiples of a tick.
+/// The timing parameters of a Raft group. Timeouts are multiples of `tick`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GroupTimes {
     pub tick: Duration,
-    /// Ticks without a leader before a follower campaigns, at least; twice that at most.
+    /// The minimum election timeout in ticks. The randomized timeout is less than twice this value.
     pub election_ticks: usize,
-    /// Ticks between two read-index rounds of the leader.
+    /// The interval between the leader's read-index rounds, in ticks.
     pub heartbeat_ticks: usize,
 }
 
@@ -59,66 +60,69 @@ impl GroupTimes {
     }
 }
 
-/// Answers that must not leave before a `Ready` is durable.
+/// The responses of one `Ready`, which must not be sent until that `Ready` is durable.
 #[derive(Debug)]
 struct Held {
-    /// The `Ready`'s number.
+    /// The sequence number of the `Ready`.
     number: u64,
-    /// The log position whose durability makes this `Ready` durable.
+    /// The WAL position that must be synced for the `Ready` to be durable.
     ticket: u64,
     messages: Vec<Message>,
 }
 
-/// One group on one instance.
+/// This instance's member of one Raft group.
 #[derive(Debug)]
 pub struct Group {
     node: Node,
     times: GroupTimes,
     lease: Lease,
-    /// The time up to which ticks were counted.
+    /// The time up to which ticks have been delivered to the Raft node.
     ticked: Mono,
-    /// When this leader begins its next read-index round.
+    /// The time at which the leader starts its next read-index round.
     next_read_index: Mono,
-    /// Votes are refused before this time: a promise given before a restart may still hold.
+    /// Vote requests are ignored before this time, because a lease granted before the restart may
+    /// still be valid.
     no_votes_before: Mono,
-    /// In order of number, and of ticket.
+    /// Responses waiting for durability, ordered by `Ready` number and by WAL ticket.
     held: VecDeque<Held>,
-    /// The newest time this group was told.
+    /// The latest event time passed to this group.
     now: Mono,
-    /// The only voter of a group that was started again campaigns as soon as it can serve.
+    /// Whether an immediate campaign is deferred until log replay has nearly finished. Applies to
+    /// the sole voter of a restarted group.
     campaigns_when_replayed: bool,
-    /// When this leader last heard from each other member.
+    /// The time at which the leader last received a message from each other member.
     heard: BTreeMap<InstanceId, Mono>,
-    /// The term this member leads, and since when.
+    /// The term in which this member is the leader, and the time it became the leader.
     led_since: Option<(Term, Mono)>,
-    /// Whom this leader hands its lead to once its log is committed, and until when it tries.
+    /// The target and deadline of a leadership transfer that is waiting for the log to commit.
     lead_transferee: Option<(InstanceId, Mono)>,
     lease_gaps: LeaseGaps,
-    /// Up to where this leader could apply its log last, and the ticks counted since with more to apply.
+    /// The leader's last observed appliable index, and the ticks for which that index has not
+    /// advanced although later entries exist.
     waits_behind: (LogIndex, u64),
 }
 
-/// Largest append message in bytes, except that one entry always fits.
+/// The maximum size of an append message in bytes. A single entry may exceed it.
 const APPEND_BYTES: u64 = 64 << 10;
-/// Unacknowledged append messages per follower. One that is far behind is sent all of them in one turn, so together they
-/// must stay far below the limit of a link's send queue.
+/// The maximum number of unacknowledged append messages per follower. A lagging follower is sent
+/// all of them in one turn, so their total size must stay well below a link's send queue limit.
 const INFLIGHT_APPENDS_MAX: usize = 256;
 
-/// A leader whose [`LeaseGaps`] add up to so many election timeouts leads no more.
+/// A leader steps down when its [`LeaseGaps`] exceed this many election timeouts.
 const LEASELESS_TIMEOUTS: u64 = 8;
 
-/// A leader that could apply nothing for so many election timeouts, with entries that wait, is stalled.
+/// A leader is stalled if its pending entries cannot be applied for this many election timeouts.
 const STALLED_TIMEOUTS: u64 = 16;
 
-/// A leader that was not heard for so many election timeouts leads no more.
+/// A member forgets its leader after this many election timeouts without contact.
 const SILENT_TIMEOUTS: usize = 3;
 
-/// A late wake-up: more ticks have passed than this many beyond the awaited ones.
+/// A wake-up that is more than this many ticks late is treated as a process pause.
 const LATE_TICKS: u64 = 3;
 
 impl Group {
-    /// Starts a member from what recovery found. `restarted` says that it may have voted or answered
-    /// a leader in an earlier life.
+    /// Creates a member from its recovered log. `restarted` means that a previous incarnation may
+    /// have voted or responded to a leader, so the member refuses votes for one election timeout.
     pub fn new(
         group: GroupId,
         id: InstanceId,
@@ -128,20 +132,21 @@ impl Group {
         restarted: bool,
         log: RecoveredLog,
     ) -> Group {
-        // Not both: an entry a round trip would be a cluster that stands still.
-        let tiny = basalt_runtime::buggify!("group: one entry an append");
-        let one = !tiny && basalt_runtime::buggify!("group: one append under way");
+        // Never inject both faults, because one entry per round trip would stall the cluster.
+        let tiny = basalt_runtime::buggify!("group: one entry per append");
+        let one = !tiny && basalt_runtime::buggify!("group: one append in flight");
         let config = NodeConfig {
             group,
             id,
             election_ticks: times.election_ticks,
-            // Our read-index rounds are heartbeats already; raft's own are for when there can be none.
+            // Read-index rounds already serve as heartbeats. Raft's own heartbeats are only needed
+            // while no such round can run.
             heartbeat_ticks: times.election_ticks - 1,
             seed,
             max_append_bytes: if tiny { 1 } else { APPEND_BYTES },
             max_inflight: if one { 1 } else { INFLIGHT_APPENDS_MAX },
-            // Who follows in the ring needs the catalog at once. Rows are read from the leader, who tells
-            // the others with what it sends them next.
+            // Followers in the ring need catalog changes promptly. In a replica set, reads go to
+            // the leader, so the commit index can piggyback on the next message.
             tells_commits: group == GroupId::RING,
         };
         let no_votes_before = if restarted { now + times.election_timeout() } else { now };
@@ -183,8 +188,8 @@ impl Group {
         self.node.term()
     }
 
-    /// Who leads, as far as this member knows. One without a vote, which nobody tells of an election that
-    /// it does not take part in, forgets a leader that has long been silent.
+    /// Returns the current leader, if known. A leader is forgotten after a long silence, because a
+    /// learner is not notified of elections and would otherwise report a stale leader forever.
     pub fn leader(&self) -> Option<InstanceId> {
         let long = SILENT_TIMEOUTS * self.times.election_ticks;
         let hears = self.is_leader() || self.node.silent_ticks() < long;
@@ -203,8 +208,8 @@ impl Group {
         self.node.membership()
     }
 
-    /// The others, by id, as the leader sees them; empty on a follower. A new leader takes nobody
-    /// for silent before it has led for an election timeout.
+    /// Returns the replication progress of each member, ordered by id, or nothing on a follower. A
+    /// new leader considers all members active during its first election timeout.
     pub fn progress(&self) -> Vec<Progress> {
         let timeout = self.times.election_timeout();
         let leads_newly = self
@@ -218,12 +223,13 @@ impl Group {
         all
     }
 
-    /// The member that should lead in this one's place: it votes, is heard, and has most of the log.
+    /// Returns the best target for a leadership transfer: the active voter with the longest
+    /// matching log.
     pub fn successor(&self) -> Option<InstanceId> {
         self.successor_of(|_| true)
     }
 
-    /// As [`Group::successor`], of those that are `wanted`.
+    /// Returns the best target for a leadership transfer among the members that satisfy `wanted`.
     pub fn successor_of(&self, wanted: impl Fn(InstanceId) -> bool) -> Option<InstanceId> {
         self.transfer_candidates()
             .filter(|p| wanted(p.id))
@@ -231,7 +237,7 @@ impl Group {
             .map(|p| p.id)
     }
 
-    /// The members that could lead in this one's place.
+    /// Returns the other voters that are active and could therefore take over leadership.
     pub fn transfer_candidates(&self) -> impl Iterator<Item = Progress> {
         let votes = |id: &InstanceId| self.membership().voters.contains(id);
         self.progress()
@@ -239,18 +245,19 @@ impl Group {
             .filter(move |p| p.id != self.node.id() && votes(&p.id) && p.recent_active)
     }
 
-    /// Why this member must not go on under its name: what it has acknowledged is gone.
+    /// Returns a description of the data loss if acknowledged or committed entries were found to be
+    /// missing. The member must then not continue under its current id.
     pub fn lost_entries(&self) -> Option<&str> {
         self.node.lost_entries()
     }
 
-    /// Whether a change of membership is in the log behind `applied`.
+    /// Returns whether the log may contain a membership change after `applied`. Leader only.
     pub fn change_pending(&self, applied: LogIndex) -> bool {
         self.node.change_pending(applied)
     }
 
-    /// Whether this member leads, knows what is committed, nobody else can lead at `now`, and it is not
-    /// about to hand its lead over.
+    /// Returns whether this member may serve requests at `now`: it is the leader, has committed an
+    /// entry in its term, holds the lease, and is not about to transfer leadership.
     pub fn may_serve(&self, now: Mono) -> bool {
         self.is_leader()
             && self.lead_transferee.is_none()
@@ -258,12 +265,13 @@ impl Group {
             && (self.has_lease(now) || basalt_runtime::canary!(ServeWithoutLease))
     }
 
-    /// Whether nobody else can have been elected at `now`.
+    /// Returns whether no other member can have been elected at `now`.
     fn has_lease(&self, now: Mono) -> bool {
         self.is_only_voter() || self.lease.is_valid(self.node.term(), now)
     }
 
-    /// When the lease of this leader ends; [`Mono::NEVER`] for an only voter, without whose vote nobody is elected.
+    /// Returns the expiration time of the leader lease. A sole voter's lease never expires
+    /// ([`Mono::NEVER`]), because no election can succeed without its vote.
     pub fn lease_until(&self) -> Mono {
         if self.is_only_voter() { Mono::NEVER } else { self.lease.until() }
     }
@@ -273,18 +281,18 @@ impl Group {
         voters_outgoing.is_empty() && voters[..] == [self.node.id()]
     }
 
-    /// Whether this member leads and could apply nothing of its log for long, though there is more: its disk
-    /// hangs, or what is not committed waits for a member that is still to catch up. Whoever asks it for
-    /// another entry waits as long.
+    /// Returns whether this member is a leader that has long been unable to apply its pending
+    /// entries, because its disk is stalled or the quorum needs a lagging member. A new proposal
+    /// would be blocked too.
     pub fn is_stalled(&self) -> bool {
         self.is_leader()
             && self.waits_behind.1 > STALLED_TIMEOUTS * self.times.election_ticks as u64
     }
 
-    /// Takes a message of another member.
+    /// Processes a Raft message from another member.
     pub fn message(&mut self, now: Mono, message: Message) {
         if message.asks_for_vote() && now < self.no_votes_before {
-            tracing::debug!(group = %self.id(), "vote refused: restarted within an election timeout");
+            tracing::debug!(group = %self.id(), "ignoring vote request: restarted less than an election timeout ago");
             return;
         }
         self.now = self.now.max(now);
@@ -295,15 +303,16 @@ impl Group {
         let silent = self.node.silent_ticks();
         self.node.step(message);
         if self.node.silent_ticks() < silent {
-            // A member that answers its leader promises a whole timeout from now on.
+            // Restart the tick phase, because responding to the leader promises not to vote for a
+            // full election timeout from now.
             self.ticked = now;
         }
     }
 
-    /// Counts the ticks that passed before a message, as far as nothing happens by itself.
+    /// Delivers the ticks that elapsed before a message arrived, stopping short of firing a timer.
     ///
-    /// Counted after it, they would shorten the silence that the message ended: with it the promise
-    /// that the leader's lease stands on.
+    /// If these ticks were delivered after the message, they would count against the election timer
+    /// that the message resets, and break the promise on which the leader lease depends.
     fn count_before_message(&mut self, now: Mono) {
         let due = self.ticks_due(now);
         let (count, passed) = match self.ticks_awaited() {
@@ -318,12 +327,13 @@ impl Group {
         now.since(self.ticked).as_nanos() as u64 / self.times.tick.as_nanos() as u64
     }
 
-    /// Ticks until something happens by itself, at least one.
+    /// Returns the ticks until the next Raft timer fires (at least 1), or `None` if none is
+    /// running.
     fn ticks_awaited(&self) -> Option<u64> {
         self.node.ticks_to_event().map(|ticks| ticks as u64)
     }
 
-    /// Counts `count` ticks for `passed` that have passed.
+    /// Delivers `count` ticks to the Raft node and advances the tick clock by `passed` ticks.
     fn count(&mut self, count: u64, passed: u64) {
         self.ticked = Mono(self.ticked.0 + passed * self.times.tick.as_nanos() as u64);
         self.lease_gaps.count(count);
@@ -333,18 +343,18 @@ impl Group {
         }
     }
 
-    /// Counts the ticks that have passed, and asks the followers when it is time.
+    /// Delivers the elapsed ticks and, on a leader, starts a read-index round when one is due.
     ///
-    /// Never more than one thing happens by itself in one call. A wake-up that comes much later than
-    /// asked for (a paused process) counts as a single tick: messages that waited in the sockets must
-    /// be read before anyone decides that the leader is silent. Counting too few ticks is safe.
+    /// At most one Raft timer fires per call. A very late wake-up (a paused process) counts as a
+    /// single tick, because the messages queued in the sockets must be read before the leader is
+    /// presumed dead. Delivering too few ticks is always safe.
     pub fn advance(&mut self, now: Mono) {
         let due = self.ticks_due(now);
         let count = match self.ticks_awaited() {
             Some(awaited) if due > awaited + LATE_TICKS => 1,
             Some(awaited) => due.min(awaited),
-            // A learner never campaigns, but it may be asked for a vote before it hears that it
-            // has one: it has to know for how long the leader was silent.
+            // A learner never campaigns, but it may receive a vote request before it learns of its
+            // promotion, so it must track how long the leader has been silent.
             None => due.min(self.times.election_ticks as u64),
         };
         self.count(count, due);
@@ -354,51 +364,53 @@ impl Group {
             && self.lease.is_given_up(self.node.term())
             && !self.node.is_transferring()
         {
-            // Nobody took over, and this member gets no lease again in this term: it would lead without
-            // serving for as long as the others hear it.
-            tracing::info!(group = %self.id(), "nobody took over: leads no more");
+            // The transfer failed and the lease stays revoked for this term. Step down, because
+            // this member could otherwise remain the leader indefinitely without serving.
+            tracing::info!(group = %self.id(), "leadership transfer failed, stepping down");
             self.node.step_down();
         }
         self.give_up_without_lease(now);
         self.make_way_with_a_hung_disk();
         self.lead_transferee = self.lead_transferee.filter(|(_, until)| now < *until);
         if self.is_leader() && now >= self.next_read_index {
-            // On multiples of the period: the rounds of all groups of an instance leave together.
+            // Align to multiples of the period, so that all groups on an instance send their rounds
+            // together.
             let period = self.times.heartbeat().as_nanos() as u64;
             self.next_read_index = Mono((now.0 / period + 1) * period);
             self.node.confirm(now.0.to_le_bytes().to_vec());
         }
     }
 
-    /// Steps down where answers keep coming too late, or too seldom, for a lease. Followers hear such a leader all the same,
-    /// so nobody else would ever lead, and nobody serve; one with faster links may win the next election.
+    /// Steps down if responses are persistently too slow or too rare to maintain a lease. Followers
+    /// still receive heartbeats from such a leader, so the group would otherwise stay unavailable.
+    /// A member with faster links may win the next election.
     fn give_up_without_lease(&mut self, now: Mono) {
-        // Nothing can be asked before the first entry of the term is committed, which may take as long as
-        // a snapshot does.
+        // No read-index round can run until the first entry of the term commits, which may take as
+        // long as a snapshot transfer.
         let can_ask = self.is_leader() && self.node.committed_in_term();
         if !can_ask {
             self.lease_gaps = LeaseGaps::default();
         }
         if self.settle_lease_gaps(now) > LEASELESS_TIMEOUTS * self.times.election_ticks as u64 {
-            basalt_runtime::sometimes!(
-                "group: a leader whose answers come too late for a lease gives up"
-            );
-            tracing::warn!(group = %self.id(), "answers come too late or too seldom for a lease: leads no more");
+            basalt_runtime::sometimes!("group: leader without a lease steps down");
+            tracing::warn!(group = %self.id(), "responses are too slow or too rare to maintain the lease, stepping down");
             self.lease_gaps = LeaseGaps::default();
             self.node.step_down();
         }
     }
 
-    /// Brings the [`LeaseGaps`] up to date, which has to precede a renewal: a gap may lie between two wake-ups.
+    /// Updates the [`LeaseGaps`] and returns their level in ticks. Must run before each renewal,
+    /// because the lease may have lapsed between two wake-ups.
     fn settle_lease_gaps(&mut self, now: Mono) -> u64 {
         let lapsed =
             if self.has_lease(now) { Duration::ZERO } else { now.since(self.lease.until()) };
         self.lease_gaps.settle((lapsed.as_nanos() / self.times.tick.as_nanos()) as u64)
     }
 
-    /// Makes way where the others commit what this leader's own disk does not take: it could apply none of
-    /// it, so no change of the schema or the membership would ever end. Who waits for one to be applied here
-    /// waits for the disk all the same.
+    /// Transfers leadership if the followers commit entries that the leader's own disk fails to
+    /// persist. Such a leader cannot apply them, so no schema or membership change would ever
+    /// finish. Callers that wait for an entry to be applied on this member still have to wait for
+    /// its disk.
     fn make_way_with_a_hung_disk(&mut self) {
         let appliable = self.node.appliable();
         let waits = self.is_leader() && appliable < self.last_index();
@@ -412,14 +424,14 @@ impl Group {
             && self.others_decide()
             && let Some(successor) = self.successor()
         {
-            basalt_runtime::sometimes!("group: a leader whose disk hangs makes way");
-            tracing::warn!(group = %self.id(), "its log was not durable for long: another one is to lead");
+            basalt_runtime::sometimes!("group: leader with a stalled disk transfers leadership");
+            tracing::warn!(group = %self.id(), "WAL sync is stalled, transferring leadership");
             self.transfer_leader(successor);
         }
     }
 
-    /// Whether the voters that are heard, without this one, are a majority; while the voters change, of the
-    /// old ones and of the new ones.
+    /// Returns whether the active voters form a quorum without this member. In a joint
+    /// configuration, they must be a majority of both the old and the new voters.
     fn others_decide(&self) -> bool {
         let Membership { voters, voters_outgoing, .. } = self.membership();
         let heard: Vec<InstanceId> = self
@@ -434,7 +446,8 @@ impl Group {
         decide(voters) && (voters_outgoing.is_empty() || decide(voters_outgoing))
     }
 
-    /// Whether this member began or ceased to lead, or leads in another term, since [`Group::advance`].
+    /// Returns whether this member gained or lost leadership, or became the leader of a different
+    /// term, since the last [`Group::advance`].
     pub fn has_new_role(&self) -> bool {
         self.led_since.map(|(term, _)| term) != self.is_leader().then(|| self.term())
     }
@@ -443,18 +456,18 @@ impl Group {
         let term = self.term();
         if !self.is_leader() {
             if let Some((led, _)) = self.led_since.take() {
-                tracing::info!(group = %self.id(), %led, %term, "leads no more");
+                tracing::info!(group = %self.id(), %led, %term, "stepped down");
             }
             self.lead_transferee = None;
         } else if self.led_since.is_none_or(|(led, _)| led != term) {
-            tracing::info!(group = %self.id(), %term, "leads");
+            tracing::info!(group = %self.id(), %term, "became leader");
             self.led_since = Some((term, self.now));
             let membership = self.node.membership();
             self.heard.retain(|id, _| membership.contains(*id));
         }
     }
 
-    /// When [`Group::advance`] should be called next.
+    /// Returns the time at which [`Group::advance`] should be called next.
     pub fn next_wake(&self) -> Mono {
         let ticks = match self.node.ticks_to_event() {
             Some(ticks) => {
@@ -467,7 +480,8 @@ impl Group {
         if self.is_leader() { ticks.min(self.next_read_index).min(tries) } else { ticks }
     }
 
-    /// Appends an entry, if this member leads and goes on leading.
+    /// Appends an entry and returns its index. Fails unless this member is the leader and is not
+    /// transferring leadership.
     pub fn propose(&mut self, data: Bytes) -> Result<LogIndex, ProposeError> {
         self.check_not_transferring()?;
         self.node.propose(data)
@@ -491,12 +505,12 @@ impl Group {
         self.node.apply_change(entry)
     }
 
-    /// Entries up to `index` are applied.
+    /// Records that the entries up to `index` have been applied.
     pub fn applied(&mut self, index: LogIndex) {
         self.node.applied(index);
     }
 
-    /// Campaigns as soon as it has little left to apply: for the only voter of a group.
+    /// Starts an election as soon as log replay has nearly finished. Intended for a sole voter.
     pub fn campaign(&mut self) {
         self.campaigns_when_replayed = self.node.is_replaying();
         if !self.campaigns_when_replayed {
@@ -504,10 +518,12 @@ impl Group {
         }
     }
 
-    /// Hands leadership to `to`. From now on this leader takes nothing more; it gives its lease up, for
-    /// the rest of the term, and lets `to` campaign as soon as its own log is committed: whoever waits
-    /// for an entry of it still hears from this leader how it ended. Forgotten if that takes an election
-    /// timeout, unless it is asked for again.
+    /// Starts transferring leadership to `to`.
+    ///
+    /// The leader immediately stops accepting proposals. Once its whole log is committed, so that
+    /// every pending reply has a definite outcome, it revokes its lease for the rest of the term
+    /// and lets `to` campaign. The transfer is abandoned if the log does not commit within an
+    /// election timeout, unless it is requested again.
     pub fn transfer_leader(&mut self, to: InstanceId) {
         if self.is_leader() && !self.node.is_transferring() {
             self.lead_transferee = Some((to, self.now + self.times.election_timeout()));
@@ -515,15 +531,16 @@ impl Group {
         }
     }
 
+    /// Hands leadership to the pending transfer target once the whole log is committed.
     fn make_way(&mut self) {
         let Some((to, _)) = self.lead_transferee else { return };
         if self.committed() < self.last_index() {
-            basalt_runtime::sometimes!("group: a leader commits its log before it makes way");
+            basalt_runtime::sometimes!("group: leadership transfer waits for the log to commit");
             return;
         }
         self.lead_transferee = None;
         if self.is_leader() {
-            tracing::info!(group = %self.id(), %to, "makes way");
+            tracing::info!(group = %self.id(), %to, "transferring leadership");
             if !basalt_runtime::canary!(KeepLeaseOnTransfer) {
                 self.lease.give_up(self.node.term());
             }
@@ -547,14 +564,16 @@ impl Group {
         self.node.truncate(index);
     }
 
-    /// See [`Node::forget_applied`].
+    /// Discards applied entries from memory if the group has no other members. See
+    /// [`Node::discard_applied`].
     pub fn forget_applied(&mut self, applied: LogIndex) {
         self.node.forget_applied(applied);
     }
 
-    /// What this turn produced, or `None`. Confirmed read-index rounds have renewed the lease already.
+    /// Returns the Raft output of this turn, if any, after renewing the lease from the completed
+    /// read-index rounds.
     ///
-    /// The caller persists snapshot, entries and hard state, then calls [`Group::hold`].
+    /// The caller must persist the snapshot, entries and hard state, then call [`Group::hold`].
     pub fn take_ready(&mut self) -> Option<Ready> {
         self.make_way();
         if self.campaigns_when_replayed {
@@ -577,14 +596,14 @@ impl Group {
         Some(ready)
     }
 
-    /// Whether this leader's read-index rounds reach all followers in every period: raft's own heartbeats bring
-    /// nothing then.
+    /// Returns whether read-index rounds reach all followers in every period, which makes Raft's
+    /// own heartbeats redundant.
     fn asks_followers(&self) -> bool {
-        // Raft answers an only voter by itself, and asks no learner.
+        // With a sole voter, raft-rs completes a read-index round locally and contacts no learner.
         self.is_leader() && self.node.committed_in_term() && self.membership().voters.len() > 1
     }
 
-    /// Holds a `Ready`'s answers until everything up to `ticket` is durable.
+    /// Withholds the responses of `Ready` `number` until the WAL is durable up to `ticket`.
     pub fn hold(&mut self, number: u64, ticket: u64, messages: Vec<Message>) {
         if let Some(last) = self.held.back() {
             assert!(
@@ -597,7 +616,8 @@ impl Group {
         self.held.push_back(Held { number, ticket, messages });
     }
 
-    /// Everything up to `ticket` is durable: returns the answers that may leave now.
+    /// Records that the WAL is durable up to `ticket`, and returns the responses that may now be
+    /// sent.
     pub fn durable(&mut self, ticket: u64) -> Vec<Message> {
         let mut out = Vec::new();
         if self.held.is_empty() {
@@ -626,21 +646,22 @@ mod tests {
 
     const TICK_NS: u64 = 10_000_000;
 
-    /// Three members whose messages arrive at once and whose disks are instant.
+    /// A test cluster, by default of three members with instant networks and disks.
     struct Trio {
         members: BTreeMap<InstanceId, Group>,
+        /// A member that is partitioned from the others.
         cut: Option<InstanceId>,
-        /// What this one sends takes so long.
+        /// A member whose outgoing messages are delayed, and the delay.
         slow: Option<(InstanceId, Duration)>,
         underway: Vec<(Mono, Message)>,
-        /// Nothing becomes durable any more.
+        /// Whether the disks of all members are stalled.
         stuck: bool,
-        /// Nor with this one.
+        /// A single member whose disk is stalled.
         hung: Option<InstanceId>,
         now: Mono,
-        /// Messages that have arrived.
+        /// The number of messages delivered.
         arrived: usize,
-        /// The most bytes of entries that a member has sent at once.
+        /// The largest number of entry bytes that a member has sent in one `Ready`.
         sent_at_once: usize,
         committed: BTreeMap<InstanceId, Vec<Bytes>>,
     }
@@ -650,7 +671,7 @@ mod tests {
             Trio::of(&[InstanceId(1), InstanceId(2), InstanceId(3)], seed)
         }
 
-        /// As many as these.
+        /// Creates a cluster with the given voters.
         fn of(ids: &[InstanceId], seed: u64) -> Trio {
             Trio::in_group(GroupId(1), ids, seed)
         }
@@ -678,7 +699,7 @@ mod tests {
             }
         }
 
-        /// Three members that have elected a leader.
+        /// Returns a three-member cluster and its elected leader.
         fn led(seed: u64) -> (Trio, InstanceId) {
             let mut trio = Trio::new(seed);
             trio.run(60);
@@ -686,8 +707,8 @@ mod tests {
             (trio, leader)
         }
 
-        /// Lets `ticks` ticks pass, delivering everything on the way. As in an instance, time advances
-        /// when a member asked to be woken, and after its messages.
+        /// Runs for `ticks` ticks, delivering all messages that are due. As in an instance, a
+        /// member's time advances at its requested wake-ups and after each message.
         fn run(&mut self, ticks: u64) {
             for _ in 0..ticks {
                 self.now = Mono(self.now.0 + TICK_NS);
@@ -761,7 +782,7 @@ mod tests {
         assert!(!lone.members[&leader].is_stalled(), "there is nothing to commit");
         lone.members.get_mut(&leader).unwrap().propose(Bytes::from_static(b"x")).unwrap();
         lone.run(230);
-        assert!(!lone.members[&leader].is_stalled(), "not for long");
+        assert!(!lone.members[&leader].is_stalled(), "the stall timeout has not elapsed");
         lone.run(20);
         assert!(lone.leaders() == [leader] && lone.members[&leader].is_stalled());
         lone.stuck = false;
@@ -777,7 +798,7 @@ mod tests {
         assert_eq!(trio.leaders(), [old], "there is nothing to write");
         trio.members.get_mut(&old).unwrap().propose(Bytes::from_static(b"x")).unwrap();
         trio.run(230);
-        assert_eq!(trio.leaders(), [old], "not for long");
+        assert_eq!(trio.leaders(), [old], "the stall timeout has not elapsed");
         assert!(trio.members[&old].committed() > trio.members[&old].node.appliable());
         trio.run(100);
         let leaders = trio.leaders();
@@ -854,7 +875,7 @@ mod tests {
         assert_eq!(trio.members[&again].leader(), Some(old));
         trio.cut = Some(old);
         trio.run(60);
-        assert!(trio.members[&again].node.is_replaying(), "it takes longer than an election");
+        assert!(trio.members[&again].node.is_replaying(), "replay outlasts the election");
         let leaders = trio.leaders();
         assert!(leaders.iter().any(|id| *id != old && *id != again), "{leaders:?}");
     }
@@ -914,7 +935,7 @@ mod tests {
                 assert!(serving.len() <= 1, "seed {seed}: {serving:?}");
             }
             let serving = trio.members.values().filter(|g| g.may_serve(trio.now)).count();
-            assert_eq!(serving, 1, "seed {seed}: the majority elected nobody in a second");
+            assert_eq!(serving, 1, "seed {seed}: the majority elected no leader within a second");
             assert!(!trio.members[&old].may_serve(trio.now));
         }
     }
@@ -947,7 +968,7 @@ mod tests {
             leaders
         };
         assert_eq!(story(3), story(3));
-        assert!((4..40).any(|seed| story(seed) != story(3)), "the seed decides nothing");
+        assert!((4..40).any(|seed| story(seed) != story(3)), "the seed has no effect");
     }
 
     #[test]
@@ -961,7 +982,7 @@ mod tests {
         };
         assert_eq!(heard(&trio).len(), 2, "not yet silent for an election timeout");
         trio.run(30);
-        // Several times as long as raft's own check of its quorum takes to come round.
+        // Run for several periods of Raft's own quorum check.
         for _ in 0..100 {
             trio.run(1);
             let live: Vec<_> =
@@ -974,7 +995,7 @@ mod tests {
     const SECOND: InstanceId = InstanceId(2);
     const THIRD: InstanceId = InstanceId(3);
 
-    /// Three members with a leader, the third of which takes itself for a learner.
+    /// Returns a three-member cluster and its leader. The third member believes it is a learner.
     fn with_a_learner() -> (Trio, InstanceId) {
         let mut trio = Trio::new(7);
         let voters = vec![FIRST, SECOND];
@@ -995,7 +1016,7 @@ mod tests {
         let (mut trio, leader) = with_a_learner();
         let known = |trio: &Trio| trio.members[&THIRD].leader();
         assert_eq!(known(&trio), Some(leader));
-        // It hears nobody from here on, not even of the others' elections.
+        // Partition the learner, so that it does not even observe elections.
         trio.cut = Some(THIRD);
         let mut silent = |ticks| {
             for _ in 0..ticks {
@@ -1011,7 +1032,7 @@ mod tests {
 
     #[test]
     fn a_learner_votes_once_the_leader_was_silent_for_an_election_timeout() {
-        // The third member does not know that it is more than a learner.
+        // The third member does not know that it is a voter.
         let (mut trio, leader) = with_a_learner();
         let other = if leader == FIRST { SECOND } else { FIRST };
         trio.cut = Some(leader);
@@ -1034,19 +1055,19 @@ mod tests {
     fn a_leader_whose_answers_come_too_late_for_a_lease_makes_room_for_one_that_serves() {
         for seed in 0..10 {
             let (mut trio, old) = Trio::led(seed);
-            // Slower step by step, so that the others are never out of patience; in the end answers take
-            // longer than a lease lasts.
+            // Raise the delay gradually, so that no election timer fires, until a round trip takes
+            // longer than the lease duration.
             for tenths in [6, 9] {
                 trio.slow = Some((old, GroupTimes::default().election_timeout() * tenths / 10));
                 trio.run(20);
             }
-            assert_eq!(trio.leaders(), [old], "seed {seed}: it is heard");
+            assert_eq!(trio.leaders(), [old], "seed {seed}: followers still receive heartbeats");
             assert!(!trio.members[&old].may_serve(trio.now), "seed {seed}");
             let mut ticks = 0;
             while !trio.members.values().any(|group| group.may_serve(trio.now)) {
                 trio.run(10);
                 ticks += 10;
-                assert!(ticks < 2_000, "seed {seed}: nobody serves after 20 s");
+                assert!(ticks < 2_000, "seed {seed}: no leader is serving after 20 s");
             }
             assert!(!trio.members[&old].may_serve(trio.now), "seed {seed}");
         }
@@ -1067,7 +1088,7 @@ mod tests {
         assert!(alone.members[&FIRST].may_serve(alone.now));
     }
 
-    /// As on a machine that has no time for it.
+    /// Simulates an overloaded machine.
     #[test]
     fn an_only_voter_serves_however_late_its_turns_are() {
         let mut alone = Trio::of(&[FIRST], 7);
@@ -1113,7 +1134,7 @@ mod tests {
         let index = group.propose(Bytes::from_static(b"last")).unwrap();
         group.transfer_leader(to);
         assert!(!group.node().is_transferring());
-        assert!(!group.may_serve(now), "nothing new is taken");
+        assert!(!group.may_serve(now), "new requests are rejected");
         assert_eq!(group.propose(Bytes::from_static(b"late")), Err(ProposeError::NotLeader));
         trio.run(10);
         assert_eq!(trio.leaders(), [to]);
@@ -1132,7 +1153,7 @@ mod tests {
         group.advance(trio.now + timeout / 2);
         group.transfer_leader(InstanceId(old.0 % 3 + 1));
         group.advance(trio.now + timeout);
-        assert!(group.lead_transferee.is_some(), "it was asked again");
+        assert!(group.lead_transferee.is_some(), "the second request extends the deadline");
         group.advance(trio.now + timeout * 3 / 2);
         assert!(group.is_leader() && group.lead_transferee.is_none());
     }

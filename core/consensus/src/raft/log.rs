@@ -1,17 +1,17 @@
-//! The log as raft-rs reads it, in memory: what is behind the newest snapshot, and before it what somebody
-//! may still need.
+//! The in-memory Raft log, which implements the raft-rs `Storage` trait.
 //!
-//! Entries are here from the moment raft hands them over, before they are durable: raft-rs requires
-//! that they can be read before `advance_append_async`. What is durable is the write-ahead log's
-//! business.
+//! The log holds the entries after the newest snapshot, plus older entries that a lagging follower
+//! may still need. Entries are added before they are durable, because raft-rs requires them to be
+//! readable before `advance_append_async`. Durability is the job of the write-ahead log.
 //!
 //! ```text
 //!     truncated     first = truncated + 1 … snapshot.index … last
 //!     ─────────────┬──────────────────────────────────────────────
-//!     forgotten    │ entries (front … back), contiguous
+//!     discarded    │ entries (front … back), contiguous
 //! ```
-//! A member without others forgets what it has applied, covered by a snapshot or not: it is on its disk for the next
-//! start, and whoever joins is sent a new snapshot.
+//!
+//! The only member of a group discards applied entries even if no snapshot covers them. They remain
+//! in the WAL for recovery, and a joining member is sent a new snapshot.
 
 use std::collections::VecDeque;
 
@@ -21,38 +21,39 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError, eraftpb};
 
 use super::types::{Entry, HardState, SnapshotMeta};
 
-/// Bytes of the counter that the sharers of an entry's data have in common, as `bytes` allocates it.
+/// The size in bytes of the reference count block that `bytes` allocates for shared entry data.
 const SHARED_BYTES: usize = 24;
 
-/// Forgotten entries are counted together up to so many bytes, a little more for the last of them.
+/// The granularity in bytes at which discarded entries are accounted for. The last entry of a chunk
+/// may exceed it.
 const PORTION_BYTES: usize = 1 << 20;
 
-/// What an entry takes in memory.
+/// Returns the memory footprint of an entry in bytes.
 fn memory_bytes(entry: &Entry) -> usize {
     let data = allocation_bytes(entry.data.len()) + allocation_bytes(SHARED_BYTES);
     size_of::<Entry>() + if entry.data.is_empty() { 0 } else { data as usize }
 }
 
-/// What raft-rs reads.
+/// The in-memory Raft log.
 #[derive(Debug)]
 pub(super) struct Log {
-    /// Terms before the first entry: the position everything up to which is forgotten.
+    /// The index and term of the last discarded entry, which precedes the first of `entries`.
     truncated: (u64, u64),
     entries: VecDeque<Entry>,
-    /// The newest snapshot that can be sent; its index is at least `truncated`.
+    /// The newest durable snapshot. It can only be sent if its index is at least `truncated`.
     snapshot: SnapshotMeta,
     hard_state: HardState,
-    /// Bytes of memory that the entries take.
+    /// The memory footprint of `entries` in bytes.
     bytes: usize,
-    /// Those that `snapshot` covers.
+    /// The part of `bytes` that belongs to entries covered by `snapshot`.
     covered_bytes: usize,
-    /// Entries behind `snapshot` that were forgotten, in portions of [`PORTION_BYTES`]: the last one's index, and their
-    /// bytes.
+    /// Discarded entries after `snapshot`, which exist only in the WAL, as (last index, bytes) for
+    /// each chunk of about [`CHUNK_BYTES`].
     on_disk: VecDeque<(u64, usize)>,
 }
 
 impl Log {
-    /// A log of which everything up to `snapshot` is forgotten, without entries.
+    /// Creates an empty log that starts after `snapshot`.
     fn new(snapshot: SnapshotMeta, hard_state: HardState) -> Log {
         let truncated = (snapshot.index.0, snapshot.term.0);
         Log {
@@ -78,12 +79,13 @@ impl Log {
         self.bytes
     }
 
-    /// Bytes of the entries behind the newest snapshot: another one would free them.
+    /// Returns the bytes of in-memory entries after the newest snapshot, which a new snapshot would
+    /// free.
     pub fn uncovered_bytes(&self) -> usize {
         self.bytes - self.covered_bytes
     }
 
-    /// The same, with what entries took that were forgotten since.
+    /// Returns the bytes of all entries after the newest snapshot, including discarded ones.
     pub fn bytes_behind_snapshot(&self) -> usize {
         let on_disk: usize = self.on_disk.iter().map(|(_, bytes)| bytes).sum();
         self.uncovered_bytes() + on_disk
@@ -93,7 +95,7 @@ impl Log {
         self.hard_state = state;
     }
 
-    /// Adds entries, replacing what they overlap.
+    /// Appends entries, first truncating the log at the index of the first new entry.
     pub fn append(&mut self, entries: &[eraftpb::Entry]) {
         let Some(head) = entries.first() else { return };
         assert!(
@@ -105,7 +107,7 @@ impl Log {
         );
         assert!(
             self.entries.is_empty() || head.index > self.snapshot.index.0,
-            "entry {} takes the place of one that snapshot {} covers",
+            "entry {} overwrites an entry covered by snapshot {}",
             head.index,
             self.snapshot.index
         );
@@ -118,13 +120,13 @@ impl Log {
         }
     }
 
-    /// Entry `index`, if it is still held.
+    /// Returns the entry at `index`, or `None` if it was discarded or does not exist yet.
     pub fn get(&self, index: u64) -> Option<&Entry> {
         let at = index.checked_sub(self.first())?;
         self.entries.get(usize::try_from(at).ok()?)
     }
 
-    /// Takes over a snapshot from the leader: everything before and everything else is forgotten.
+    /// Installs a snapshot from the leader and discards all entries.
     pub fn restore(&mut self, snapshot: SnapshotMeta) {
         self.truncated = (snapshot.index.0, snapshot.term.0);
         self.entries.clear();
@@ -133,7 +135,7 @@ impl Log {
         self.snapshot = snapshot;
     }
 
-    /// Notes that a snapshot at `snapshot.index` is on disk here.
+    /// Records that a local snapshot at `snapshot.index` is durable.
     pub fn set_snapshot(&mut self, snapshot: SnapshotMeta) {
         assert!(
             snapshot.index >= self.snapshot.index,
@@ -155,7 +157,7 @@ impl Log {
         &self.snapshot
     }
 
-    /// Forgets entries up to `index`, which a snapshot on disk must cover unless they are gone.
+    /// Discards the entries up to `index`. The snapshot must cover any that are still in memory.
     pub fn truncate(&mut self, index: LogIndex) {
         assert!(
             index.0 <= self.snapshot.index.0.max(self.truncated.0),
@@ -165,7 +167,7 @@ impl Log {
         self.forget(index);
     }
 
-    /// Forgets entries up to `index`, covered by a snapshot or not.
+    /// Discards the entries up to `index`, whether or not a snapshot covers them.
     pub fn forget(&mut self, index: LogIndex) {
         while self.truncated.0 < index.0 {
             let Some(entry) = self.entries.pop_front() else { break };
@@ -187,22 +189,24 @@ impl Log {
     }
 }
 
-/// The log that a member starts from. Entries are added one by one: a long log is filled over several turns.
+/// A builder for the log that a member starts from. Entries are added one at a time, so that a long
+/// log can be loaded over several turns.
 #[derive(Debug)]
 pub struct RecoveredLog(Log);
 
 impl RecoveredLog {
-    /// Everything up to `snapshot` is in its state.
+    /// Creates an empty log for a state machine that was restored from `snapshot`.
     pub fn new(snapshot: SnapshotMeta, hard_state: HardState) -> RecoveredLog {
         RecoveredLog(Log::new(snapshot, hard_state))
     }
 
-    /// Adds the next entry.
+    /// Appends the next entry.
     pub fn push(&mut self, entry: &Entry) {
         self.0.append(&[entry.to_raft()]);
     }
 
-    /// Finishes the log with its commit index within it, as raft-rs requires: that is a hint which the leader sends again.
+    /// Returns the log with its commit index clamped to its bounds, as raft-rs requires. This is
+    /// safe because the stored commit index is only a hint, which the leader sends again.
     pub(super) fn finish(mut self) -> Log {
         let (first, last) = (self.0.snapshot.index, LogIndex(self.0.last()));
         self.0.hard_state.commit = self.0.hard_state.commit.clamp(first, last);
@@ -225,7 +229,11 @@ impl Storage for Log {
         if low < self.first() {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
-        assert!(high <= self.last() + 1, "entries to {high} of a log to {}", self.last());
+        assert!(
+            high <= self.last() + 1,
+            "requested entries up to {high}, but the log ends at {}",
+            self.last()
+        );
         let budget = max_size.into().unwrap_or(u64::MAX);
         let mut size = 0u64;
         let from = (low - self.first()) as usize;
@@ -234,7 +242,7 @@ impl Storage for Log {
             size += entry.data.len() as u64 + 16;
             size <= budget
         });
-        // One always does.
+        // Return at least one entry, even if it exceeds the size limit.
         let count = fit.count().max(1).min(to - from);
         Ok(self.entries.range(from..from + count).map(Entry::to_raft).collect())
     }
@@ -263,8 +271,9 @@ impl Storage for Log {
         Ok(self.last())
     }
 
-    /// A member that the snapshot does not know would refuse it, and one could not go on from it if the log begins
-    /// later: a newer one has to be taken first.
+    /// Returns the newest snapshot, or `SnapshotTemporarilyUnavailable` if a newer one must be
+    /// taken first. A member rejects a snapshot whose membership does not include it, and cannot
+    /// catch up from a snapshot that ends before the log begins.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         let knows = self.snapshot.membership.contains(InstanceId(to));
         let index = self.snapshot.index.0;
@@ -281,7 +290,7 @@ mod tests {
     use crate::raft::Membership;
     use basalt_base::Term;
 
-    /// A snapshot takes a while, and the log goes on meanwhile.
+    /// The log keeps advancing while a snapshot is being written.
     #[test]
     fn entries_may_be_forgotten_before_a_snapshot_of_them_is_there() {
         let membership = Membership::single(InstanceId(1));
@@ -305,7 +314,7 @@ mod tests {
         log.set_snapshot(at(5));
         log.truncate(LogIndex(8));
         assert_eq!((log.first(), log.bytes()), (9, bytes / 5));
-        assert!(Storage::snapshot(&log, 0, 1).is_err(), "nobody could go on from it");
+        assert!(Storage::snapshot(&log, 0, 1).is_err(), "the snapshot ends before the log begins");
 
         log.set_snapshot(at(9));
         log.truncate(LogIndex(9));

@@ -1,4 +1,4 @@
-//! Raft messages on the wire.
+//! The wire format of Raft messages.
 //!
 //! ```text
 //! version  u8        1
@@ -10,7 +10,7 @@
 //! context            bytes                                    (flag 4)
 //! entries            count, then: kind u8, term varint, index varint, data bytes
 //! ```
-//! Data of entries is shared with the frame it arrived in, not copied.
+//! Decoding is zero-copy: entry data shares the buffer of the received frame.
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{InstanceId, LogIndex, Term};
@@ -28,7 +28,8 @@ const CONTEXT: u8 = 4;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Message(pub(super) eraftpb::Message);
 
-/// Messages that only a member sends to itself, or that we carry in other ways.
+/// Returns whether a message of this type may arrive from a peer. The other types are local to a
+/// member or are not sent through Raft.
 fn may_travel(kind: MessageType) -> bool {
     !matches!(
         kind,
@@ -54,13 +55,13 @@ impl Message {
         Term(self.0.term)
     }
 
-    /// The snapshot this message offers, if it offers one.
+    /// Returns the snapshot metadata of a `MsgSnapshot`, or `None` for any other message.
     pub fn snapshot(&self) -> Option<SnapshotMeta> {
         (self.0.get_msg_type() == MessageType::MsgSnapshot)
             .then(|| SnapshotMeta::from_raft(self.0.get_snapshot()))
     }
 
-    /// Whether it asks for a vote, real or preliminary.
+    /// Returns whether this is a vote or pre-vote request.
     pub fn asks_for_vote(&self) -> bool {
         matches!(
             self.0.get_msg_type(),
@@ -68,17 +69,17 @@ impl Message {
         )
     }
 
-    /// Whether it is a heartbeat that asks nothing.
+    /// Returns whether this is a heartbeat that is not part of a read-index round.
     pub fn is_bare_heartbeat(&self) -> bool {
         self.0.get_msg_type() == MessageType::MsgHeartbeat && self.0.context.is_empty()
     }
 
-    /// The highest entry this message says the sender knows to be committed.
+    /// Returns the commit index carried by the message.
     pub fn commit(&self) -> LogIndex {
         LogIndex(self.0.commit)
     }
 
-    /// Bytes of the entries it carries.
+    /// Returns the total payload size of the message's entries in bytes.
     pub fn entry_bytes(&self) -> usize {
         self.0.entries.iter().map(|entry| entry.data.len()).sum()
     }
@@ -140,7 +141,7 @@ impl Message {
             return r.unknown_tag(flags);
         }
         if (flags & SNAPSHOT != 0) != (m.get_msg_type() == MessageType::MsgSnapshot) {
-            return r.invalid("a snapshot in a message that offers none, or none in one that does");
+            return r.invalid("snapshot flag does not match the message type");
         }
         m.reject = flags & REJECT != 0;
         for field in [
@@ -170,7 +171,7 @@ impl Message {
         Ok(Message(m))
     }
 
-    /// Entries must follow one another: raft-rs asserts it.
+    /// Decodes the entries that follow index `after`. Rejects gaps, on which raft-rs would panic.
     fn decode_entries(r: &mut Reader, after: u64) -> CodecResult<Vec<eraftpb::Entry>> {
         let mut next = after.checked_add(1);
         r.list(|r| {
@@ -182,10 +183,10 @@ impl Message {
             }
             entry.term = r.varint()?;
             entry.index = r.varint()?;
-            // A read request carries one entry without a position.
+            // A read-index request carries one entry without an index.
             if entry.index != 0 {
                 if Some(entry.index) != next {
-                    return r.invalid("entries that do not follow one another");
+                    return r.invalid("entry indexes are not consecutive");
                 }
                 next = entry.index.checked_add(1);
             }

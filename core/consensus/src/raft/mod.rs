@@ -1,23 +1,23 @@
-//! Consensus: the only module that names raft-rs.
+//! Raft consensus. This is the only module that depends on raft-rs.
 //!
-//! [`Node`] is one member of one Raft group: messages, ticks and proposals in; log entries to
-//! persist, messages to send and committed entries out, as one [`Ready`] a turn. Everything it shows
-//! is in our own words ([`Entry`], [`HardState`], [`Membership`], [`Message`]); the wire form is ours
-//! too ([`message`]).
+//! [`Node`] is one member of a Raft group. Its inputs are messages, ticks and proposals. Its output
+//! is one [`Ready`] per turn, with entries to persist, messages to send and committed entries to
+//! apply. The interface uses our own types ([`Entry`], [`HardState`], [`Membership`], [`Message`])
+//! and our own wire format ([`message`]).
 //!
-//! What raft-rs 0.7 does differently from what one would expect, and what is done about it here:
+//! The wrapper accounts for these behaviors of raft-rs 0.7:
 //!
-//! * It draws election timeouts from a thread-local generator. Every call that can reset the timer is
-//!   followed by setting the timeout to a hash of (seed, group, id, term, attempt).
-//! * Followers forward proposals. [`Node::propose`] refuses unless this member leads.
-//! * `committed_entries` stop at what is persisted *here*; a quorum elsewhere may be ahead.
-//!   [`Node::committed`] is the real commit index and releases acknowledgements.
-//! * `read_index` is dropped silently before the first commit of a term: [`Node::confirm`] may simply
-//!   not be answered.
-//! * A leader that steps down before it applied the entry into a joint configuration forgets to leave
-//!   it: [`Node::leave_joint`] is asked for again by whoever leads.
+//! * It draws election timeouts from a thread-local random generator. For determinism, every call
+//!   that can reset the timer then sets the timeout to a hash of (seed, group, id, term, attempt).
+//! * Followers forward proposals to the leader. [`Node::propose`] fails on a follower instead.
+//! * `committed_entries` stops at the *locally* persisted index, although a quorum of other members
+//!   may be ahead. [`Node::committed`] is the true commit index, which releases client replies.
+//! * `read_index` is silently dropped before the first commit of a term, so [`Node::read_index`]
+//!   may never complete.
+//! * If a leader steps down before it applies the entry that enters a joint configuration, the
+//!   configuration is never left automatically. The next leader must call [`Node::leave_joint`].
 
-// Protobuf messages have private fields: no struct literal can name them all.
+// Protobuf messages have private fields, so they cannot be built with struct literals.
 #![allow(clippy::field_reassign_with_default)]
 
 mod log;

@@ -1,4 +1,4 @@
-//! One member of one Raft group.
+//! A deterministic wrapper around the raft-rs `RawNode`, with detection of lost log entries.
 
 use basalt_base::{GroupId, InstanceId, LogIndex, Term};
 use bytes::Bytes;
@@ -11,13 +11,14 @@ use super::log::{Log, RecoveredLog};
 use super::message::Message;
 use super::types::{Change, Entry, EntryKind, HardState, Membership, SnapshotMeta};
 
-/// Entries that one [`Ready`] gives to be applied, in bytes, as the library counts them: a long log comes in parts.
+/// The maximum bytes of committed entries per [`Ready`], as measured by raft-rs, so that a long log
+/// is applied in batches.
 const COMMITTED_BYTES: u64 = 256 << 10;
 
-/// Who has more committed entries than these to apply does not campaign.
+/// A member does not campaign while it has more than this many committed entries left to apply.
 const CAMPAIGN_BACKLOG: u64 = 4_096;
 
-/// What a member is in its term.
+/// The Raft role of a member in its current term. A pre-candidate counts as a candidate.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Role {
     Follower,
@@ -25,66 +26,71 @@ pub enum Role {
     Leader,
 }
 
-/// What a member starts from.
+/// The configuration of a Raft member.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     pub group: GroupId,
     pub id: InstanceId,
-    /// Ticks without a leader before a follower campaigns, at least; twice that at most.
+    /// The minimum election timeout in ticks. The randomized timeout is less than twice this value.
     pub election_ticks: usize,
-    /// Ticks between two heartbeats of a leader.
+    /// The leader's heartbeat interval in ticks.
     pub heartbeat_ticks: usize,
-    /// Seed of the election timeouts.
+    /// The seed from which election timeouts are derived.
     pub seed: u64,
-    /// Largest append message in bytes, except that one entry always fits.
+    /// The maximum size of an append message in bytes. A single entry may exceed it.
     pub max_append_bytes: u64,
-    /// Append messages to one follower that may be unanswered.
+    /// The maximum number of unacknowledged append messages per follower.
     pub max_inflight: usize,
-    /// Whether a commit is told by a message of its own, and not with the next append or heartbeat.
+    /// Whether a new commit index is broadcast immediately, rather than piggybacked on the next
+    /// append or heartbeat.
     pub tells_commits: bool,
 }
 
-/// Why a proposal was not taken.
+/// The reason that a proposal was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// Not the leader, or about to hand leadership over.
+    /// This member is not the leader, or is transferring leadership.
     #[error("not the leader of the group")]
     NotLeader,
-    /// A membership change is still under way.
-    #[error("a membership change is under way")]
+    /// A conflicting operation, such as another membership change, is still in progress.
+    #[error("a membership change is in progress")]
     Busy,
 }
 
-/// How far one other member is, as the leader sees it.
+/// The leader's view of one member's replication progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Progress {
     pub id: InstanceId,
+    /// The highest index known to be replicated on the member.
     pub matched: LogIndex,
-    /// Not known to be silent. Raft-rs itself forgets this in every election timeout; a
-    /// [`Group`](crate::group::Group) says who was heard within the last one.
+    /// Whether the member has responded recently. raft-rs resets this flag at every election
+    /// timeout, whereas `Group::progress` reports contact within the last full election timeout.
     pub recent_active: bool,
 }
 
-/// What one turn asks of the instance, in this order.
+/// The Raft output of one turn. The caller must process the fields in order.
 #[derive(Debug, Default)]
 pub struct Ready {
-    /// To be given back to [`Node::persisted`] once everything below is durable.
+    /// The sequence number to pass to [`Node::persisted`] once the snapshot, entries and hard state
+    /// are durable.
     pub number: u64,
-    /// A snapshot taken over from the leader. In one batch with `hard_state`.
+    /// A snapshot installed from the leader. It must be persisted in the same batch as
+    /// `hard_state`.
     pub snapshot: Option<SnapshotMeta>,
     pub entries: Vec<Entry>,
     pub hard_state: Option<HardState>,
-    /// May leave now.
+    /// Messages that may be sent immediately.
     pub messages: Vec<Message>,
-    /// Must wait until this `Ready` is durable.
+    /// Messages that may only be sent once this `Ready` is durable.
     pub persisted_messages: Vec<Message>,
-    /// Newly committed and persisted here, in order, each exactly once.
+    /// Entries to apply, which are committed and locally durable. Each is returned once, in log
+    /// order.
     pub committed: Vec<Entry>,
-    /// Contexts of [`Node::confirm`] that a quorum has answered.
+    /// The contexts of the [`Node::read_index`] rounds that a quorum has acknowledged.
     pub confirmed: Vec<Bytes>,
 }
 
-/// An election timeout, and what it was worked out for.
+/// A cached election timeout, with the term and attempt from which it was derived.
 #[derive(Clone, Copy)]
 struct Timeout {
     term: u64,
@@ -92,19 +98,19 @@ struct Timeout {
     ticks: usize,
 }
 
-/// One member of one group.
+/// One member of a Raft group.
 pub struct Node {
     raw: RawNode<Log>,
     config: NodeConfig,
-    /// Elections this member has called since it started: a part of the timeout's hash.
+    /// The number of elections this member has called since startup. An input to the timeout hash.
     attempt: u64,
-    /// The election timeout as last worked out.
+    /// The most recently computed election timeout.
     timeout: Option<Timeout>,
-    /// In force here.
+    /// The membership configuration currently in effect on this member.
     membership: Membership,
-    /// Committed entries up to here were given out to be applied.
+    /// The index of the last committed entry returned to the caller for applying.
     given: u64,
-    /// Proof that what this member has acknowledged is not in its log.
+    /// A description of the data loss, once acknowledged or committed entries were found missing.
     lost: Option<String>,
 }
 
@@ -122,7 +128,7 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// Starts from what recovery found.
+    /// Creates a member from its recovered log.
     pub fn new(config: NodeConfig, log: RecoveredLog) -> Node {
         let log = log.finish();
         let applied = log.snapshot().index.0;
@@ -157,7 +163,7 @@ impl Node {
         node
     }
 
-    /// Makes the election timeout a function of the seed: raft-rs draws another one now and then.
+    /// Overrides the random election timeout of raft-rs with one derived from the seed.
     fn fix_timeout(&mut self) {
         let (term, attempt) = (self.raw.raft.term, self.attempt);
         let known = self.timeout.filter(|known| (known.term, known.attempt) == (term, attempt));
@@ -197,7 +203,7 @@ impl Node {
         Term(self.raw.raft.term)
     }
 
-    /// Who got this member's vote in the present term.
+    /// Returns the candidate that this member voted for in the current term, if any.
     pub fn vote(&self) -> Option<InstanceId> {
         Some(InstanceId(self.raw.raft.vote)).filter(|id| id.0 != 0)
     }
@@ -210,7 +216,7 @@ impl Node {
         self.config.id
     }
 
-    /// The leader of the current term, if this member knows it.
+    /// Returns the leader of the current term, if known.
     pub fn leader(&self) -> Option<InstanceId> {
         match self.raw.raft.leader_id {
             0 => None,
@@ -218,12 +224,12 @@ impl Node {
         }
     }
 
-    /// The highest index known to be committed, persisted here or not.
+    /// Returns the commit index, which may be ahead of the locally persisted log.
     pub fn committed(&self) -> LogIndex {
         LogIndex(self.raw.raft.raft_log.committed)
     }
 
-    /// The highest index that may be applied here: committed, and persisted here.
+    /// Returns the highest index that is both committed and locally durable, and so may be applied.
     pub fn appliable(&self) -> LogIndex {
         let log = &self.raw.raft.raft_log;
         LogIndex(log.committed.min(log.persisted))
@@ -237,50 +243,50 @@ impl Node {
         LogIndex(self.raw.raft.raft_log.last_index())
     }
 
-    /// Term of an entry, if the log still knows it.
+    /// Returns the term of the entry at `index`, if the log still has it.
     pub fn entry_term(&self, index: LogIndex) -> Option<Term> {
         self.raw.raft.raft_log.term(index.0).ok().map(Term)
     }
 
-    /// Whether an entry of the current term is committed: before that, a leader knows neither what
-    /// is committed nor that it still leads.
+    /// Returns whether an entry of the current term is committed. Until then, a leader knows
+    /// neither the true commit index nor whether it is still the leader.
     pub fn committed_in_term(&self) -> bool {
         self.raw.raft.commit_to_current_term()
     }
 
-    /// Whether a change of membership may be in the log behind `applied`. Leader only.
+    /// Returns whether the log may contain a membership change after `applied`. Leader only.
     pub fn change_pending(&self, applied: LogIndex) -> bool {
         self.raw.raft.pending_conf_index > applied.0
     }
 
-    /// Stops leading; whoever is elected next leads in a later term.
+    /// Becomes a follower in the current term. The next leader will have a later term.
     pub fn step_down(&mut self) {
         let term = self.raw.raft.term;
         self.raw.raft.become_follower(term, raft::INVALID_ID);
         self.fix_timeout();
     }
 
-    /// Whether leadership is being handed over.
+    /// Returns whether a leadership transfer is in progress.
     pub fn is_transferring(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// Bytes of memory that log entries take.
+    /// Returns the memory footprint of the log entries in bytes.
     pub fn log_bytes(&self) -> usize {
         self.raw.store().bytes()
     }
 
-    /// Bytes of the log that another snapshot would free.
+    /// Returns the bytes of log memory that a new snapshot would free.
     pub fn log_bytes_to_free(&self) -> usize {
         self.raw.store().uncovered_bytes()
     }
 
-    /// Bytes of all entries behind the newest snapshot, in memory or on disk.
+    /// Returns the bytes of all entries after the newest snapshot, in memory or only on disk.
     pub fn log_bytes_behind_snapshot(&self) -> usize {
         self.raw.store().bytes_behind_snapshot()
     }
 
-    /// Entry `index`, stable or not.
+    /// Returns the entry at `index`, durable or not, or `None` if it is not in memory.
     pub fn entry(&self, index: LogIndex) -> Option<Entry> {
         if let Some(entry) = self.raw.store().get(index.0) {
             let unstable = &self.raw.raft.raft_log.unstable;
@@ -293,7 +299,7 @@ impl Node {
         unstable.entries.get(at).map(Entry::from_raft)
     }
 
-    /// The membership in force here.
+    /// Returns the membership configuration currently in effect on this member.
     pub fn membership(&self) -> &Membership {
         &self.membership
     }
@@ -302,7 +308,7 @@ impl Node {
         self.membership = Membership::from_raft(&self.raw.raft.prs().conf().to_conf_state());
     }
 
-    /// The others, by id, as the leader sees them; empty on a follower.
+    /// Returns the replication progress of each member, ordered by id, or nothing on a follower.
     pub fn progress(&self) -> Vec<Progress> {
         if !self.is_leader() {
             return Vec::new();
@@ -322,8 +328,9 @@ impl Node {
         all
     }
 
-    /// Who is being sent a snapshot, in no order, which one, and whether its heartbeats say that it has it;
-    /// nobody on a follower.
+    /// Returns the members that are being sent a snapshot, in unspecified order, as (member,
+    /// snapshot index, whether its heartbeat responses show that it installed the snapshot). Empty
+    /// on a follower.
     pub fn snapshot_receivers(&self) -> impl Iterator<Item = (InstanceId, LogIndex, bool)> {
         let members = self.raw.raft.prs().iter().filter(|_| self.is_leader());
         let receiving = members.filter(|(_, p)| p.state == raft::ProgressState::Snapshot);
@@ -333,10 +340,13 @@ impl Node {
         })
     }
 
-    /// One tick of time. It does not count while this member would elect itself alone and its log is not durable yet:
-    /// the library insists on that. Nor while much of its log is still to be applied: it could not serve, and for
-    /// each campaign the library copies all of that. Only for how long nobody has led does count then: until an
-    /// election timeout has passed, the library gives others no vote.
+    /// Advances the Raft timers by one tick.
+    ///
+    /// The tick does not trigger a campaign in two cases. A sole voter must wait until its log is
+    /// durable, because raft-rs asserts this. A member with a large apply backlog could not serve
+    /// as the leader, and raft-rs would copy the whole backlog for each campaign. The time since
+    /// the last leader contact still advances in both cases, because raft-rs grants no vote until
+    /// an election timeout has elapsed.
     pub fn tick(&mut self) {
         let was = self.raw.raft.state;
         let waits = self.is_only_voter() && !self.log_is_durable() || self.is_replaying();
@@ -352,7 +362,7 @@ impl Node {
         self.fix_timeout();
     }
 
-    /// Whether many committed entries were not given out to be applied yet.
+    /// Returns whether the backlog of committed entries to apply is too large to campaign.
     pub fn is_replaying(&self) -> bool {
         self.appliable().0 > self.given + CAMPAIGN_BACKLOG
     }
@@ -367,12 +377,12 @@ impl Node {
         log.persisted == log.last_index()
     }
 
-    /// Ticks counted since a leader was heard, a vote given or a campaign begun.
+    /// Returns the ticks since this member last heard from a leader, granted a vote or campaigned.
     pub fn silent_ticks(&self) -> usize {
         self.raw.raft.election_elapsed
     }
 
-    /// Ticks until something can happen by itself; `None` if nothing can.
+    /// Returns the ticks until the next Raft timer fires, or `None` if no timer is running.
     pub fn ticks_to_event(&self) -> Option<usize> {
         let raft = &self.raw.raft;
         match raft.state {
@@ -389,8 +399,9 @@ impl Node {
         }
     }
 
-    /// Takes a message. One that raft-rs refuses (from a stranger, for example) is dropped, and so is
-    /// one that shows that entries are lost: raft-rs would panic, or take them for equal.
+    /// Processes a message from a peer. Drops messages that raft-rs rejects (from a non-member, for
+    /// example) and messages that reveal lost entries, on which raft-rs would panic or wrongly
+    /// assume that the logs match.
     pub fn step(&mut self, message: Message) {
         if self.shows_loss(&message.0)
             || self.contradicts(&message.0)
@@ -400,7 +411,7 @@ impl Node {
         }
         let may_restore = message.0.get_msg_type() == eraftpb::MessageType::MsgSnapshot;
         if let Err(error) = self.raw.step(message.0) {
-            tracing::debug!(group = %self.config.group, %error, "raft message refused");
+            tracing::debug!(group = %self.config.group, %error, "rejected Raft message");
         }
         if may_restore {
             self.membership_moved();
@@ -408,18 +419,20 @@ impl Node {
         self.fix_timeout();
     }
 
-    /// Why this member must not go on under its id: entries that it has acknowledged are gone.
+    /// Returns a description of the data loss if acknowledged or committed entries were found to be
+    /// missing. The member must then not continue under its current id.
     pub fn lost_entries(&self) -> Option<&str> {
         self.lost.as_deref()
     }
 
-    /// Whether a heartbeat proves that acknowledged entries are gone from this log.
+    /// Returns whether a heartbeat proves that this member lost acknowledged entries, and records
+    /// it.
     ///
-    /// A leader sends in it the commit index, but no more than this member has acknowledged *in the
-    /// leader's term*, and what was acknowledged is durable and can be replaced in a later term only.
-    /// So no heartbeat of the present term, however late or often it comes, names an entry behind the
-    /// end of a log that is whole. (An append says more: its commit index may be ahead of what it
-    /// brings, and raft-rs takes the smaller.)
+    /// The leader caps the commit index in a heartbeat at the index that this member acknowledged
+    /// *in the leader's term*. Acknowledged entries are durable and can only be overwritten in a
+    /// later term. A heartbeat of the current term, even if delayed or duplicated, therefore never
+    /// refers to an entry past the end of an intact log. This does not hold for appends, whose
+    /// commit index may exceed their last entry; raft-rs uses the smaller of the two.
     fn shows_loss(&mut self, message: &eraftpb::Message) -> bool {
         let last = self.last_index();
         let lost = message.get_msg_type() == eraftpb::MessageType::MsgHeartbeat
@@ -438,9 +451,12 @@ impl Node {
         lost
     }
 
-    /// Whether an append proves that entries which were committed here are gone from the leader's log: members came
-    /// back with older copies of their disks, say. raft-rs does not look at what is committed, and the replicas would
-    /// differ from there on. Of what is not in the log any more it is known that no term was above that of its end.
+    /// Returns whether an append proves that the leader's log lacks entries that this member has
+    /// committed, and records it.
+    ///
+    /// This can happen if members restart from older copies of their disks. raft-rs does not
+    /// compare committed entries, so the replicas would silently diverge. A compacted entry can
+    /// only be checked against an upper bound, the term of the last compacted entry.
     fn contradicts(&mut self, message: &eraftpb::Message) -> bool {
         let log = &self.raw.raft.raft_log;
         let is_append = message.get_msg_type() == eraftpb::MessageType::MsgAppend;
@@ -460,15 +476,16 @@ impl Node {
         let group = self.config.group;
         self.lost.get_or_insert_with(|| {
             format!(
-                "entry {index} of group {group} was committed, and its leader has another one, of term {term}; \
-                 have members come back with older copies of their data?"
+                "entry {index} of group {group} is committed, but the leader has a conflicting entry of term {term}; \
+                 members may have been restored from older copies of their data"
             )
         });
         true
     }
 
-    /// Whether a follower confirms entries that this leader does not have: no majority may count it. It finds that out
-    /// itself ([`Node::contradicts`]).
+    /// Returns whether a follower acknowledges entries past the end of this leader's log. Such a
+    /// response must not count toward a quorum. The follower detects the divergence itself
+    /// ([`Node::conflicts_with_committed`]).
     fn has_more_than_leader(&self, message: &eraftpb::Message) -> bool {
         message.get_msg_type() == eraftpb::MessageType::MsgAppendResponse
             && !message.reject
@@ -476,7 +493,7 @@ impl Node {
             && self.is_leader()
     }
 
-    /// Appends an entry to the log of the leader and returns its index.
+    /// Appends an entry to the leader's log and returns its index.
     pub fn propose(&mut self, data: Bytes) -> Result<LogIndex, ProposeError> {
         if !self.is_leader() || self.is_transferring() {
             return Err(ProposeError::NotLeader);
@@ -491,7 +508,7 @@ impl Node {
         Ok(self.last_index())
     }
 
-    /// Proposes a change of membership, always through a joint configuration that is left by itself.
+    /// Proposes a membership change. It always uses joint consensus with an automatic transition.
     pub fn propose_change(&mut self, changes: &[Change]) -> Result<LogIndex, ProposeError> {
         assert!(!changes.is_empty(), "an empty change means leaving a joint configuration");
         let mut change = ConfChangeV2::default();
@@ -501,7 +518,8 @@ impl Node {
         self.propose_conf(&change)
     }
 
-    /// Proposes to leave a joint configuration that nobody else will leave.
+    /// Proposes leaving a joint configuration whose automatic transition was lost in a leader
+    /// change.
     pub fn leave_joint(&mut self) -> Result<LogIndex, ProposeError> {
         self.propose_conf(&ConfChangeV2::default())
     }
@@ -510,7 +528,7 @@ impl Node {
         if !self.is_leader() || self.is_transferring() {
             return Err(ProposeError::NotLeader);
         }
-        // raft-rs would append an empty entry instead of refusing.
+        // raft-rs would append an empty entry instead of returning an error.
         if self.raw.raft.has_pending_conf() {
             return Err(ProposeError::Busy);
         }
@@ -520,50 +538,56 @@ impl Node {
         Ok(self.last_index())
     }
 
-    /// Makes a committed change of membership effective; returns the membership from now on.
+    /// Applies a committed membership change and returns the new membership.
     ///
     /// # Errors
-    /// The entry is not a membership change, or cannot follow the present membership. Deterministic:
-    /// every replica gets the same error and goes on with the membership it had.
+    /// Fails if the entry cannot be decoded or is invalid for the current membership. The error is
+    /// deterministic, so every replica fails alike and keeps its previous membership.
     pub fn apply_change(&mut self, entry: &Entry) -> Result<Membership, String> {
-        assert_eq!(entry.kind, EntryKind::Config, "entry {} changes no membership", entry.index);
+        assert_eq!(
+            entry.kind,
+            EntryKind::Config,
+            "entry {} is not a membership change",
+            entry.index
+        );
         let mut change = ConfChangeV2::default();
         change.merge_from_bytes(&entry.data).map_err(|e| e.to_string())?;
         let state = self.raw.apply_conf_change(&change).map_err(|e| e.to_string())?;
         self.membership = Membership::from_raft(&state);
         if self.is_leader() && !self.membership.votes(self.config.id) {
-            // raft-rs would go on leading, and fails on the next answer of a member: it looks for the
-            // leader's own progress.
+            // raft-rs would remain the leader and then panic on the next response, when it looks up
+            // the leader's own progress.
             self.step_down();
         }
         self.fix_timeout();
         Ok(self.membership.clone())
     }
 
-    /// Asks a quorum whether this leader still leads; the answer comes as `Ready::confirmed`.
+    /// Starts a read-index round to confirm leadership. Once a quorum responds, `context` is
+    /// returned in `Ready::read_contexts`. Does nothing on a follower.
     pub fn confirm(&mut self, context: Vec<u8>) {
         if self.is_leader() {
             self.raw.read_index(context);
         }
     }
 
-    /// Hands leadership to `to`, if it can catch up within an election timeout.
+    /// Transfers leadership to `to`, provided that it catches up within an election timeout.
     pub fn transfer_leader(&mut self, to: InstanceId) {
         self.raw.transfer_leader(to.0);
     }
 
-    /// Campaigns at once: for the only voter of a new group.
+    /// Starts an election immediately. Intended for the sole voter of a new group.
     pub fn campaign(&mut self) {
         let _ = self.raw.campaign();
         self.fix_timeout();
     }
 
-    /// Tells the leader that messages to `id` were lost.
+    /// Reports to the leader that messages to `id` were lost.
     pub fn report_unreachable(&mut self, id: InstanceId) {
         self.raw.report_unreachable(id.0);
     }
 
-    /// Tells the leader how sending a snapshot to `id` ended.
+    /// Reports to the leader whether the snapshot transfer to `id` succeeded.
     pub fn report_snapshot(&mut self, id: InstanceId, ok: bool) {
         let status = if ok { raft::SnapshotStatus::Finish } else { raft::SnapshotStatus::Failure };
         self.raw.report_snapshot(id.0, status);
@@ -573,8 +597,8 @@ impl Node {
         self.raw.has_ready()
     }
 
-    /// Everything this turn produced. Entries are in the in-memory log when this returns; they are
-    /// durable when the caller says so with [`Node::persisted`].
+    /// Returns the Raft output of this turn and adds its entries to the in-memory log. They count
+    /// as durable only after the caller invokes [`Node::persisted`].
     pub fn ready(&mut self) -> Ready {
         let mut raw = self.raw.ready();
         let mut out = Ready { number: raw.number(), ..Ready::default() };
@@ -601,13 +625,13 @@ impl Node {
         out
     }
 
-    /// Everything up to the `Ready` of this number is durable.
+    /// Records that every `Ready` up to `number` is durable.
     pub fn persisted(&mut self, number: u64) {
         self.raw.on_persist_ready(number);
     }
 
-    /// Entries up to `index` have been applied. A snapshot's are before the snapshot is durable; raft
-    /// hears of them when it is, with the next call.
+    /// Records that the entries up to `index` have been applied. An installed snapshot is applied
+    /// before it is durable, so the index is capped at the persisted index until a later call.
     pub fn applied(&mut self, index: LogIndex) {
         let log = &self.raw.raft.raft_log;
         let index = index.0.min(log.committed).min(log.persisted);
@@ -616,13 +640,13 @@ impl Node {
         }
     }
 
-    /// A snapshot at this position is on disk here.
+    /// Records that the local snapshot described by `meta` is durable.
     pub fn set_snapshot(&mut self, meta: SnapshotMeta) {
         self.raw.mut_store().set_snapshot(meta);
     }
 
-    /// Whether a member needs a snapshot, and the newest one is from before it belonged to the group or the log
-    /// begins later.
+    /// Returns whether a follower needs a snapshot but cannot use the newest one, because that
+    /// snapshot predates the follower's membership or ends before the log begins.
     pub fn needs_newer_snapshot(&self) -> bool {
         let SnapshotMeta { membership: known, index, .. } = self.snapshot();
         let before = self.first_index().0 - 1;
@@ -634,17 +658,18 @@ impl Node {
                 .any(|(id, p)| p.matched < before && (is_short || !known.contains(InstanceId(*id))))
     }
 
-    /// The newest snapshot on disk.
+    /// Returns the metadata of the newest durable snapshot.
     pub fn snapshot(&self) -> &SnapshotMeta {
         self.raw.store().snapshot()
     }
 
-    /// Forgets entries up to `index`, which the newest snapshot covers.
+    /// Discards the entries up to `index`, which the newest snapshot must cover.
     pub fn truncate(&mut self, index: LogIndex) {
         self.raw.mut_store().truncate(index);
     }
 
-    /// Forgets entries up to `applied`, where there are no other members that could ask for them. They are on the disk.
+    /// Discards the entries up to `applied` from memory if the group has no other member that could
+    /// need them. They remain in the WAL.
     pub fn forget_applied(&mut self, applied: LogIndex) {
         if self.membership == Membership::single(self.config.id) {
             let handed_out = LogIndex(self.raw.raft.raft_log.applied);
@@ -669,9 +694,9 @@ fn single(change: &Change) -> ConfChangeSingle {
 mod tests {
     use super::*;
 
-    /// A member with the entries 2, 3 and 4 of term 2, of which 2 is committed, takes the messages of a
-    /// leader, one a line: term, what, position and its term, commit. What follows `->` is its last
-    /// entry, what it takes for committed, and whether it knows that it has lost something.
+    /// Test cases for a follower that has entries 2, 3 and 4 of term 2 and has committed entry 2.
+    /// Each line is one leader message: term, type, index/log term, commit index. After `->` come
+    /// the follower's last index, its commit index, and whether it detected data loss.
     const WHAT_A_LEADER_SAYS: &str = "
         2 heartbeat 0/0 commit 2 -> last 4 committed 2
         2 heartbeat 0/0 commit 4 -> last 4 committed 4
@@ -689,7 +714,7 @@ mod tests {
         1 append 2/1 commit 9 -> last 4 committed 2
     ";
 
-    /// Its log begins behind an entry of this position and term.
+    /// Returns a follower whose log is compacted up to the given (index, term).
     fn follower(cut: (u64, u64)) -> Node {
         let membership =
             Membership { voters: [1, 2, 3].map(InstanceId).to_vec(), ..Membership::default() };
@@ -747,7 +772,7 @@ mod tests {
         }
     }
 
-    /// What was cut off the log is compared by what is known of it.
+    /// A compacted entry is checked against the term of the last compacted entry.
     #[test]
     fn an_entry_that_is_cut_off_is_of_no_later_term_than_the_cut() {
         for (said, lost) in [("2 append 5/2 commit 9", false), ("3 append 5/2 commit 9", true)] {

@@ -1,20 +1,20 @@
-//! Our words for what raft-rs keeps in protobuf messages.
+//! Raft data types, and their conversions to and from the protobuf types of raft-rs.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{InstanceId, LogIndex, Term};
 use bytes::Bytes;
 use raft::eraftpb;
 
-/// What an entry of the log holds.
+/// The type of a Raft log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum EntryKind {
-    /// A change of the group's state; empty for the entry a new leader begins its term with.
+    /// A state machine command. The no-op entry that starts a leader's term has empty data.
     Normal,
-    /// A change of the membership, in raft's own encoding.
+    /// A membership change, encoded as a raft-rs `ConfChangeV2`.
     Config,
 }
 
-/// One entry of a group's log.
+/// A Raft log entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Entry {
     pub index: LogIndex,
@@ -23,28 +23,29 @@ pub struct Entry {
     pub data: Bytes,
 }
 
-/// What a member must remember across restarts to keep its promises.
+/// The Raft state that a member must persist across restarts.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct HardState {
     pub term: Term,
-    /// Whom this member voted for in `term`; 0 for nobody.
+    /// The candidate that this member voted for in `term`, or 0 if it has not voted.
     pub vote: InstanceId,
     pub commit: LogIndex,
 }
 
-/// Who belongs to a group.
+/// The membership configuration of a Raft group.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Membership {
     pub voters: Vec<InstanceId>,
     pub learners: Vec<InstanceId>,
-    /// Voters of the configuration being left; empty unless in a joint configuration.
+    /// The voters of the outgoing configuration. Empty except in a joint configuration.
     pub voters_outgoing: Vec<InstanceId>,
-    /// Will be learners once the joint configuration is left.
+    /// Outgoing voters that become learners when the joint configuration is left.
     pub learners_next: Vec<InstanceId>,
+    /// Whether the leader leaves the joint configuration automatically.
     pub auto_leave: bool,
 }
 
-/// The log position a snapshot stands for.
+/// The index and term of the last entry that a snapshot covers, and the membership at that entry.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct SnapshotMeta {
     pub index: LogIndex,
@@ -52,7 +53,7 @@ pub struct SnapshotMeta {
     pub membership: Membership,
 }
 
-/// One wish of a membership change; several together form one joint change.
+/// A change to one member. Several of them form one joint membership change.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Change {
     AddVoter(InstanceId),
@@ -61,27 +62,27 @@ pub enum Change {
 }
 
 impl Membership {
-    /// A group whose only voter is `id`.
+    /// Returns a membership whose only member is the voter `id`.
     pub fn single(id: InstanceId) -> Membership {
         Membership { voters: vec![id], ..Membership::default() }
     }
 
-    /// Whether `id` is named in any role.
+    /// Returns whether `id` is a member in any role.
     pub fn contains(&self, id: InstanceId) -> bool {
         self.members().any(|m| m == id)
     }
 
-    /// Whether `id` has a vote in any configuration in force.
+    /// Returns whether `id` is a voter in the incoming or the outgoing configuration.
     pub fn votes(&self, id: InstanceId) -> bool {
         self.voters.contains(&id) || self.voters_outgoing.contains(&id)
     }
 
-    /// Whether two configurations are in force.
+    /// Returns whether this is a joint configuration.
     pub fn is_joint(&self) -> bool {
         !self.voters_outgoing.is_empty()
     }
 
-    /// Everyone named, possibly more than once.
+    /// Returns the members in all roles, possibly with duplicates.
     pub fn members(&self) -> impl Iterator<Item = InstanceId> + '_ {
         self.voters
             .iter()
@@ -106,7 +107,7 @@ impl Membership {
     }
 
     pub(super) fn to_raft(&self) -> eraftpb::ConfState {
-        // One order on both ways, see `from_raft`.
+        // Sort the ids, as `from_raft` does, so that both conversions produce the same order.
         let ids = |list: &[InstanceId]| {
             let mut ids: Vec<u64> = list.iter().map(|id| id.0).collect();
             ids.sort_unstable();
@@ -124,7 +125,8 @@ impl Membership {
     pub(super) fn from_raft(state: &eraftpb::ConfState) -> Membership {
         let ids = |list: &[u64]| {
             let mut ids: Vec<InstanceId> = list.iter().map(|id| InstanceId(*id)).collect();
-            // raft-rs keeps members in hash sets: their order differs between runs.
+            // Sort the ids, because raft-rs keeps members in hash sets whose order varies between
+            // runs.
             ids.sort_unstable();
             ids
         };

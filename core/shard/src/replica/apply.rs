@@ -1,4 +1,4 @@
-//! Brings the log into memory: committed entries, and the tail that a new leader runs ahead of them.
+//! Applies log entries to the store: committed entries and, on a new leader, the uncommitted tail.
 
 use std::collections::BTreeSet;
 
@@ -13,12 +13,12 @@ use crate::txn::ShardEntry;
 use crate::txn::ledger::{Arrival, BucketChange, Prepared};
 
 impl ShardMember {
-    /// Takes entries that are committed, in order, to be applied by [`ShardMember::advance`].
+    /// Queues committed entries, in log order, for [`ShardReplica::advance`] to apply.
     pub fn committed(&mut self, entries: Vec<Entry>) {
         self.backlog.extend(entries);
     }
 
-    /// Whether there was more to apply, to undo or to resolve than the turn allowed.
+    /// Returns whether the turn's budget ran out with entries left to apply, roll back or resolve.
     pub fn has_backlog(&self) -> bool {
         let is_behind = self.leading.is_some() && self.speculated < self.group.last_index();
         self.budget.is_spent()
@@ -28,7 +28,8 @@ impl ShardMember {
                 || is_behind)
     }
 
-    /// Goes on with the backlog as far as this turn allows, and lets go what is committed.
+    /// Applies queued entries within the turn's budget and releases the replies for committed
+    /// entries.
     pub fn advance(&mut self) {
         if !self.undo() {
             return;
@@ -42,7 +43,7 @@ impl ShardMember {
         }
     }
 
-    /// Pops what lost its leader; `false` if there is more.
+    /// Continues rolling back speculative writes after a step-down. Returns `false` if more remain.
     fn undo(&mut self) -> bool {
         let Some(keep) = self.undoing_to else { return true };
         let is_done = self.store.undo_above(keep, self.budget.rows);
@@ -50,14 +51,14 @@ impl ShardMember {
             self.undoing_to = None;
             self.speculated = keep;
         } else {
-            basalt_runtime::sometimes!("shard: writes undone in more than one turn");
+            basalt_runtime::sometimes!("shard: rollback spans several turns");
             self.budget.rows = 0;
         }
         is_done
     }
 
-    /// Resolves intents by a decision that is committed; `false` if there are more, for which the entries behind
-    /// wait.
+    /// Resolves intents whose decision is committed. Returns `false` if more remain, in which case
+    /// later entries must wait.
     fn resolve_intents(&mut self) -> bool {
         self.store.committed(self.applied);
         if self.store.can_resolve_intents() {
@@ -67,19 +68,19 @@ impl ShardMember {
         !self.store.can_resolve_intents()
     }
 
-    /// Applies the next committed entry, unless memory shows it already; `false` if it has to wait, or there is none.
+    /// Applies the next committed entry. Returns `false` if there is none or it has to wait.
     fn apply_next(&mut self) -> bool {
         let Some(next) = self.backlog.front() else { return false };
         let is_change = next.kind == EntryKind::Normal && ShardEntry::is_schema(&next.data);
         let begins = ShardEntry::is_intents(&next.data) && !self.store.has_intents();
         if is_change && self.building.is_some() {
-            // It goes on in every turn, and is not left half done.
+            // The index build advances in every turn and must finish before the next schema change.
             return false;
         }
         let judges = self.building.as_ref().and_then(IndexBuild::closed_to_writers).is_some();
         if judges && ShardEntry::is_buckets(&next.data) {
-            // It may drop rows, and every replica has to judge the same ones.
-            basalt_runtime::sometimes!("shard: a change of buckets waits for a unique index");
+            // The change may drop rows, but every replica must check the same rows for duplicates.
+            basalt_runtime::sometimes!("shard: bucket change waits for a unique index build");
             return false;
         }
         if begins && self.snapshot_is_due && next.index > self.speculated {
@@ -92,17 +93,17 @@ impl ShardMember {
     }
 
     fn apply(&mut self, entry: &Entry) {
-        assert_eq!(entry.index.0, self.applied.0 + 1, "a shard applies in order");
+        assert_eq!(entry.index.0, self.applied.0 + 1, "entries must be applied in log order");
         match entry.kind {
             EntryKind::Config => {
                 if let Err(error) = self.group.apply_change(entry) {
-                    tracing::warn!(%error, index = %entry.index, "membership change refused");
+                    tracing::warn!(%error, index = %entry.index, "rejected membership change");
                 }
                 self.budget.spend(1, 0);
             }
             EntryKind::Normal if entry.index <= self.speculated => self.confirm(entry),
             EntryKind::Normal => {
-                // It will never be undone.
+                // The entry is committed, so the store needs no undo information for it.
                 self.store.committed(entry.index);
                 self.show(entry);
             }
@@ -117,10 +118,10 @@ impl ShardMember {
         self.gates.applied(entry.index, entry.term);
     }
 
-    /// Carries out a change of buckets, which no memory shows before it is committed.
+    /// Applies a committed bucket change. Bucket changes are never applied speculatively.
     fn apply_buckets(&mut self, entry: &Entry) {
         let Ok(ShardEntry::Buckets(change)) = ShardEntry::decode(entry.data.clone()) else {
-            panic!("entry {} of our own log is no change of buckets", entry.index);
+            panic!("log entry {} is not a valid bucket change", entry.index);
         };
         let (emptied, arrived) = self.ledger.change_buckets(&change);
         emptied.into_iter().for_each(|bucket| self.store.drop_bucket(bucket));
@@ -131,7 +132,7 @@ impl ShardMember {
         }
     }
 
-    /// Notes that an entry is committed which memory shows already.
+    /// Records the commit of an entry that was already applied speculatively.
     fn confirm(&mut self, entry: &Entry) {
         self.budget.spend(1, 0);
         if let Some(timestamp) = ShardEntry::timestamp(&entry.data) {
@@ -139,7 +140,7 @@ impl ShardMember {
         }
     }
 
-    /// Brings an entry's effects into memory.
+    /// Applies an entry's effects to the store, the ledger and the clock.
     fn show(&mut self, entry: &Entry) {
         let (index, bytes) = (entry.index, entry.data.len());
         self.store.work().add(WorkKind::Code, bytes);
@@ -194,26 +195,26 @@ impl ShardMember {
                     self.apply_schema(index, version, &change);
                     1
                 }
-                Err(error) => panic!("schema entry {index} of our own log: {error}"),
+                Err(error) => panic!("could not decode schema log entry {index}: {error}"),
             },
-            Err(error) => panic!("entry {index} of our own log: {error}"),
+            Err(error) => panic!("could not decode log entry {index}: {error}"),
         };
         self.budget.spend(rows, bytes);
     }
 
-    /// The first entry of a term is empty. Intents of an older one are never committed, unless they are prepared: the
-    /// leader that would have is gone.
+    /// Aborts the undecided intents of earlier terms when the no-op entry of a new term is applied.
+    /// Their leader is gone, so they can never commit unless they are prepared.
     fn end_intents_before(&mut self, entry: &Entry) {
         let are_orphaned = self.intents_term < entry.term && !self.ledger.has_prepared_intents();
         if self.store.has_open_intents() && are_orphaned {
-            basalt_runtime::sometimes!("shard: a large transaction whose leader is gone");
+            basalt_runtime::sometimes!("shard: orphaned large transaction is aborted");
             self.store.decide_intents(entry.index, None);
         }
     }
 
-    /// Notices leadership won or lost. Must run before the turn's committed entries are applied: they
-    /// may replace entries that memory shows. Whoever waits for an entry of a lost lead hears of it until
-    /// `until`.
+    /// Handles a gain or loss of leadership. In-doubt replies wait for their outcome until `until`.
+    /// Must run before the turn's committed entries are applied, because those entries may
+    /// overwrite speculatively applied ones.
     pub fn follow_role(&mut self, until: Mono) {
         let leads = self.group.is_leader().then(|| self.group.term());
         if self.leading == leads {
@@ -225,12 +226,13 @@ impl ShardMember {
         self.leading = leads;
     }
 
-    /// Pops what is not known to be committed.
+    /// Starts rolling back the entries not known to be committed and marks their replies as
+    /// in-doubt.
     fn step_down(&mut self, until: Mono) {
         self.uncommitted = Uncommitted::default();
         let keep = self.undoing_to.unwrap_or(self.settled.max(self.applied));
         if self.speculated > keep && !basalt_runtime::canary!(KeepSpeculation) {
-            basalt_runtime::sometimes!("shard: writes undone that lost their leader");
+            basalt_runtime::sometimes!("shard: speculative writes rolled back on step-down");
             if !basalt_runtime::canary!(KeepUncommittedPrepare) {
                 self.ledger.undo_above(keep);
             }
@@ -240,7 +242,7 @@ impl ShardMember {
         self.gates.lead_lost(keep, until);
     }
 
-    /// Lets go what is committed.
+    /// Propagates the leader's commit index to the store and releases the replies up to it.
     fn settle(&mut self) {
         let committed = self.group.committed().min(self.speculated);
         self.settled = self.settled.max(committed);
@@ -249,8 +251,8 @@ impl ShardMember {
         self.gates.committed(committed);
     }
 
-    /// Applies the log's tail to memory, up to the first change of the schema or of buckets that is not applied: writes behind
-    /// it must not overtake it.
+    /// Speculatively applies the uncommitted log tail. Stops at the first unapplied schema or
+    /// bucket change, because later writes must not overtake it.
     fn speculate(&mut self) {
         while !self.budget.is_spent() && self.speculated < self.group.last_index() {
             let next = LogIndex(self.speculated.0 + 1);
@@ -261,7 +263,7 @@ impl ShardMember {
                 if is_change || self.waits_for_intents(&entry) {
                     break;
                 }
-                basalt_runtime::sometimes!("shard: a new leader runs the tail of its log");
+                basalt_runtime::sometimes!("shard: new leader applies its log tail");
                 self.uncommitted.push(next, entry.data.len());
                 if !basalt_runtime::canary!(SkipTail) {
                     let applied_at = self.applied_at;
@@ -273,7 +275,7 @@ impl ShardMember {
         }
     }
 
-    /// Whether an entry is about tables with intents that are decided, but not by what is known to be committed.
+    /// Returns whether `entry` must wait for intents that are decided but not yet resolved.
     fn waits_for_intents(&self, entry: &Entry) -> bool {
         self.store.has_intents() && !self.store.has_open_intents() && !entry.data.is_empty()
     }

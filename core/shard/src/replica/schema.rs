@@ -1,4 +1,5 @@
-//! Schema changes, which take effect when they are committed: every replica decides alike whether one fits.
+//! Schema changes on a replica. They take effect when they commit, and every replica
+//! deterministically accepts or rejects them.
 
 use std::collections::BTreeSet;
 
@@ -13,11 +14,11 @@ use crate::index_build::IndexBuild;
 use crate::txn::ShardEntry;
 
 impl ShardMember {
-    /// Refuses a change that would ask for more memory than there is, before anybody builds anything. The
-    /// governor hears of it as of any other refusal.
+    /// Rejects an index build that would exceed the memory limit, before any replica starts it. The
+    /// rejection is recorded for the governor like any other.
     ///
     /// # Errors
-    /// `53200`.
+    /// SQLSTATE `53200` (out of memory).
     pub fn admit_schema(&mut self, memory: MemoryUse, change: &SchemaChange) -> SqlResult<()> {
         let SchemaOp::CreateIndex { table, .. } = &change.op else { return Ok(()) };
         let wanted = Wanted { bytes: self.store.index_bytes(table.id), demand: Demand::Growth };
@@ -25,7 +26,8 @@ impl ShardMember {
         admitted.inspect_err(|error| self.refused = Some((change.version, error.clone())))
     }
 
-    /// The tables of which a change makes something else, to those who have used them.
+    /// Returns the tables that `op` drops, truncates, rewrites or alters incompatibly, and thereby
+    /// invalidates for transactions that have used them.
     pub fn tables_redefined_by(&self, op: &SchemaOp) -> BTreeSet<TableId> {
         let redefines = |table: &TableRef| {
             self.store.table(table.id).is_some_and(|known| !table.is_compatible_with(known))
@@ -37,30 +39,32 @@ impl ShardMember {
             SchemaOp::ChangeRows(change) if change.copy.is_some() => {
                 (!change.is_staged).then_some(change.table.id)
             }
-            // It is closed to writers.
+            // Writes to the table were already blocked by an earlier `Close`.
             SchemaOp::TakeCopy { .. } => None,
             op => op.puts_table().filter(|table| redefines(table)).map(|table| table.id),
         };
         op.each().iter().filter_map(redefined).collect()
     }
 
-    /// Appends a schema change.
+    /// Proposes a schema change.
     ///
     /// # Errors
-    /// This member does not lead.
+    /// `NotLeader` if this replica is not the leader, or `Busy` while intents or prepared
+    /// transactions exist.
     pub fn propose_schema(
         &mut self,
         version: CatalogVersion,
         change: &SchemaChange,
     ) -> Result<LogIndex, ProposeError> {
         if self.store.has_intents() || self.ledger.has_prepared() {
-            // The tables stay as they are until these transactions have ended. Who asks, asks again.
+            // Table definitions must not change until these transactions end. The caller retries.
             return Err(ProposeError::Busy);
         }
         self.group.propose(ShardEntry::Schema { version, change: change.encode().into() }.encode())
     }
 
-    /// Every replica decides alike whether the change fits; a refusal is remembered for the governor.
+    /// Applies a committed schema change or starts its index build. Ignores a change that was
+    /// already applied or that does not follow the current schema version.
     pub(super) fn apply_schema(
         &mut self,
         at: LogIndex,
@@ -70,7 +74,7 @@ impl ShardMember {
         if self.building.as_ref().is_some_and(|building| building.version == version) {
             return;
         }
-        assert!(self.building.is_none(), "schema version {version} while an index is built");
+        assert!(self.building.is_none(), "schema version {version} applied during an index build");
         if version <= self.schema {
             return;
         }
@@ -93,11 +97,12 @@ impl ShardMember {
         self.schema = version;
     }
 
-    /// Goes on with the index that is being built, if there is one.
+    /// Advances the current index build, if any, by `rows` rows. A failure is recorded for the
+    /// governor.
     pub(super) fn build_index(&mut self, rows: usize) {
         let Some(mut building) = self.building.take() else { return };
         match building.advance(&mut self.store, rows) {
-            None if rows == usize::MAX => unreachable!("no bound, and yet there is more to do"),
+            None if rows == usize::MAX => unreachable!("an unbounded index build must finish"),
             None => self.building = Some(building),
             Some(Ok(())) => {
                 self.store.alter_table(building.table.clone());
@@ -110,19 +115,19 @@ impl ShardMember {
         }
     }
 
-    /// Whether a unique index of the table is being built, of which who writes now does not know, or its rows are being
-    /// gathered anew.
+    /// Returns whether writes to `table` must wait, because a unique index is being built on it or
+    /// the table is being rewritten.
     pub fn is_closed_to_writers(&self, table: TableId) -> bool {
         self.building().and_then(IndexBuild::closed_to_writers) == Some(table)
             || self.closed.contains(&table)
     }
 
-    /// Tables that nobody may write to until their rows have been gathered anew.
+    /// Returns the tables whose writes are blocked until their rewrite finishes.
     pub fn closed_tables(&self) -> &BTreeSet<TableId> {
         &self.closed
     }
 
-    /// The index being built.
+    /// Returns the index build in progress, if any.
     pub fn building(&self) -> Option<&IndexBuild> {
         self.building.as_ref()
     }
@@ -173,8 +178,8 @@ impl ShardMember {
         }
     }
 
-    /// Puts the rows of a prepared table in the place of a table's own. A replica set without buckets may not have heard of
-    /// the copy, and has no rows to lose.
+    /// Replaces the rows of `table` with those of its rewritten `copy`. A replica set without
+    /// buckets may never have created the copy, but it has no rows to lose.
     fn take_copy(&mut self, table: &TableRef, copy: TableId) {
         if self.store.table(copy).is_some() {
             self.store.replace_table(table.clone(), copy);

@@ -1,12 +1,12 @@
-//! Lets a transaction go on under table definitions that its own statement has changed.
+//! Lets a transaction continue after its own DDL has changed the definitions of its tables.
 //!
 //! ```text
-//!   expect_change      nothing has changed under it so far; the change will not wait for it
-//!   the schema change  as any other, through the ring and the log
-//!   adopt              its writes get the new definitions and their indexes
+//!   expect_change      validates the transaction and exempts it from blocking the schema change
+//!   the schema change  runs through the ring and the log like any other
+//!   adopt              migrates the buffered writes to the new definitions and indexes
 //! ```
-//! The stored rows must have stayed the same. Whether they satisfy new constraints is not checked here: the session asks
-//! that with queries in the transaction, before it lets the transaction commit.
+//! The change must not replace the stored rows. New constraints are not checked by this module: the
+//! session verifies them with queries inside the transaction before it allows the commit.
 
 use basalt_base::{CatalogVersion, SqlError, SqlResult, TableId, TransactionProgress};
 use basalt_storage::Store;
@@ -16,11 +16,12 @@ use super::{FOLLOWED_ROWS_MAX, Open, Transactions, Validity, conflict, read_chan
 use crate::ShardMember;
 
 impl Transactions {
-    /// Notes that a transaction is about to change some of `tables`, which have these versions.
+    /// Records that a transaction is about to alter some of `tables`, given with their expected
+    /// versions.
     ///
     /// # Errors
-    /// [`SqlError::table_changed`] where a table has another version; `40001`; `0A000` while deferred foreign keys are
-    /// to be checked.
+    /// [`SqlError::table_changed`] if a table has a different version, SQLSTATE `40001` if the
+    /// transaction cannot continue, or `0A000` if deferred foreign key checks are pending.
     pub fn expect_change(
         &mut self,
         shard: &ShardMember,
@@ -39,11 +40,12 @@ impl Transactions {
         Ok(())
     }
 
-    /// Lets a transaction go on with these versions of its tables.
+    /// Switches a transaction to the given versions of its tables after its own schema change.
     ///
     /// # Errors
-    /// [`SqlError::statement_outdated`]: a part of an index was built, call again. [`SqlError::table_changed`] where a
-    /// table has another version; `40001`.
+    /// [`SqlError::statement_outdated`] if an index over the buffered writes is only partly built,
+    /// in which case the caller must call again. [`SqlError::table_changed`] if a table has a
+    /// different version, or SQLSTATE `40001` if the transaction cannot continue.
     pub fn adopt(
         &mut self,
         shard: &ShardMember,
@@ -66,7 +68,8 @@ impl Transactions {
 }
 
 impl Open {
-    /// The definitions of those tables that it has used here.
+    /// Returns the definitions of the `tables` that the transaction has used on this leader. Fails
+    /// if one does not have the given version.
     fn used_among<'s>(
         &self,
         store: &'s Store,
@@ -91,7 +94,8 @@ impl Open {
         }
     }
 
-    /// Builds the new indexes of a table over its writes, a slice for each call, if those are too many for one turn.
+    /// Builds a table's new indexes over the buffered writes if they are too many for one turn.
+    /// Each call processes one slice and returns `statement_outdated` while rows remain.
     fn build_indexes(&mut self, table: &TableRef) -> SqlResult<()> {
         while let Some(own) = self.writes.table(table.id)
             && self.writes.table_keys(table.id) > FOLLOWED_ROWS_MAX

@@ -1,28 +1,31 @@
-//! Entries of a replica set's log: effects, never SQL.
+//! The entries of a replica set's Raft log. They contain row-level effects, never SQL.
 //!
 //! ```text
 //! version   u8       1
-//! tag       u8       1 write · 2 schema · 3 intents · 4 decision · 5 prepare · 6 end · 7 forget · 8 buckets · 9 prepare intents
+//! tag       u8       1 write · 2 schema · 3 intents · 4 decision · 5 prepare · 6 end · 7 forget ·
+//!                    8 buckets · 9 prepare intents
 //! write     timestamp u64, writes
 //! schema    catalog version varint, change bytes (the topology's encoding)
 //! intents   writes
 //! decision  option<timestamp u64>
-//! prepare   transaction, anchor's group varint, writes
+//! prepare   transaction, primary participant varint, writes
 //! end       option<timestamp u64>, transaction, list<group varint>
 //! forget    list<transaction>
-//! prepare intents    transaction, anchor's group varint
+//! prepare intents    transaction, primary participant varint
 //! buckets   a [`BucketChange`], tag first
 //! writes    count varint, then: table varint, bucket varint, key bytes, row option<bytes>
 //! transaction        instance varint, number u64
 //! ```
-//! `prepare`, `prepare intents`, `end` and `forget` are of transactions over several replica sets, see [`ledger`](super::ledger).
+//! `prepare`, `prepare intents`, `end` and `forget` implement two-phase commit: see
+//! [`Ledger`](super::Ledger).
 //!
-//! A transaction with more rows than one entry should have is several `intents` and a `decision`; entries of others
-//! may stand between them. An entry of a later term decides that what its leader did not end never was: that leader
-//! is gone, and its decision, if there was one, stands before. Behind a `prepare intents` they wait for their `end`.
+//! A transaction that is too large for one entry is logged as several `intents` entries and a
+//! `decision`, possibly interleaved with entries of other transactions. An entry of a later term
+//! implicitly aborts undecided intents, because their leader is gone and any decision of its own
+//! would precede that entry. After a `prepare intents`, the intents wait for their `end` instead.
 //!
-//! An empty entry is the one a new leader begins its term with. Applying an entry cannot fail and
-//! reads nothing but the state the log built: every replica gets the same.
+//! An empty entry is the no-op that starts a leader's term. Applying an entry cannot fail and
+//! depends only on state built from the log, so all replicas reach the same state.
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, Timestamp, TransactionId, Wire};
@@ -33,27 +36,28 @@ use super::ledger::BucketChange;
 
 const VERSION: u8 = 1;
 
-/// One entry.
+/// An entry of a replica set's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShardEntry {
-    /// The writes of one transaction, all visible at `timestamp`.
+    /// The writes of one transaction, committed atomically at `timestamp`.
     Write { timestamp: Timestamp, writes: Vec<RowWrite> },
-    /// The schema changes at this place of the log.
+    /// A schema change, which takes effect at this log position.
     Schema { version: CatalogVersion, change: Bytes },
-    /// Some of the writes of a transaction that a later entry decides about.
+    /// A batch of a large transaction's writes, which a later entry commits or aborts.
     Intents { writes: Vec<RowWrite> },
-    /// All intents before are visible at `commit`, or never.
+    /// Commits all preceding intents at the timestamp `commit`, or aborts them if it is `None`.
     Decision { commit: Option<Timestamp> },
-    /// This replica set can commit its part of a transaction; `anchor` decides whether it does.
+    /// Prepares this replica set's writes of a distributed transaction. `primary` decides the
+    /// outcome.
     Prepare { transaction: TransactionId, anchor: GroupId, writes: Vec<RowWrite> },
-    /// What was prepared is visible at `commit`, or never. At the anchor this is the decision, and `others` are the
-    /// replica sets that have to be told.
+    /// Commits a prepared transaction at the timestamp `commit`, or aborts it if that is `None`. On
+    /// the primary participant this is the decision, and `others` are the participants to notify.
     End { commit: Option<Timestamp>, transaction: TransactionId, others: Vec<GroupId> },
-    /// Every replica set has carried out the decisions about these.
+    /// Deletes the decision records of transactions that all participants have completed.
     Forget { transactions: Vec<TransactionId> },
-    /// Buckets come or leave.
+    /// A step of a bucket migration.
     Buckets(BucketChange),
-    /// As [`ShardEntry::Prepare`], where all intents before are what the transaction has written here.
+    /// Like [`ShardEntry::Prepare`], for a transaction whose writes are the preceding intents.
     PrepareIntents { transaction: TransactionId, anchor: GroupId },
 }
 
@@ -64,13 +68,13 @@ fn write_header(tag: u8, capacity: usize) -> Writer {
     w
 }
 
-/// Bytes that encoded writes take at most.
+/// Returns the buffer size in bytes to reserve for encoding `writes`.
 fn size_of(writes: &[RowWrite]) -> usize {
     writes.iter().map(|x| x.key.len() + x.row.as_ref().map_or(0, Bytes::len) + 16).sum()
 }
 
 impl ShardEntry {
-    /// A `Write`, encoded without owning the writes.
+    /// Encodes a `Write` entry from borrowed writes.
     pub fn encode_write(timestamp: Timestamp, writes: &[RowWrite]) -> Bytes {
         let mut w = write_header(1, size_of(writes) + 24);
         w.u64(timestamp.0);
@@ -78,29 +82,29 @@ impl ShardEntry {
         w.into_bytes()
     }
 
-    /// An `Intents`, encoded without owning the writes.
+    /// Encodes an `Intents` entry from borrowed writes.
     pub fn encode_intents(writes: &[RowWrite]) -> Bytes {
         let mut w = write_header(3, size_of(writes) + 16);
         w.list(writes, |w, write| write.write(w));
         w.into_bytes()
     }
 
-    /// Whether an encoded entry, or an empty one, is a `Schema`.
+    /// Returns whether an encoded entry, which may be empty, is a `Schema` entry.
     pub fn is_schema(bytes: &[u8]) -> bool {
         bytes.get(1) == Some(&2)
     }
 
-    /// Whether an encoded entry, or an empty one, is a `Buckets`.
+    /// Returns whether an encoded entry, which may be empty, is a `Buckets` entry.
     pub fn is_buckets(bytes: &[u8]) -> bool {
         bytes.get(1) == Some(&8)
     }
 
-    /// Whether an encoded entry, or an empty one, is an `Intents`.
+    /// Returns whether an encoded entry, which may be empty, is an `Intents` entry.
     pub fn is_intents(bytes: &[u8]) -> bool {
         bytes.get(1) == Some(&3)
     }
 
-    /// When an encoded entry, or an empty one, makes rows visible, if it does.
+    /// Returns the commit timestamp of an encoded entry, or `None` if it commits no writes.
     pub fn timestamp(bytes: &[u8]) -> Option<Timestamp> {
         let at = match bytes.get(1..3)? {
             [1, _] => 2,

@@ -1,39 +1,41 @@
-//! The hybrid logical clock that orders versions.
+//! The hybrid logical clock (HLC) that assigns MVCC timestamps.
 //!
-//! 52 bits of microseconds and 12 of counter, merged from every timestamp seen. It orders versions
-//! and cuts snapshots; it never decides who came first in real time.
+//! A timestamp has 52 bits of microseconds and a 12-bit logical counter, and the clock advances
+//! past every timestamp it observes. Timestamps order versions and define snapshots, but are never
+//! used to infer real-time order. See Kulkarni et al., "Logical Physical Clocks" (2014).
 
 use basalt_base::Timestamp;
 use basalt_runtime::Wall;
 
-/// How far ahead of the wall clock a timestamp from elsewhere may be, in microseconds.
+/// The maximum amount by which a remote timestamp may be ahead of the wall clock, in microseconds.
 pub const MAX_AHEAD_US: u64 = 5_000_000;
 
-/// One instance's clock.
+/// The hybrid logical clock of one instance.
 #[derive(Debug, Default)]
 pub struct Clock {
     last: Timestamp,
 }
 
 impl Clock {
-    /// A timestamp above every one given or seen before.
+    /// Returns a timestamp greater than every timestamp issued or observed so far.
     pub fn tick(&mut self, wall: Wall) -> Timestamp {
         let from_wall = Timestamp::from_micros(wall.0);
         self.last = from_wall.max(Timestamp(self.last.0 + 1));
         self.last
     }
 
-    /// The newest timestamp given or seen.
+    /// Returns the latest timestamp issued or observed.
     pub fn last(&self) -> Timestamp {
         self.last
     }
 
-    /// Merges a timestamp of this group's own log: always taken, it is history.
+    /// Advances the clock to a timestamp from the group's own log, which is always accepted.
     pub fn observe(&mut self, seen: Timestamp) {
         self.last = self.last.max(seen);
     }
 
-    /// Merges a timestamp that another instance sent; `false` if it is too far ahead to be believed.
+    /// Advances the clock to a timestamp from another instance. Returns `false` and ignores it if
+    /// it is more than [`MAX_AHEAD_US`] ahead of the wall clock.
     pub fn observe_remote(&mut self, seen: Timestamp, wall: Wall) -> bool {
         let believable = seen.micros() <= wall.0.saturating_add(MAX_AHEAD_US);
         if believable {

@@ -1,35 +1,38 @@
-//! What a replica set's log says besides rows: which buckets it answers for, and the transactions over several
-//! replica sets that it takes part in.
+//! The replicated state of a replica set other than its rows: two-phase commit records and bucket
+//! ownership.
 //!
-//! # Transactions
+//! # Two-phase commit
 //!
-//! A transaction that has written in several replica sets is *prepared* in each: its writes are in the log, and nobody
-//! else may write to these keys. One of them, the *anchor*, decides by an entry of its own log; the others follow.
+//! A transaction that writes to several replica sets is *prepared* on each of them, which logs its
+//! writes and blocks other writers of these keys. One participant, the *primary*, decides the
+//! outcome with an entry in its own log, and the others follow.
 //!
 //! ```text
-//!   anchor    Prepare ─── End, commit ─────────────── Forget
-//!                             │ the client is told        ▲ everybody has carried it out
+//!   primary   Prepare ─── End, commit ─────────────── Forget
+//!                             │ reply to the client       ▲ all participants have committed
 //!   other     Prepare ────────┴──────► End, commit ───────┘
 //! ```
 //!
-//! Who has prepared and hears nothing asks the anchor. Where that has decided nothing, it decides then: never.
-//! So an anchor keeps what it has decided until every other one knows, and of transactions that were given up it keeps
-//! nothing: whoever asks later finds no decision, and there will be none, as the anchor has not prepared any more.
+//! A prepared participant that times out asks the primary for the outcome. If no decision is
+//! logged, the primary aborts (presumed abort). The primary therefore keeps a commit decision until
+//! all participants know it, but keeps no record of an abort: a later inquiry finds no decision,
+//! and none can follow, because the transaction is no longer prepared on the primary.
 //!
-//! # Buckets
+//! # Bucket ownership
 //!
-//! The log of a replica set is the truth about the buckets that it has; the ring's map is a hint where to ask. A bucket
-//! has one owner at any time, as its ownership passes through two logs, with a higher epoch each time:
+//! A replica set's log is authoritative for the buckets that it owns, and the ring's bucket map is
+//! only a routing hint. A bucket has at most one owner, because a migration passes through both
+//! logs and increments the bucket's epoch:
 //!
 //! ```text
-//!   giver      Leave ── rows ──────────────── Given            no owner from Leave to Own
-//!                        │                      │
-//!   taker              Arrive … Arrive ────────Own
+//!   source        Leave ── rows ──────────────── Given            no owner from Leave to Own
+//!                           │                      │
+//!   destination           Arrive … Arrive ────────Own
 //! ```
 //!
-//! What is said of transactions takes effect when a leader appends it, and is undone with a lead that is lost. What is
-//! said of buckets takes effect when it is committed: a leader goes on serving a bucket for so long, and the giver sends
-//! its rows only once everything is committed that was written meanwhile.
+//! Transaction records take effect when the leader appends them, and are rolled back if it loses
+//! leadership. Bucket changes take effect only when they commit. The source keeps serving a bucket
+//! until then, and sends its rows only after all writes made in the meantime are committed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -41,70 +44,76 @@ use basalt_storage::key::Key;
 use basalt_types::RowWrite;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Buckets on their way keep no more of their past than this many changes of the ownership here.
+/// The number of recent bucket ownership changes that are remembered for read validation.
 const CHANGES_KEPT: usize = 100_000;
 
-/// What is known of a transaction over several replica sets.
+/// The two-phase commit state of a distributed transaction on one participant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// It can be committed here.
+    /// The transaction is prepared and waits for the decision.
     Prepared(Rc<Prepared>),
-    /// This replica set is the anchor and has decided to commit. These may not know yet.
+    /// This replica set is the primary participant and has decided to commit. The participants in
+    /// `others` may not know the decision yet.
     Committed { others: Vec<GroupId> },
 }
 
-/// A replica set's part of a transaction that can be committed.
+/// A participant's prepared share of a distributed transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prepared {
-    /// The replica set that decides.
+    /// The primary participant, which decides the outcome.
     pub anchor: GroupId,
     pub writes: Vec<RowWrite>,
-    /// Where it is too large for one entry, its rows are the intents of the store instead: in these tables.
+    /// The tables that hold the transaction's intents, if it is too large for one entry. `writes`
+    /// is then empty.
     pub intents: BTreeSet<TableId>,
 }
 
-/// What a replica set has of a bucket.
+/// A replica set's ownership state of one bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holding {
-    /// Grows by one with each owner.
+    /// The ownership epoch, which increases by one with each new owner.
     pub epoch: u32,
     pub state: HoldingState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HoldingState {
-    /// Its rows, for all to read and write.
+    /// The replica set has the rows and serves reads and writes.
     Owned,
-    /// Its rows, on their way to another replica set. Nobody reads or writes them.
+    /// The rows are being migrated to `to`, and can be neither read nor written.
     Leaving { to: GroupId },
-    /// Nothing: `to` has it, by this attempt to send it, or has passed it on.
+    /// The rows were transferred to `to` by the given attempt and dropped. `to` may have passed
+    /// them on.
     Given { to: GroupId, attempt: u64 },
-    /// Some of its rows, or all that `is_complete` says, which came in this attempt of the giver.
+    /// The rows are being received from `from` in the given attempt. `next` is the next expected
+    /// part, and `is_complete` means that the last part has arrived.
     Arriving { from: GroupId, attempt: u64, next: u32, is_complete: bool },
 }
 
-/// A step of buckets from one replica set to another.
+/// A step in the migration of buckets from a source to a destination replica set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BucketChange {
-    /// At the giver: nobody reads or writes them any more.
+    /// On the source: stops serving the buckets.
     Leave { buckets: Vec<BucketId>, to: GroupId },
-    /// At the giver: they stay after all.
+    /// On the source: cancels the migration and resumes serving the buckets.
     Stay { buckets: Vec<BucketId> },
-    /// At the taker: rows. `part` counts from 0, the last one says so.
+    /// On the destination: ingests one part of the rows.
     Arrive(Arrival),
-    /// At the giver: the taker has all rows; they belong to it from here on.
+    /// On the source: gives up ownership and drops the rows, because the destination has all of
+    /// them.
     Given { buckets: Vec<BucketId>, attempt: u64 },
-    /// At the taker: they are served here.
+    /// On the destination: starts serving the buckets.
     Own { buckets: Vec<BucketId>, from: GroupId, attempt: u64 },
 }
 
-/// Some rows of buckets that arrive.
+/// One part of the rows of migrating buckets. Parts are numbered from 0, and the final one has
+/// `is_last` set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Arrival {
     pub from: GroupId,
-    /// Grows with each attempt of the giver to send them.
+    /// The number of the source's transfer attempt, which increases with each retry.
     pub attempt: u64,
-    /// With the epochs in which they will be owned here.
+    /// The buckets, each with the epoch in which the destination will own it.
     pub buckets: Vec<(BucketId, u32)>,
     pub part: u32,
     pub is_last: bool,
@@ -115,33 +124,37 @@ wire_struct!(Arrival { from, attempt, buckets, part, is_last, rows });
 
 type Place = (TableId, BucketId, Key);
 
-/// The small state of a replica set.
+/// The two-phase commit records and the bucket ownership of a replica set.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     transactions: BTreeMap<TransactionId, Record>,
-    /// Those of them that are prepared: decisions are kept for long.
+    /// The prepared subset of `transactions`. It is indexed separately because decision records are
+    /// long-lived.
     prepared: BTreeMap<TransactionId, Rc<Prepared>>,
-    /// The keys that prepared transactions write.
+    /// The keys written by prepared transactions.
     writers: BTreeMap<Place, TransactionId>,
-    /// The prepared transaction that the intents in the store belong to.
+    /// The prepared transaction that owns the store's intents, if any.
     large: Option<(TransactionId, Rc<Prepared>)>,
-    /// Whose log it is. The first replica set of a cluster begins with all buckets.
+    /// The replica set's Raft group. The first replica set of a cluster initially owns all buckets.
     group: GroupId,
-    /// Buckets that came or left since.
+    /// The buckets whose state has changed since the replica set was created.
     buckets: BTreeMap<BucketId, Holding>,
-    /// Of `buckets`, those that are not owned.
+    /// The number of entries in `buckets` that are not owned.
     not_owned: usize,
-    /// What was recorded before of a transaction, by entries that may be undone, in log order.
+    /// The previous transaction records replaced by entries that may still be rolled back, in log
+    /// order.
     undo: VecDeque<(LogIndex, TransactionId, Option<Record>)>,
-    /// Changes of the ownership in this life of the instance, and the buckets of the last ones.
+    /// The number of ownership changes since the instance started. `changed` has the buckets of the
+    /// latest ones.
     changes: u64,
     changed: VecDeque<BucketId>,
-    /// Those of the changes by which a bucket left.
+    /// The number of ownership changes in which a bucket was lost.
     departures: u64,
 }
 
 impl Ledger {
-    /// The ledger of a replica set without a log yet. The first one of a cluster owns all buckets.
+    /// Creates the ledger of a replica set with an empty log. The first one of a cluster owns all
+    /// buckets.
     pub fn new(group: GroupId) -> Ledger {
         Ledger { group, ..Ledger::default() }
     }
@@ -152,13 +165,14 @@ impl Ledger {
 
     // Transactions
 
-    /// An entry at `index` prepares a transaction.
+    /// Applies the entry at `index` that prepares a transaction.
     pub fn prepare(&mut self, index: LogIndex, transaction: TransactionId, prepared: Prepared) {
         self.record(index, transaction, Some(Record::Prepared(Rc::new(prepared))));
     }
 
-    /// An entry at `index` ends what was prepared, and gives it, to be applied if it is committed. The anchor keeps the
-    /// decision to commit, and has to tell `others`.
+    /// Applies the entry at `index` that commits or aborts a prepared transaction. Returns its
+    /// prepared writes, or `None` if it is not prepared. The primary participant records a commit
+    /// decision, together with the `others` that it must notify.
     pub fn end(
         &mut self,
         index: LogIndex,
@@ -176,7 +190,8 @@ impl Ledger {
         Some(prepared)
     }
 
-    /// An entry at `index` says that nobody will ask for these decisions.
+    /// Applies the entry at `index` that deletes decision records that no participant needs
+    /// anymore.
     pub fn forget(&mut self, index: LogIndex, transactions: &[TransactionId]) {
         for transaction in transactions {
             if let Some(Record::Committed { .. }) = self.transactions.get(transaction) {
@@ -204,7 +219,7 @@ impl Ledger {
             self.prepared.insert(id, prepared.clone());
             self.writers.extend(prepared.writes.iter().map(|write| (place(write), id)));
             if !prepared.intents.is_empty() {
-                assert!(self.large.is_none(), "intents of two transactions");
+                assert!(self.large.is_none(), "two transactions have prepared intents");
                 self.large = Some((id, prepared.clone()));
             }
         }
@@ -216,12 +231,12 @@ impl Ledger {
         self.transactions.get(&id)
     }
 
-    /// Whether there is any transaction that others may ask about.
+    /// Returns whether there is any prepared transaction or decision record.
     pub fn has_transactions(&self) -> bool {
         !self.transactions.is_empty()
     }
 
-    /// The transactions behind this one, or all of them, in the order of their ids.
+    /// Returns the transaction records in id order, after `last` or from the start if it is `None`.
     pub fn transactions_behind(
         &self,
         last: Option<TransactionId>,
@@ -231,40 +246,42 @@ impl Ledger {
         behind.map(|(id, record)| (*id, record))
     }
 
-    /// The transactions that are prepared.
+    /// Returns the prepared transactions.
     pub fn prepared(&self) -> impl Iterator<Item = (TransactionId, &Prepared)> {
         self.prepared.iter().map(|(id, prepared)| (*id, &**prepared))
     }
 
-    /// Whether a transaction is prepared here.
+    /// Returns whether any transaction with writes is prepared on this replica set.
     pub fn has_prepared(&self) -> bool {
         !self.writers.is_empty() || self.large.is_some()
     }
 
-    /// Whether the intents in the store are prepared: whoever leads, they wait for the decision of their anchor.
+    /// Returns whether the store's intents are prepared, in which case they survive leader changes
+    /// until the primary participant decides.
     pub fn has_prepared_intents(&self) -> bool {
         self.large.is_some()
     }
 
-    /// As [`Ledger::has_prepared_intents`], where no uncommitted log entry prepares or ends that transaction.
+    /// Like [`Ledger::has_prepared_intents`], but also requires that no uncommitted entry prepares
+    /// or ends that transaction.
     pub fn has_settled_intents(&self) -> bool {
         let is_settled = |id| self.undo.iter().all(|(_, changed, _)| *changed != id);
         self.large.as_ref().is_some_and(|(id, _)| is_settled(*id))
     }
 
-    /// The prepared transaction with intents in a table.
+    /// Returns the prepared transaction that has intents in `table`, if any.
     fn large_writer_to(&self, table: TableId) -> Option<TransactionId> {
         let large = self.large.as_ref().filter(|(_, prepared)| prepared.intents.contains(&table));
         large.map(|(id, _)| *id)
     }
 
-    /// The prepared transaction that writes to a key, or may.
+    /// Returns the prepared transaction that writes the key of `write` or has intents in its table.
     fn writer_of(&self, write: &RowWrite) -> Option<TransactionId> {
         let place = (write.table, write.bucket, Key::new(&write.key));
         self.large_writer_to(write.table).or_else(|| self.writers.get(&place).copied())
     }
 
-    /// One of the prepared transactions that write to a table.
+    /// Returns any prepared transaction that writes to `table`.
     pub fn writer_to(&self, table: TableId) -> Option<TransactionId> {
         if let Some(large) = self.large_writer_to(table) {
             return Some(large);
@@ -274,7 +291,7 @@ impl Ledger {
         first.filter(|((written, ..), _)| *written == table).map(|(_, id)| *id)
     }
 
-    /// A prepared transaction, but `who`, that one of these writes is in conflict with.
+    /// Returns a prepared transaction other than `transaction` that conflicts with one of `writes`.
     pub fn in_the_way(
         &self,
         writes: &[RowWrite],
@@ -289,7 +306,7 @@ impl Ledger {
 
     // Buckets
 
-    /// Whether a bucket is served here.
+    /// Returns whether this replica set owns and serves `bucket`.
     pub fn owns(&self, bucket: BucketId) -> bool {
         match self.buckets.get(&bucket) {
             Some(Holding { state: HoldingState::Leaving { .. }, .. }) => {
@@ -300,20 +317,21 @@ impl Ledger {
         }
     }
 
-    /// Whether the rows of a bucket are here to stay: it is served here, or will be unless its giver keeps it. Where some
-    /// are missing the giver still has all of them.
+    /// Returns whether this replica set owns `bucket` or has received all its rows in a migration.
+    /// While rows are missing, the source still has all of them.
     pub fn has_rows_of(&self, bucket: BucketId) -> bool {
         use HoldingState::{Arriving, Owned};
         let held = self.holding(bucket);
         held.is_some_and(|held| matches!(held.state, Owned | Arriving { is_complete: true, .. }))
     }
 
-    /// Whether every bucket there is is served here.
+    /// Returns whether this replica set owns every bucket.
     pub fn owns_all(&self) -> bool {
         self.began_with_all() && self.not_owned == 0
     }
 
-    /// How many buckets are served here of `all` that there are, the one of global tables aside.
+    /// Returns how many of the cluster's `all` buckets this replica set owns, excluding the bucket
+    /// of global tables.
     pub fn owned(&self, all: u16) -> usize {
         let global = self.buckets.get(&BucketId::GLOBAL);
         let (known, not_owned) = match global.map(|held| held.state == HoldingState::Owned) {
@@ -322,7 +340,7 @@ impl Ledger {
             Some(false) => (self.buckets.len() - 1, self.not_owned - 1),
         };
         let began_with = if self.began_with_all() { usize::from(all) } else { known };
-        // `all` is 0 as long as the ring is not known.
+        // Saturate, because `all` is 0 until the ring's state is known.
         began_with.saturating_sub(not_owned)
     }
 
@@ -331,19 +349,20 @@ impl Ledger {
         self.buckets.get(&bucket).copied().or(self.began_with_all().then_some(first))
     }
 
-    /// Buckets that came or left, with what is here of them.
+    /// Returns the buckets that have taken part in a migration, with their ownership state.
     pub fn holdings(&self) -> impl Iterator<Item = (BucketId, Holding)> {
         self.buckets.iter().map(|(bucket, holding)| (*bucket, *holding))
     }
 
-    /// Buckets whose rows are being sent to another replica set.
+    /// Returns the buckets that are being migrated to another replica set.
     pub fn leaving(&self) -> impl Iterator<Item = BucketId> {
         let leaves = |(_, held): &(_, Holding)| matches!(held.state, HoldingState::Leaving { .. });
         self.holdings().filter(leaves).map(|(bucket, _)| bucket)
     }
 
-    /// Carries out a committed change of buckets; one that comes late or twice does nothing. Gives the buckets whose
-    /// rows are to go, then those whose rows an arrival puts in their place.
+    /// Applies a committed bucket change. A stale or duplicate change has no effect. Returns the
+    /// buckets whose rows must be dropped, and the buckets for which the change's rows must be
+    /// inserted.
     pub fn change_buckets(&mut self, change: &BucketChange) -> (Vec<BucketId>, Vec<BucketId>) {
         use HoldingState::{Arriving, Given, Leaving, Owned};
         let (mut emptied, mut arrived) = (Vec::new(), Vec::new());
@@ -426,17 +445,18 @@ impl Ledger {
         }
     }
 
-    /// Changes of the ownership so far: to be asked later which buckets came or left since.
+    /// Returns the number of ownership changes so far, to pass to [`Ledger::changed_since`] later.
     pub fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// Buckets that have left so far: to be asked later whether any has since.
+    /// Returns a counter that increases whenever this replica set stops serving a bucket.
     pub fn departures(&self) -> u64 {
         self.departures
     }
 
-    /// Whether one of these buckets, or any if `None`, came or left since [`Ledger::changes`] was so high.
+    /// Returns whether the ownership of one of `buckets` (any bucket if `None`) may have changed
+    /// since [`Ledger::changes`] returned `changes`.
     pub fn changed_since(&self, changes: u64, buckets: Option<&BTreeSet<BucketId>>) -> bool {
         let count = (self.changes - changes) as usize;
         let Some(buckets) = buckets else { return count > 0 };
@@ -446,14 +466,15 @@ impl Ledger {
 
     // Undo
 
-    /// Entries up to `index` will never be undone.
+    /// Records that the entries up to `index` are committed, and drops their undo information.
     pub fn committed(&mut self, index: LogIndex) {
         while self.undo.front().is_some_and(|(at, ..)| *at <= index) {
             self.undo.pop_front();
         }
     }
 
-    /// Takes back what entries above `index` recorded, which must not be below what is committed.
+    /// Rolls back the transaction records of the entries after `index`, which must not precede the
+    /// commit index.
     pub fn undo_above(&mut self, index: LogIndex) {
         while self.undo.back().is_some_and(|(at, ..)| *at > index) {
             let Some((_, id, before)) = self.undo.pop_back() else { break };
@@ -461,7 +482,7 @@ impl Ledger {
         }
     }
 
-    /// As it was behind the entry at `index`, which is applied.
+    /// Returns a copy of the ledger as of the applied entry at `index`.
     pub fn as_of(&self, index: LogIndex) -> Ledger {
         let mut ledger = self.clone();
         ledger.undo_above(index);
@@ -471,7 +492,7 @@ impl Ledger {
         ledger
     }
 
-    /// Equal on replicas that have applied the same entries.
+    /// Returns a hash of the ledger, which is equal on replicas that have applied the same entries.
     pub fn digest(&self) -> u64 {
         if self.transactions.is_empty() && self.buckets.is_empty() {
             return 0;
@@ -483,14 +504,15 @@ impl Ledger {
 }
 
 impl Holding {
-    /// Whether its rows came in this attempt.
+    /// Returns whether the bucket is being received from `source` in the given attempt.
     pub fn came_by(&self, giver: GroupId, its_attempt: u64) -> bool {
         matches!(self.state, HoldingState::Arriving { from, attempt, .. } if (from, attempt) == (giver, its_attempt))
     }
 }
 
 impl Arrival {
-    /// A cancellation: an attempt without rows. It supersedes earlier attempts, whose rows the taker then drops.
+    /// Creates a cancellation: an attempt without rows. It supersedes earlier attempts, whose rows
+    /// the destination then drops.
     pub fn cancellation(from: GroupId, attempt: u64, buckets: Vec<(BucketId, u32)>) -> Arrival {
         Arrival { from, attempt, buckets, part: 0, is_last: false, rows: Vec::new() }
     }
@@ -499,14 +521,15 @@ impl Arrival {
         self.part == 0 && !self.is_last && self.rows.is_empty()
     }
 
-    /// Whether `held` came by an earlier attempt of the same giver, in the same epoch of the bucket.
+    /// Returns whether this attempt supersedes `ownership`, which must stem from an earlier attempt
+    /// of the same source in the same epoch.
     pub fn ends(&self, held: Holding, epoch: u32) -> bool {
         let is_earlier = matches!(held.state, HoldingState::Arriving { from, attempt, .. }
             if from == self.from && attempt < self.attempt);
         is_earlier && held.epoch == epoch
     }
 
-    /// Whether this part is the next one of a bucket of which `held` is here.
+    /// Returns whether this part is the one that a bucket in the state `ownership` expects next.
     fn follows(&self, held: Holding, epoch: u32) -> bool {
         let Arrival { from, attempt, part, .. } = *self;
         match held.state {
@@ -526,7 +549,7 @@ impl Arrival {
     }
 }
 
-/// Records, then whose log it is, then the buckets that came or left.
+/// Encodes the transaction records, the group id, and the ownership of the migrated buckets.
 impl Wire for Ledger {
     fn write(&self, w: &mut Writer) {
         self.transactions.write(w);
@@ -699,7 +722,7 @@ mod tests {
         taker.change_buckets(&arrival(2, 1, 2, true));
         taker.change_buckets(&own(1));
         assert!(!taker.owns(bucket), "the second part is missing");
-        // The giver begins again; what is left of its first attempt comes late.
+        // The source retries, and parts of its first attempt arrive late.
         assert_eq!(taker.change_buckets(&arrival(2, 2, 0, false)), (vec![bucket], vec![bucket]));
         assert_eq!(taker.change_buckets(&arrival(2, 1, 0, false)), (vec![], vec![]));
         taker.change_buckets(&arrival(2, 1, 1, true));
@@ -713,13 +736,13 @@ mod tests {
         assert!(!giver.owns(bucket) && !taker.owns(bucket));
         taker.change_buckets(&own(2));
         assert!(taker.owns(bucket) && taker.owned(3000) == 1 && !taker.owns_all());
-        // An old part must not empty it.
+        // A stale part must not drop the rows of an owned bucket.
         assert_eq!(taker.change_buckets(&arrival(2, 3, 0, false)), (vec![], vec![]));
         assert!(taker.owns(bucket));
     }
 
     proptest! {
-        /// Whatever was recorded behind an entry, undoing it gives the ledger there was; so does writing and reading it.
+        /// Rolling back to an entry restores the ledger as of that entry, and encoding round-trips.
         #[test]
         fn undo_and_codec_give_what_was(steps in prop::collection::vec((0..9u8, 0..4u8), 0..40), keep in 0..40u64) {
             let mut ledger = Ledger::new(GroupId(1));

@@ -1,4 +1,5 @@
-//! Timestamps and commit rules.
+//! Transaction building blocks: the hybrid logical clock, log entries, two-phase commit records and
+//! read sets.
 
 pub mod entry;
 pub mod hlc;

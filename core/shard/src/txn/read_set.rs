@@ -1,19 +1,21 @@
-//! What a transaction has read, and whether it would read the same now.
+//! Read sets, and their validation against later writes.
 //!
-//! Reads are ranges of keys: of the primary key, or of an index. A key that was looked up is a range of one, found
-//! or not; so nothing can appear where a transaction has seen that there is nothing. Of what was written since,
-//! each row is compared with the ranges under all keys that it has had:
+//! A read is recorded as a range of primary or index keys. A point lookup is a single-key range
+//! whether or not it found a row, which prevents phantoms. Validation compares each row written
+//! since the snapshot with the ranges, using every key that the row has had since then:
 //!
 //! ```text
 //!   SELECT … WHERE a BETWEEN 3 AND 5     index on a: [3, 5]
 //!   another transaction: UPDATE … SET a = 9 WHERE id = 7, which had a = 4
-//!                                        keys of row 7 since: 4, 9; 4 was read
+//!                                        keys of row 7 since then: 4, 9; 4 conflicts
 //! ```
 //!
-//! Of some keys only the presence of a row was read, as of a foreign key's parent: an update of that row does not count.
+//! Some reads only check that a row exists, such as the lookup of a foreign key's parent. An update
+//! of that row is not a conflict.
 //!
-//! The work follows what others write, not what was read. The buckets that were read are kept besides: one that has
-//! left, or come, since then does not read the same.
+//! The cost of validation is proportional to the concurrent writes, not to the size of the read
+//! set. The buckets that were read are also recorded, because migrating a bucket invalidates its
+//! reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -24,53 +26,55 @@ use basalt_storage::key::Key;
 use basalt_types::RowWrite;
 use basalt_types::schema::TableDef;
 
-/// Ranges kept of one table or index; more become one that holds all keys.
+/// The maximum number of ranges per table or index, beyond which they are widened to cover all
+/// keys.
 const RANGES_MAX: usize = 65_536;
-/// Whoever is behind by more writes than this is not compared with them.
+/// The maximum number of concurrent writes that validation examines. With more, it fails.
 const WRITES_MAX: usize = 250_000;
 
-/// What was read.
+/// The keys, key ranges and buckets that a transaction has read.
 #[derive(Debug, Default)]
 pub struct ReadSet {
-    /// `None`: by primary key.
+    /// The key ranges read from each table, by index. `None` stands for the primary key.
     of: BTreeMap<(TableId, Option<IndexId>), Ranges>,
-    /// Primary keys of which only counts whether there is a row.
+    /// The primary keys for which only the existence of a row was read.
     presences: BTreeSet<(TableId, BucketId, Key)>,
     buckets: BTreeSet<BucketId>,
     has_read_all_buckets: bool,
 }
 
-/// Ranges of keys by their starts; no two overlap.
+/// A set of disjoint key ranges, ordered by start key.
 #[derive(Debug, Default)]
 struct Ranges {
     ends: BTreeMap<Key, End>,
-    /// Allocated by the keys.
+    /// The heap bytes of the start and end keys.
     key_bytes: u64,
 }
 
-/// Where a range ends. In order, for ranges of the same start.
+/// The end of a key range. For ranges with the same start, a greater value means a longer range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
-    /// It is one key.
+    /// The range contains only its start key.
     AtStart,
     Before(Key),
     Nowhere,
 }
 
 impl ReadSet {
-    /// A primary key was looked up.
+    /// Records a point lookup of a primary key.
     pub fn add_key(&mut self, table: TableId, bucket: BucketId, key: &[u8]) {
         self.buckets.insert(bucket);
         self.of.entry((table, None)).or_default().add(Key::new(key), End::AtStart);
     }
 
-    /// It was looked whether there is a row with this primary key.
+    /// Records an existence check for a primary key.
     pub fn add_presence(&mut self, table: TableId, bucket: BucketId, key: &[u8]) {
         self.buckets.insert(bucket);
         self.presences.insert((table, bucket, Key::new(key)));
     }
 
-    /// Whether it was looked if there is a row under a key, and that is otherwise now than it was `at`.
+    /// Returns whether the existence of this key was read, and `exists` differs from its existence
+    /// at `at`.
     fn misses_row(
         &self,
         store: &Store,
@@ -84,18 +88,19 @@ impl ReadSet {
         store.get(table, bucket, key, at).is_some_and(|seen| seen.row.is_some()) != is_there()
     }
 
-    /// One bucket was looked at, or every one there is.
+    /// Records a scan of one bucket, or of all buckets if `bucket` is `None`.
     pub fn add_buckets(&mut self, bucket: Option<BucketId>) {
         self.buckets.extend(bucket);
         self.has_read_all_buckets |= bucket.is_none();
     }
 
-    /// The buckets that were looked at; `None`: all.
+    /// Returns the buckets that were read, or `None` if all were.
     pub fn buckets(&self) -> Option<&BTreeSet<BucketId>> {
         (!self.has_read_all_buckets).then_some(&self.buckets)
     }
 
-    /// Keys from `start` on, up to `end`, which is not one of them, were looked at: of an index, or primary keys.
+    /// Records a scan of the keys from `start` (inclusive) to `end` (exclusive, unbounded if
+    /// `None`) in `index`, or in the primary key if `index` is `None`.
     pub fn add_range(
         &mut self,
         table: TableId,
@@ -117,13 +122,13 @@ impl ReadSet {
             && !self.has_read_all_buckets
     }
 
-    /// Whether anything was read of a table.
+    /// Returns whether any read of `table` is recorded.
     pub fn has_read(&self, table: TableId) -> bool {
         let looked = self.presences.range((table, BucketId(0), Key::new(&[]))..).next();
         self.of_table(table).next().is_some() || looked.is_some_and(|(found, ..)| *found == table)
     }
 
-    /// Counts the whole table as read if it was read by an index that this definition lacks.
+    /// Replaces the ranges of indexes that `table` no longer has with a read of the whole table.
     pub fn widen_dropped_indexes(&mut self, table: &TableDef) {
         let is_dropped = |id: IndexId| table.indexes.iter().all(|index| index.id != id);
         let count = self.of.len();
@@ -133,7 +138,7 @@ impl ReadSet {
         }
     }
 
-    /// Takes over what another one has.
+    /// Merges another read set into this one.
     pub fn absorb(&mut self, other: ReadSet) {
         unite(&mut self.buckets, other.buckets);
         unite(&mut self.presences, other.presences);
@@ -148,7 +153,7 @@ impl ReadSet {
         }
     }
 
-    /// Bytes it takes, about.
+    /// Returns the approximate memory usage in bytes.
     pub fn bytes(&self) -> usize {
         let of = |ranges: &Ranges| {
             ranges.ends.len() * size_of::<(Key, End)>() + ranges.key_bytes as usize
@@ -161,8 +166,8 @@ impl ReadSet {
             + self.buckets.len() * size_of::<BucketId>()
     }
 
-    /// Whether a write that is still to be made visible would change what was read as of `at`, which the caller has
-    /// held since.
+    /// Returns whether a write that is not yet visible would invalidate the reads made at `at`. The
+    /// caller must have kept `at` pinned.
     pub fn is_touched_by(&self, store: &Store, write: &RowWrite, at: Timestamp) -> bool {
         let place = (write.table, write.bucket, &write.key[..]);
         self.misses_row(store, place, at, || write.row.is_some())
@@ -181,7 +186,7 @@ impl ReadSet {
             })
     }
 
-    /// Whether nothing was read but single rows by their primary keys, of which `is_written` holds.
+    /// Returns whether all reads are primary key lookups that satisfy `is_written`.
     pub fn is_within(&self, is_written: impl Fn(TableId, &[u8]) -> bool) -> bool {
         self.of.iter().all(|((table, index), ranges)| {
             let is_one = |(key, end): (&Key, &End)| {
@@ -191,8 +196,8 @@ impl ReadSet {
         }) && self.presences.iter().all(|(table, _, key)| is_written(*table, key.as_slice()))
     }
 
-    /// Whether all of it reads now as it did at `at`, which the caller has held since. `false` also when too much
-    /// was written to tell.
+    /// Returns whether no write since `at` invalidates the reads. Conservatively returns `false` if
+    /// there are too many writes to check. The caller must have kept `at` pinned.
     pub fn holds_since(&self, store: &Store, at: Timestamp) -> bool {
         let mut written = store.written_after(at, |table| self.has_read(table));
         let touched = written.by_ref().take(WRITES_MAX).any(|(table, bucket, key)| {
@@ -211,7 +216,7 @@ impl ReadSet {
         !touched && written.next().is_none()
     }
 
-    /// What was read of a table, by primary key and by each index.
+    /// Returns the ranges read from `table`, for the primary key and for each index.
     fn of_table(
         &self,
         table: TableId,
@@ -220,7 +225,8 @@ impl ReadSet {
     }
 }
 
-/// Adds the smaller set to the larger one. `BTreeSet::append` would rebuild both, for each statement of a transaction.
+/// Merges two sets by inserting the smaller into the larger. `BTreeSet::append` would rebuild both
+/// for every statement of a transaction.
 fn unite<T: Ord>(set: &mut BTreeSet<T>, mut other: BTreeSet<T>) {
     if other.len() > set.len() {
         std::mem::swap(set, &mut other);
@@ -229,7 +235,7 @@ fn unite<T: Ord>(set: &mut BTreeSet<T>, mut other: BTreeSet<T>) {
 }
 
 impl Ranges {
-    /// The range that begins last of those that begin at `key` or before.
+    /// Returns the last range that starts at or before `key`.
     fn at_or_before(&self, key: &[u8]) -> Option<(&Key, &End)> {
         self.ends.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()
     }
@@ -248,7 +254,7 @@ impl Ranges {
             start = before.clone();
         }
         if end == End::AtStart {
-            // No range holds the key, and it swallows none.
+            // No range contains the key, and a single key cannot overlap a later range.
             return self.insert(start, end);
         }
         let next =
@@ -265,7 +271,8 @@ impl Ranges {
         self.insert(start, end);
     }
 
-    /// Adds a range that overlaps no other.
+    /// Inserts a range that overlaps no other, and widens the set to all keys if it grows too
+    /// large.
     fn insert(&mut self, start: Key, end: End) {
         self.key_bytes += start.heap_bytes() + end.key_bytes();
         self.ends.insert(start, end);
@@ -284,7 +291,8 @@ impl End {
         }
     }
 
-    /// Whether a range from `start` to this end holds `key`, which is not before its start.
+    /// Returns whether the range from `start` to this end contains `key`, which must not precede
+    /// `start`.
     fn is_behind(&self, start: &Key, key: &[u8]) -> bool {
         match self {
             End::AtStart => start.as_slice() == key,
@@ -300,7 +308,7 @@ mod tests {
 
     use super::*;
 
-    /// Too long to be kept in place.
+    /// Returns a key that is too long to be stored inline.
     fn key(first: u8) -> [u8; 60] {
         let mut key = [0; 60];
         key[0] = first;
@@ -312,7 +320,7 @@ mod tests {
     }
 
     proptest! {
-        /// As a plain list of what was read, whatever the order.
+        /// The ranges cover the same keys as a plain list of the reads, in any insertion order.
         #[test]
         fn ranges_cover_what_was_added(added in prop::collection::vec((range(), any::<bool>()), 0..12)) {
             let mut reads = ReadSet::default();

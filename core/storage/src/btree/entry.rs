@@ -1,16 +1,19 @@
-//! How the entries of a leaf are written.
+//! The encoding of leaf entries.
 //!
-//! Most rows are *settled*: everybody sees them, there is nothing older under their keys, and nothing was deleted. Such a
-//! row is an entry by itself if the leaf has its stamp, and knows where in it the key is. Any other begins with:
+//! Most entries are *all-visible*: a committed row without older versions, which every snapshot
+//! after its commit sees. Such an entry consists of the bare row if its stamp is in the leaf's
+//! stamp table and the row contains the key suffix at the leaf's key offset. Every other entry has
+//! this header:
 //!
 //! | bytes | field |
 //! |---|---|
-//! | 1 | [flags](HAS_ROW), and the number of the stamp; 0 if it follows |
-//! | varint, … | length of the key behind the prefix, and these bytes; not there if they are [in the row](HAS_KEY) |
-//! | varints | commit timestamp, less that of the first stamp: microseconds, and the counter within one if it is not 0 |
-//! | varint | log index, less that of the first stamp |
+//! | 1 | [flags](HAS_ROW) and the stamp number, which is 0 if the stamp follows inline |
+//! | varint, … | length and bytes of the key suffix; omitted if it is [in the row](HAS_KEY) |
+//! | varints | commit timestamp delta: microseconds, then the logical counter unless it is 0 |
+//! | varint | log index delta |
 //!
-//! An intent has no timestamp. Differences are zigzag numbers: 0, −1, 1, −2, ….
+//! Deltas are relative to the leaf's first stamp and zigzag-encoded (0, −1, 1, −2, …). An intent
+//! has no timestamp.
 
 use basalt_base::{LogIndex, Timestamp};
 
@@ -18,39 +21,41 @@ use super::record::Record;
 use crate::key::KeyRef;
 use crate::version::{AsOf, VersionRef};
 
-/// The number of the stamp: below this.
+/// The exclusive upper bound of stamp numbers, which occupy the low bits of the flags byte.
 pub const STAMPS: usize = 8;
-/// There is a row: it is no delete.
+/// Flag: the entry has a row and is not a tombstone.
 pub const HAS_ROW: u8 = 8;
-/// Older versions of the row are beside the tree.
+/// Flag: older versions of the row are stored outside the tree.
 pub const HAS_OLDER: u8 = 16;
-/// An intent: it has no timestamp yet.
+/// Flag: the entry is an intent and has no commit timestamp yet.
 pub const IS_INTENT: u8 = 32;
-/// The row has the key behind the prefix where the leaf says.
+/// Flag: the key suffix is stored within the row, at the leaf's key offset.
 pub const HAS_KEY: u8 = 64;
 
-/// Bits of a timestamp that count within a microsecond.
+/// The number of low timestamp bits that form the logical counter within a microsecond.
 const COUNTER_BITS: u32 = 12;
 
 impl Record<'_> {
-    /// Whether everybody who is late enough sees this row, and nobody else anything.
+    /// Returns whether the record is a committed row without older versions, so that later
+    /// snapshots see it and earlier snapshots see no row.
     pub fn is_settled(&self) -> bool {
         self.version.row.is_some() && !self.has_older && !self.version.is_intent()
     }
 }
 
-/// What is written of an entry besides its row.
+/// The encoded header of a leaf entry, that is, everything except the row.
 pub struct Form {
-    /// The number of its stamp if the row is all there is, otherwise 0.
+    /// The stamp number if the entry is a bare row without a header, otherwise 0.
     pub plain: u8,
     head: Varints,
-    /// Bytes of the key; none if the row has them.
+    /// The length of the key suffix in the header, or 0 if the row contains the suffix.
     key_bytes: usize,
     written: Varints,
 }
 
 impl Form {
-    /// The form of an entry whose stamp has this number, or 0, in a leaf with this first stamp.
+    /// Encodes an entry header. `number` is the entry's stamp number (0 if the leaf lacks its
+    /// stamp), and `first` is the leaf's first stamp.
     pub fn new(
         rest: KeyRef<'_>,
         has_key: bool,
@@ -75,19 +80,19 @@ impl Form {
         }
     }
 
-    /// Bytes of everything but the row.
+    /// Returns the length of the header in bytes.
     pub fn len(&self) -> usize {
         self.head.len() + self.key_bytes + self.written.len()
     }
 
-    /// Appends everything but the row.
+    /// Appends the header to `out`. `rest` is the key suffix.
     pub fn append_to(&self, rest: KeyRef<'_>, out: &mut Vec<u8>) {
         out.extend_from_slice(self.head.as_slice());
         rest.truncated(self.key_bytes).append_to(out);
         out.extend_from_slice(self.written.as_slice());
     }
 
-    /// Writes everything but the row, to the front of `out`.
+    /// Writes the header to the start of `out`. `rest` is the key suffix.
     pub fn write(&self, rest: &[u8], out: &mut [u8]) {
         let (head, out) = out.split_at_mut(self.head.len());
         head.copy_from_slice(self.head.as_slice());
@@ -97,7 +102,7 @@ impl Form {
     }
 }
 
-/// How a version was written, less than a leaf's first stamp.
+/// Encodes a version's timestamp and log index as deltas from the leaf's first stamp.
 fn differences(version: VersionRef<'_>, first: AsOf) -> Varints {
     let mut written = Varints::default();
     if !version.is_intent() {
@@ -112,7 +117,7 @@ fn differences(version: VersionRef<'_>, first: AsOf) -> Varints {
     written.varint(zigzag(version.log_index.0.wrapping_sub(first.log_index.0).cast_signed()))
 }
 
-/// Reads what [`differences`] wrote, and goes behind it.
+/// Decodes the output of [`encode_deltas`] at offset `at`, and advances `at`.
 pub fn read_written(bytes: &[u8], at: &mut usize, is_intent: bool, first: AsOf) -> AsOf {
     let mut ts = Timestamp::MAX;
     if !is_intent {
@@ -133,7 +138,7 @@ fn unzigzag(number: u64) -> u64 {
     number >> 1 ^ (number & 1).wrapping_neg()
 }
 
-/// Numbers on their way into an entry: at most 8, 2 and 10 bytes.
+/// A stack buffer for the varints of an entry header, which take at most 8, 2 and 10 bytes.
 #[derive(Clone, Copy, Default)]
 struct Varints {
     bytes: [u8; 20],
@@ -164,7 +169,7 @@ impl Varints {
     }
 }
 
-/// Reads what [`Varints::varint`] wrote, and goes behind it.
+/// Decodes a varint at offset `at`, and advances `at`.
 pub fn varint(bytes: &[u8], at: &mut usize) -> u64 {
     let (mut value, mut shift) = (0, 0);
     loop {

@@ -1,4 +1,4 @@
-//! A leaf: the entries of neighbouring keys, side by side in one allocation.
+//! A B+tree leaf: a slotted page that packs the entries of adjacent keys into one allocation.
 //!
 //! ```text
 //!   0        21       21 + 16k     + p                      used            size − 4n        size
@@ -6,24 +6,28 @@
 //!   │ header │ stamps │ prefix     │ entry 0 │ … │ entry    │     free      │ slot   │ …  slot│
 //!   │        │ 1 … k  │ of keys    │         │   │ n − 1    │               │ n − 1  │       0│
 //! ```
-//! A *stamp* is when a version was written: many rows of one statement share one. [`entry`](super::entry) says how
-//! entries are written. The header:
+//! A *stamp* is the commit timestamp and log index of a version. The rows of one statement share a
+//! stamp, so common stamps are stored once per leaf. See [`entry`](super::entry) for the entry
+//! encoding. The header is:
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
-//! | 0 | 16 | the newest commit timestamp, and the highest log index; or later ones |
-//! | 16 | 2 | entries that are not settled |
+//! | 0 | 16 | upper bounds of the entries' commit timestamps and log indexes |
+//! | 16 | 2 | the number of entries that are not all-visible |
 //! | 18 | 1 | k, at least 1 |
-//! | 19 | 2 | where in a row the key behind the prefix is, and its length there |
+//! | 19 | 2 | the offset and length of the key suffix within a row |
 //!
-//! A slot is, from its lowest bits: 14 of the entry's offset; 3 of the number of its stamp if the entry is nothing but a
-//! row, otherwise 0; and the first 15 of the key behind the prefix. A search seldom looks at an entry that it does not want.
+//! From its lowest bit, a slot holds the entry's offset (14 bits), the stamp number if the entry is
+//! a bare row or else 0 (3 bits), and the first 15 bits of the key suffix. The key bits let a
+//! binary search skip most entries without decoding them.
 //!
 //! Invariants:
-//! - Keys ascend, and so do offsets. Entries are gapless: one ends where the next begins.
-//! - Every key begins with the prefix, which is as long as it could be when the leaf was last [written](Leaf::suited).
-//! - The size is one of [few](size_class).
-//! - Where there are several entries, all of them are within [`LEAF_BYTES_MAX`]. What is larger has a leaf to itself.
+//! - Keys and offsets ascend, and there are no gaps between entries.
+//! - Every key starts with the prefix, which was maximal when the leaf was last
+//!   [rebuilt](Leaf::layout_for).
+//! - The allocation has one of a few [size classes](size_class).
+//! - A leaf with several entries is at most [`LEAF_BYTES_MAX`] bytes. A larger entry gets its own
+//!   leaf.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -36,51 +40,52 @@ use super::record::Record;
 use crate::key::KeyRef;
 use crate::version::{AsOf, VersionRef};
 
-/// Bytes of a full leaf.
+/// The size in bytes at which an insert splits a leaf.
 pub const LEAF_BYTES: usize = 12 << 10;
-/// Bytes up to which a full leaf grows when its rows do.
+/// The size in bytes up to which updates may grow a leaf before it is split.
 pub const LEAF_BYTES_MAX: usize = (16 << 10) - 64;
 
 const NEWEST: usize = 0;
 const UNSETTLED: usize = 16;
 const STAMP_COUNT: usize = 18;
 const KEY_PLACE: usize = 19;
-/// Bytes before the stamps.
+/// The size of the leaf header in bytes.
 const HEADER: usize = 21;
 const STAMP: usize = 16;
 const SLOT: usize = 4;
 const PREFIX_MAX: usize = u8::MAX as usize;
-/// So many entries or more share a stamp that the leaf keeps.
+/// The minimum number of entries that must share a stamp for it to enter the stamp table.
 const SHARERS_MIN: usize = 4;
-/// Keys are looked for in so many bytes of a row.
+/// The number of leading row offsets at which the key suffix is searched for.
 const KEY_PLACES: usize = 64;
 
-/// Bits of an offset in a slot.
+/// The width of the offset field of a slot in bits.
 const OFFSET_BITS: u32 = 14;
 const OFFSET_MASK: u32 = (1 << OFFSET_BITS) - 1;
-/// Bits below those of the key.
+/// The bit position of the abbreviated key in a slot.
 const HEAD_BITS: u32 = 17;
 
-/// See the module.
+/// A slotted, prefix-compressed B+tree leaf. The module documentation describes its layout.
 #[derive(Clone, Debug)]
 pub struct Leaf {
     bytes: Box<[u8]>,
-    /// Where the last entry ends.
+    /// The offset at which the last entry ends.
     used: u32,
     len: u16,
     prefix: u8,
 }
 
 const _: () = assert!(size_of::<Leaf>() == 24);
-// An intent that is resolved may grow by some bytes before its leaf is cut.
+// Resolving an intent may grow an entry by a few bytes before its leaf is split.
 const _: () = assert!(LEAF_BYTES_MAX + 32 < 1 << OFFSET_BITS);
 const _: () = assert!(STAMPS << OFFSET_BITS <= 1 << HEAD_BITS);
 
-/// Entries of a leaf, neighbours.
+/// A contiguous range of entries in a leaf.
 type Part<'a> = (&'a Leaf, Range<usize>);
 
 impl Leaf {
-    /// A leaf of one entry, next to whose key others will come that begin with `prefix` of its bytes.
+    /// Creates a leaf with one entry. `prefix` is the number of key bytes that later keys are
+    /// expected to share.
     pub fn new(key: &[u8], prefix: usize, record: Record<'_>) -> Leaf {
         let prefix = key.len().min(prefix).min(PREFIX_MAX);
         let place = place_of_key([(key.into(), record); 2], prefix);
@@ -90,7 +95,8 @@ impl Leaf {
         leaf
     }
 
-    /// A leaf with as many of these entries as it has room for, at least one, and how many they are.
+    /// Builds a leaf from as many leading `entries` as fit, but at least one. Returns the leaf and
+    /// the number of entries it holds.
     pub fn of(entries: &[(KeyRef<'_>, Record<'_>)]) -> (Leaf, usize) {
         let mut least = HEADER + STAMP;
         let may_fit = entries.iter().take_while(|(_, Record { version, .. })| {
@@ -105,7 +111,8 @@ impl Leaf {
         (leaf, taken)
     }
 
-    /// A leaf without entries, but with all that says how they are to be written.
+    /// Creates a leaf without entries from its key prefix, key position within rows, and stamp
+    /// table.
     fn empty(prefix: KeyRef<'_>, (at, len): (usize, usize), stamps: &[AsOf]) -> Leaf {
         let mut bytes = vec![0; HEADER];
         bytes[STAMP_COUNT] = stamps.len() as u8;
@@ -130,17 +137,17 @@ impl Leaf {
         self.len == 0
     }
 
-    /// Bytes in use.
+    /// Returns the bytes in use.
     pub fn size(&self) -> usize {
         self.used() + SLOT * self.len()
     }
 
-    /// Bytes allocated.
+    /// Returns the allocated bytes.
     pub fn heap_bytes(&self) -> u64 {
         allocation_bytes(self.bytes.len())
     }
 
-    /// Bytes in use with one more entry, or a few more.
+    /// Returns an upper bound on the bytes in use after inserting the given entry.
     pub fn size_with(&self, key: &[u8], record: Record<'_>) -> usize {
         let shared = common_bytes(self.prefix(), key);
         if shared < self.prefix_len() {
@@ -150,21 +157,22 @@ impl Leaf {
         self.size() + self.entry_bytes(key, record)
     }
 
-    /// What an entry under a key that begins with the prefix takes.
+    /// Returns the bytes needed for an entry and its slot. `key` must start with the leaf's prefix.
     fn entry_bytes(&self, key: &[u8], record: Record<'_>) -> usize {
         let row = record.version.row.map_or(0, <[u8]>::len);
-        // Once an intent is resolved, there will be another stamp.
+        // Reserve space for the stamp that resolving the intent will add.
         let later = if record.version.is_intent() { STAMP } else { 0 };
         self.form(key[self.prefix_len()..].into(), record).len() + row + SLOT + later
     }
 
-    /// Bytes in use with another record in the place of an entry's.
+    /// Returns the bytes in use after replacing the entry at `at` with `record`.
     pub fn size_replacing(&self, at: usize, key: &[u8], record: Record<'_>) -> usize {
         let old = self.end(at) - self.start(at);
         self.size() + self.entry_bytes(key, record) - old - SLOT
     }
 
-    /// Where a key is, or would be.
+    /// Binary-searches for `key`. Returns `Ok` with its position, or `Err` with the insertion
+    /// point.
     pub fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let prefix = self.prefix();
         let Some(rest) = key.strip_prefix(prefix) else {
@@ -192,19 +200,19 @@ impl Leaf {
         self.entry(at).record()
     }
 
-    /// An entry's key and record.
+    /// Returns the key and record of the entry at `at`.
     pub fn get(&self, at: usize) -> (KeyRef<'_>, Record<'_>) {
         let entry = self.entry(at);
         (KeyRef::new(self.prefix(), entry.rest), entry.record())
     }
 
-    /// Appends the rows of neighbouring entries, at least one, where all of the leaf's are settled.
+    /// Appends the rows of a nonempty range of entries to `rows`. The leaf must be all-visible.
     pub fn append_rows<'a>(&'a self, at: Range<usize>, rows: &mut Vec<&'a [u8]>) {
         let before = rows.len();
         rows.resize(before + at.len(), &[]);
         let slots = self.bytes.len() - SLOT * at.end..self.bytes.len() - SLOT * at.start;
         let mut end = self.end(at.end - 1);
-        // The last entry's slot comes first.
+        // Slots are stored in reverse order.
         let places = rows[before..].iter_mut().rev().zip(at.rev());
         for ((row, at), slot) in places.zip(self.bytes[slots].as_chunks().0) {
             let slot = u32::from_le_bytes(*slot);
@@ -217,12 +225,13 @@ impl Leaf {
         }
     }
 
-    /// When the last of the rows was written, or later; `None` unless all of them are settled.
+    /// Returns an upper bound on the commit positions of the rows if all entries are all-visible,
+    /// otherwise `None`.
     pub fn settled(&self) -> Option<AsOf> {
         (self.unsettled() == 0).then(|| self.stamp_at(NEWEST))
     }
 
-    /// Puts an entry in front of the one that is at `at`, and has the next higher key.
+    /// Inserts an entry at position `at`, which must preserve the key order.
     pub fn insert(&mut self, at: usize, key: &[u8], record: Record<'_>) {
         if !key.starts_with(self.prefix()) {
             let leaf = self.alike(0..self.len(), common_bytes(self.prefix(), key));
@@ -234,7 +243,8 @@ impl Leaf {
         let row = record.version.row.unwrap_or_default();
         let bytes = form.len() + row.len();
         if self.size() + bytes + SLOT > self.bytes.len() {
-            // It has to be copied anyway, and has enough keys to tell what others will be like.
+            // The leaf must be copied anyway and has enough keys to predict later ones, so try to
+            // lengthen the prefix.
             let prefix = self.longest_prefix(rest);
             if prefix > self.prefix_len() && self.size() > LEAF_BYTES / 2 {
                 *self = self.part(0..self.len(), prefix);
@@ -253,7 +263,7 @@ impl Leaf {
         self.count_unsettled(false, !record.is_settled());
     }
 
-    /// Puts another version in the place of an entry's, whose key this is.
+    /// Replaces the record of the entry at `at`, whose key must be `key`.
     pub fn replace(&mut self, at: usize, key: &[u8], record: Record<'_>) {
         self.note_written(record.version);
         let was_settled = self.record(at).is_settled();
@@ -270,12 +280,13 @@ impl Leaf {
         self.shrink();
     }
 
-    /// Makes an entry's version, an intent, one that was written at `commit`.
+    /// Converts the intent at `at` to a version committed at `commit`.
     pub fn resolve(&mut self, at: usize, commit: AsOf) {
         let Record { version, has_older } = self.record(at);
-        assert!(version.is_intent(), "a version of {} is resolved again", version.ts);
+        assert!(version.is_intent(), "version at {} is already resolved", version.ts);
         if usize::from(self.unsettled()) >= SHARERS_MIN {
-            // Others of the same statement, which will have it too.
+            // The other entries are probably intents of the same transaction and will share the
+            // stamp.
             self.add_stamp(commit);
         }
         let AsOf { ts, log_index } = commit;
@@ -291,7 +302,7 @@ impl Leaf {
         }
     }
 
-    /// Writes an entry anew whose key and row stay.
+    /// Re-encodes the header of the entry at `at`, keeping its key and row.
     fn rewrite(&mut self, at: usize, written: AsOf, has_older: bool) {
         let Entry { rest, row, .. } = self.entry(at);
         let before = self.record(at);
@@ -318,18 +329,19 @@ impl Leaf {
         self.shrink();
     }
 
-    /// Takes the entries from `at` on out, into another leaf. Both keep some.
+    /// Moves the entries from `at` on into a new leaf. Both leaves must end up nonempty.
     pub fn split_off(&mut self, at: usize) -> Leaf {
         let right = self.part(at..self.len(), PREFIX_MAX);
         *self = self.part(0..at, PREFIX_MAX);
         right
     }
 
-    /// Writes the entries anew where that makes room for more of them; `false` if there is not much to gain.
+    /// Re-encodes the leaf to compress it. Returns whether that freed a significant amount of
+    /// space.
     pub fn pack(&mut self) -> bool {
         let before = self.size();
         let plain = (0..self.len()).filter(|at| self.plain(*at) != 0);
-        // An entry that is no plain row is longer by some bytes.
+        // Estimate a saving of 8 bytes for each entry that is not a bare row.
         if (self.len() - plain.count()) * 8 < LEAF_BYTES / 32 {
             return false;
         }
@@ -337,14 +349,15 @@ impl Leaf {
         self.size() + LEAF_BYTES / 32 < before
     }
 
-    /// A leaf with the entries of two neighbours, unless it were longer than so many bytes.
+    /// Returns this leaf merged with its right sibling, or `None` if that would exceed `size_max`
+    /// bytes.
     pub fn joined(&self, next: &Leaf, size_max: usize) -> Option<Leaf> {
         let parts = [(self, 0..self.len()), (next, 0..next.len())];
         let leaf = Leaf::suited(&parts, PREFIX_MAX);
         (size_of_parts(&leaf, &parts) <= size_max).then(|| leaf.filled(&parts))
     }
 
-    /// The entry in the middle of the bytes; not the first.
+    /// Returns the position that splits the entry bytes in half. It is never 0.
     pub fn middle(&self) -> usize {
         let half = self.used().midpoint(self.start(0));
         let (mut low, mut high) = (1, self.len());
@@ -355,7 +368,7 @@ impl Leaf {
         low.min(self.len() - 1)
     }
 
-    /// A leaf with some of the entries, at least one. It takes no more bytes for them than this one.
+    /// Builds a leaf from a nonempty range of entries, which take no more space than in this leaf.
     fn part(&self, at: Range<usize>, prefix_max: usize) -> Leaf {
         let bytes = self.end(at.end - 1) - self.start(at.start) + SLOT * at.len();
         let parts = [(self, at.clone())];
@@ -363,17 +376,19 @@ impl Leaf {
         if leaf.size() <= self.start(0) + bytes {
             return leaf;
         }
-        // Its first stamp is far from all others.
+        // The new first stamp is far from the others, which enlarged the deltas. Keep the old
+        // stamps.
         self.alike(at, leaf.prefix_len()).filled(&parts)
     }
 
-    /// An empty leaf that suits these entries, at least one. Its prefix is no longer than `prefix_max`.
+    /// Returns an empty leaf whose prefix (at most `prefix_max` bytes), key position and stamp
+    /// table are optimized for the given nonempty entries.
     fn suited(parts: &[Part<'_>], prefix_max: usize) -> Leaf {
         let written = entries(parts).map(|(_, record)| written(&record));
         Leaf::suited_to(ends(parts), written.collect(), prefix_max)
     }
 
-    /// An empty leaf that suits entries from the first to the last of these, written at these times.
+    /// Returns an empty leaf optimized for entries with the given first and last entry and stamps.
     fn suited_to(
         ends: [(KeyRef<'_>, Record<'_>); 2],
         written: Vec<AsOf>,
@@ -385,7 +400,8 @@ impl Leaf {
         Leaf::empty(first.truncated(prefix), place, &shared_stamps(written))
     }
 
-    /// An empty leaf for some of the entries, with the stamps of this one and a prefix of this length.
+    /// Returns an empty leaf for the entries in `at`, with this leaf's stamp table and a prefix of
+    /// `prefix` bytes.
     fn alike(&self, at: Range<usize>, prefix: usize) -> Leaf {
         let stamps: Vec<AsOf> =
             (1..=self.bytes[STAMP_COUNT]).map(|number| self.stamp(number)).collect();
@@ -399,13 +415,14 @@ impl Leaf {
         Leaf::empty(ends[0].0.truncated(prefix), place, &stamps)
     }
 
-    /// An empty leaf, with these entries.
+    /// Fills this empty leaf with the entries of `parts`.
     fn filled(self, parts: &[Part<'_>]) -> Leaf {
         let count = parts.iter().map(|(_, at)| at.len()).sum();
         self.filled_with(entries(parts), (usize::MAX, count))
     }
 
-    /// An empty leaf, with entries up to `size_max` bytes, at least one. There are `count` of them.
+    /// Fills this empty leaf with `entries` up to `size_max` bytes, but with at least one. `count`
+    /// is the number of entries offered.
     fn filled_with<'a>(
         self,
         entries: impl Iterator<Item = (KeyRef<'a>, Record<'a>)>,
@@ -438,7 +455,7 @@ impl Leaf {
         Leaf { bytes, used, len, prefix: self.prefix }
     }
 
-    /// What all keys have in common, and another one that has the same prefix and this behind it.
+    /// Returns the length of the prefix common to all keys and to a new key with the suffix `rest`.
     fn longest_prefix(&self, rest: &[u8]) -> usize {
         if self.is_empty() {
             return 0;
@@ -448,25 +465,25 @@ impl Leaf {
         (self.prefix_len() + more).min(PREFIX_MAX)
     }
 
-    /// Takes note of when a version was written that is about to come here.
+    /// Updates the header and the stamp table for a version that is about to be stored.
     fn note_written(&mut self, version: VersionRef<'_>) {
         if version.is_intent() {
             return;
         }
-        // No entry depends on what was never set.
+        // The first stamp has no timestamp yet, so no entry's delta depends on it.
         if self.stamp(1).ts == Timestamp::MAX {
             self.bytes[HEADER..HEADER + 8].copy_from_slice(&version.ts.0.to_le_bytes());
         }
         let before = self.stamp_at(NEWEST);
         if version.rank() == (before.ts, before.log_index) {
-            // Where one came twice, others may follow.
+            // A stamp that occurs twice is likely to occur again.
             self.add_stamp(before);
         }
         let newest = later(before, version);
         self.bytes[NEWEST..NEWEST + STAMP].copy_from_slice(&stamp_bytes(newest));
     }
 
-    /// Adds a stamp, unless it is there or there is no room.
+    /// Adds a stamp to the stamp table, unless it is already present or does not fit.
     fn add_stamp(&mut self, stamp: AsOf) {
         let AsOf { ts, log_index } = stamp;
         let (count, end) = (usize::from(self.bytes[STAMP_COUNT]), self.prefix_start());
@@ -485,7 +502,7 @@ impl Leaf {
         self.bytes[UNSETTLED..UNSETTLED + 2].copy_from_slice(&count.to_le_bytes());
     }
 
-    /// Makes room for so many bytes more.
+    /// Ensures that `bytes` more bytes fit.
     fn reserve(&mut self, bytes: usize) {
         let size = self.size() + bytes;
         if size > self.bytes.len() {
@@ -493,7 +510,7 @@ impl Leaf {
         }
     }
 
-    /// Gives memory back where a good part of it is free.
+    /// Shrinks the allocation if a substantial part of it is unused.
     fn shrink(&mut self) {
         let size = self.size();
         if size + size / 4 <= self.bytes.len() && size_class(size + size / 8) < self.bytes.len() {
@@ -506,7 +523,8 @@ impl Leaf {
         self.bytes = block(&self.bytes[..self.used()], &self.bytes[slots..], size);
     }
 
-    /// Makes some of the bytes more or fewer; those behind them move, and with them the entries from `next` on.
+    /// Resizes the byte range `old` to `bytes` bytes, shifting the following data and the offsets
+    /// of the entries from `next` on.
     fn resize(&mut self, next: usize, old: Range<usize>, bytes: usize) {
         if old.len() == bytes {
             return;
@@ -514,7 +532,7 @@ impl Leaf {
         let used = self.used();
         self.bytes.copy_within(old.end..used, old.start + bytes);
         self.used = (used + bytes - old.len()) as u32;
-        // Where there is a next entry, all of them are short.
+        // Offsets cannot overflow, because a leaf with several entries is bounded in size.
         let moved = (bytes as u32).wrapping_sub(old.len() as u32);
         let slots = self.bytes.len() - SLOT * self.len()..self.bytes.len() - SLOT * next;
         for slot in self.bytes[slots].as_chunks_mut::<SLOT>().0 {
@@ -528,7 +546,7 @@ impl Leaf {
         Form::new(rest, has_key, record, (self.number_of(record.version), self.stamp(1)))
     }
 
-    /// The number of the stamp that a version has, 0 if the leaf has none.
+    /// Returns the number of a version's stamp in the stamp table, or 0 if it is absent.
     fn number_of(&self, version: VersionRef<'_>) -> u8 {
         let is_its = |number: &u8| {
             let AsOf { ts, log_index } = self.stamp(*number);
@@ -537,7 +555,7 @@ impl Leaf {
         (1..=self.bytes[STAMP_COUNT]).find(is_its).unwrap_or(0)
     }
 
-    /// The stamp with this number, from 1.
+    /// Returns the stamp with the given 1-based number.
     fn stamp(&self, number: u8) -> AsOf {
         self.stamp_at(HEADER + STAMP * (usize::from(number) - 1))
     }
@@ -552,7 +570,7 @@ impl Leaf {
         u16::from_le_bytes([self.bytes[UNSETTLED], self.bytes[UNSETTLED + 1]])
     }
 
-    /// Where the key behind the prefix is in a row. Nowhere, if this is empty and the key is not.
+    /// Returns the byte range at which rows contain their key suffix. It is empty if there is none.
     fn key_place(&self) -> Range<usize> {
         let start = usize::from(self.bytes[KEY_PLACE]);
         start..start + usize::from(self.bytes[KEY_PLACE + 1])
@@ -563,7 +581,7 @@ impl Leaf {
         &self.bytes[start..start + self.prefix_len()]
     }
 
-    /// Where the stamps end.
+    /// Returns the offset of the key prefix, which follows the stamp table.
     fn prefix_start(&self) -> usize {
         HEADER + STAMP * usize::from(self.bytes[STAMP_COUNT])
     }
@@ -609,7 +627,7 @@ impl Leaf {
         if at + 1 == self.len() { self.used() } else { self.start(at + 1) }
     }
 
-    /// The number of an entry's stamp if it is nothing but a row, otherwise 0.
+    /// Returns the stamp number of the entry at `at` if it is a bare row, otherwise 0.
     fn plain(&self, at: usize) -> u8 {
         stamp_number(self.slot(at))
     }
@@ -624,11 +642,11 @@ impl Leaf {
         self.bytes[from..from + SLOT].copy_from_slice(&slot.to_le_bytes());
     }
 
-    /// What the module says about a leaf.
+    /// Asserts the invariants listed in the module documentation.
     #[cfg(test)]
     pub fn check(&self) {
         assert_eq!(size_class(self.bytes.len()), self.bytes.len());
-        assert_eq!(self.heap_bytes(), self.bytes.len() as u64, "a size of the allocator's");
+        assert_eq!(self.heap_bytes(), self.bytes.len() as u64, "not an allocator size class");
         assert!(self.len() <= 1 || self.size() <= LEAF_BYTES_MAX, "{} bytes", self.size());
         let mut end = self.prefix_start() + self.prefix_len();
         for at in 0..self.len() {
@@ -647,12 +665,12 @@ impl Leaf {
     }
 }
 
-/// An entry as it is read.
+/// A decoded leaf entry.
 struct Entry<'a> {
     flags: u8,
-    /// The key behind the prefix.
+    /// The key suffix after the leaf's prefix.
     rest: &'a [u8],
-    /// Of an intent only the log index counts.
+    /// The commit position. For an intent, only the log index is meaningful.
     written: AsOf,
     row: &'a [u8],
 }
@@ -673,7 +691,7 @@ fn entries<'a>(parts: &[Part<'a>]) -> impl Iterator<Item = (KeyRef<'a>, Record<'
     parts.iter().flat_map(|(leaf, at)| at.clone().map(|at| leaf.get(at)))
 }
 
-/// Bytes in use in an empty leaf, once it has these entries.
+/// Returns the bytes that the empty `leaf` would use after being filled with `parts`.
 fn size_of_parts(leaf: &Leaf, parts: &[Part<'_>]) -> usize {
     let entry = |(key, record): (KeyRef<'_>, Record<'_>)| {
         let row = record.version.row.map_or(0, <[u8]>::len);
@@ -682,19 +700,20 @@ fn size_of_parts(leaf: &Leaf, parts: &[Part<'_>]) -> usize {
     leaf.used() + entries(parts).map(entry).sum::<usize>()
 }
 
-/// When a version was written; of an intent only the log index counts.
+/// Returns a record's stamp. For an intent, only the log index is meaningful.
 fn written(record: &Record<'_>) -> AsOf {
     let VersionRef { ts, log_index, .. } = record.version;
     AsOf { ts, log_index }
 }
 
-/// The first and the last entry.
+/// Returns the first and the last entry of `parts`.
 fn ends<'a>(parts: &[Part<'a>]) -> [(KeyRef<'a>, Record<'a>); 2] {
     let (first, last) = (&parts[0], &parts[parts.len() - 1]);
     [first.0.get(first.1.start), last.0.get(last.1.end - 1)]
 }
 
-/// Where in both rows their keys behind the prefix are, and the length there. Empty if that is nowhere.
+/// Returns the offset and length at which both rows contain their key suffix, or (0, 0) if there is
+/// no such position.
 fn place_of_key(ends: [(KeyRef<'_>, Record<'_>); 2], prefix: usize) -> (usize, usize) {
     let [first, last] =
         ends.map(|(key, record)| (key.skip(prefix), record.version.row.unwrap_or_default()));
@@ -703,11 +722,11 @@ fn place_of_key(ends: [(KeyRef<'_>, Record<'_>); 2], prefix: usize) -> (usize, u
         row.get(at..at + len).is_some_and(|found| key == found.into())
     };
     let place = (0..KEY_PLACES).find(|at| has_key(last, *at) && has_key(first, *at));
-    // Its end stays where it is when the prefix grows.
+    // The end must fit in a byte, because the start moves toward it when the prefix grows.
     place.filter(|at| at + len <= PREFIX_MAX).map_or((0, 0), |at| (at, len))
 }
 
-/// The stamps to be kept of when versions were written: those that many of them have, at least one.
+/// Chooses a stamp table: the most frequent stamps, or the oldest one if none is frequent enough.
 fn shared_stamps(mut written: Vec<AsOf>) -> Vec<AsOf> {
     written.sort_unstable_by_key(|at| (at.ts, at.log_index));
     let mut shared: Vec<&[AsOf]> = written.chunk_by(|a, b| a == b).collect();
@@ -719,7 +738,7 @@ fn shared_stamps(mut written: Vec<AsOf>) -> Vec<AsOf> {
     if shared.is_empty() { vec![first] } else { shared }
 }
 
-/// The later of both, in each respect; an intent was not written yet.
+/// Returns the componentwise maximum of `newest` and the version's stamp. Intents are ignored.
 fn later(newest: AsOf, version: VersionRef<'_>) -> AsOf {
     if version.is_intent() {
         return newest;
@@ -734,16 +753,20 @@ fn stamp_bytes(stamp: AsOf) -> [u8; STAMP] {
     bytes
 }
 
-/// Bytes allocated for a leaf of so many. Buckets fill alike, and so their leaves grow at the same time: with all sizes that
-/// the allocator has, many a page would be left with one leaf that did not grow on, and room that fits nobody else. Of
-/// these, few fill their pages.
+/// Returns the allocation size for a leaf of `size` bytes.
+///
+/// This uses fewer size classes than the allocator, to limit fragmentation. Buckets fill at the
+/// same rate, so their leaves outgrow each class together and leave behind pages that are pinned by
+/// a single leaf and unusable for other sizes. Few leaves of the chosen sizes suffice to fill a
+/// page.
 fn size_class(size: usize) -> usize {
     let sizes = [64, 128, 256, 512, 1_024, 2_048, 3_072, 4_096, 6_144, 8_192];
     let found = sizes.into_iter().find(|class| size <= *class);
     found.unwrap_or_else(|| allocation_bytes(size) as usize)
 }
 
-/// An allocation for at least so many bytes: what it begins and ends with, zeros between.
+/// Allocates a block of at least `size` bytes that starts with `front`, ends with `back` and is
+/// zeroed in between.
 fn block(front: &[u8], back: &[u8], size: usize) -> Box<[u8]> {
     let size = size_class(size);
     let mut bytes = Vec::with_capacity(size);
@@ -753,17 +776,17 @@ fn block(front: &[u8], back: &[u8], size: usize) -> Box<[u8]> {
     bytes.into_boxed_slice()
 }
 
-/// The slot of an entry that begins at `start`.
+/// Encodes the slot of an entry at offset `start`.
 fn slot(rest: KeyRef<'_>, form: &Form, start: usize) -> u32 {
     head_of(rest) << HEAD_BITS | u32::from(form.plain) << OFFSET_BITS | start as u32 & OFFSET_MASK
 }
 
-/// The number of the stamp in a slot if its entry is nothing but a row, otherwise 0.
+/// Returns a slot's stamp number if its entry is a bare row, otherwise 0.
 fn stamp_number(slot: u32) -> u8 {
     (slot >> OFFSET_BITS) as u8 % STAMPS as u8
 }
 
-/// The first bits of a key behind the prefix, as a number that ascends with the keys.
+/// Returns the abbreviated key: the first 15 bits of the key suffix, which preserve the key order.
 fn head_of(rest: KeyRef<'_>) -> u32 {
     let mut bytes = rest.bytes().map(u32::from);
     (bytes.next().unwrap_or(0) << 8 | bytes.next().unwrap_or(0)) >> (HEAD_BITS - 16)

@@ -1,7 +1,7 @@
-//! Which leaf a key is in.
+//! The inner level of the B+tree, which maps a key to its leaf.
 //!
-//! A bucket of a usual table has a few leaves: they are in a list, which takes what it needs. A map has room for eleven
-//! from the first on, which would be as much as a dozen rows take.
+//! A typical bucket has only a few leaves, which are kept in an exactly sized vector. A `BTreeMap`
+//! would allocate eleven slots for the first leaf, as much memory as a dozen rows.
 
 use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -11,22 +11,24 @@ use basalt_runtime::memory::allocation_bytes;
 use super::leaf::Leaf;
 use crate::key::Key;
 
-/// So many leaves fit into a list: to add one moves some of them. Tests have few, and take both ways.
+/// The maximum number of leaves in the vector representation, where insertion is O(n). Tests use a
+/// small limit to exercise both representations.
 const LIST_LEAVES: usize = if cfg!(test) { 6 } else { 64 };
 
-/// Bytes a leaf takes in a map, a share of the nodes' free room included: the standard library's nodes have
-/// room for 11 entries; keys that arrive in ascending order leave 6 in each and put one above.
+/// The estimated bytes per leaf in a map, including a share of unused node capacity. A `BTreeMap`
+/// node holds 11 entries, and ascending inserts leave 6 in each node and move one to its parent.
 const MAP_ENTRY_BYTES: u64 = {
     let node = 11 * size_of::<(Key, Leaf)>() + 16;
     let branch = node + 12 * size_of::<usize>();
     (allocation_bytes(node) + allocation_bytes(branch) / 7) / 7
 };
 
-/// Leaves in order, each with a key at or below all of its own and above all before it.
+/// The leaves in key order. Each has a separator key that is at most its smallest key and greater
+/// than all keys of earlier leaves.
 #[derive(Clone, Debug)]
 pub enum Directory {
     List(Vec<(Key, Leaf)>),
-    /// Once there were many.
+    /// The representation used once the number of leaves has exceeded [`LIST_LEAVES`].
     Map(BTreeMap<Key, Leaf>),
 }
 
@@ -37,7 +39,7 @@ impl Default for Directory {
 }
 
 impl Directory {
-    /// Bytes allocated besides keys and leaves.
+    /// Returns the bytes allocated for the index itself, excluding separator keys and leaves.
     pub fn bytes(&self) -> u64 {
         match self {
             Directory::List(list) => allocation_bytes(list.capacity() * size_of::<(Key, Leaf)>()),
@@ -45,7 +47,7 @@ impl Directory {
         }
     }
 
-    /// The leaf that a key belongs to.
+    /// Returns the leaf whose range contains `key`, with its separator key.
     pub fn leaf_of(&self, key: &[u8]) -> Option<(&Key, &Leaf)> {
         match self {
             Directory::List(list) => {
@@ -76,7 +78,7 @@ impl Directory {
         }
     }
 
-    /// Adds a leaf under a key that no other has.
+    /// Inserts a leaf. Panics if its separator key is already in use.
     pub fn insert(&mut self, first: Key, leaf: Leaf) {
         if let Directory::List(list) = self
             && list.len() == LIST_LEAVES
@@ -86,13 +88,13 @@ impl Directory {
         match self {
             Directory::List(list) => {
                 let at = behind(list, first.as_slice());
-                assert!(at == 0 || list[at - 1].0 != first, "a leaf takes another one's place");
+                assert!(at == 0 || list[at - 1].0 != first, "duplicate separator key");
                 list.reserve_exact(1);
                 list.insert(at, (first, leaf));
             }
             Directory::Map(map) => {
                 let other = map.insert(first, leaf);
-                assert!(other.is_none(), "a leaf takes another one's place");
+                assert!(other.is_none(), "duplicate separator key");
             }
         }
     }
@@ -109,7 +111,7 @@ impl Directory {
         }
     }
 
-    /// The leaves whose keys are in a range that does not end before it starts, in order.
+    /// Returns the leaves whose separator keys are in the range, which must not be inverted.
     pub fn range(&self, (start, end): (Bound<&[u8]>, Bound<&[u8]>)) -> Leaves<'_> {
         match self {
             Directory::List(list) => {
@@ -130,12 +132,12 @@ impl Directory {
     }
 }
 
-/// How many leaves have a key up to this one.
+/// Returns the number of leaves whose separator key is at most `key`.
 fn behind(list: &[(Key, Leaf)], key: &[u8]) -> usize {
     list.partition_point(|(first, _)| first.as_slice() <= key)
 }
 
-/// Leaves in order, with their keys, from either end.
+/// A double-ended iterator over separator keys and their leaves.
 #[derive(Clone, Debug)]
 pub enum Leaves<'a> {
     List(std::slice::Iter<'a, (Key, Leaf)>),

@@ -1,12 +1,13 @@
-//! An ordered map from keys to the newest versions of rows: a B+tree whose [leaves](leaf) hold keys and rows together.
+//! A B+tree from keys to the newest row versions, whose [leaves](leaf) store keys and rows inline.
 //!
 //! ```text
-//!   directory   ""          "g"         "mu"              a key at or below all of a leaf's, above all before it
+//!   leaf index  ""          "g"         "mu"              separator keys
 //!                │           │           │
-//!   leaves      a b … f     g h … mi    n o … z           full ones have 12 KiB
+//!   leaves      a b … f     g h … mi    n o … z           12 KiB when full
 //! ```
-//! A leaf is never half empty: it has the size that its entries need. Where keys ascend, full leaves are left behind;
-//! elsewhere a full leaf is cut in two, which grow again. An operation touches one leaf, or two where it cuts or joins.
+//! Each leaf is allocated at the size that its entries need, so a split leaves no half-empty pages.
+//! Ascending inserts start a new leaf and leave the previous one full, whereas other inserts split
+//! a full leaf in two. An operation touches one leaf, or two if it splits or merges.
 
 mod entry;
 mod leaf;
@@ -25,13 +26,13 @@ use super::key::{Key, KeyRef};
 use super::version::{AsOf, VersionRef};
 use crate::ordered_map::{ALL_KEYS, KeyRange, is_backwards};
 
-/// See the module.
+/// An ordered map from keys to the newest version of each row.
 #[derive(Clone, Debug, Default)]
 pub struct PackedTree {
-    /// None of them is empty. The first one's key is.
+    /// The leaves, none of which is empty. The first leaf's separator is the empty key.
     leaves: Directory,
     len: usize,
-    /// Of the leaves and their keys.
+    /// The bytes allocated for the leaves and their separator keys.
     bytes: u64,
 }
 
@@ -44,12 +45,12 @@ impl PackedTree {
         self.len == 0
     }
 
-    /// Bytes allocated.
+    /// Returns the allocated bytes.
     pub fn bytes(&self) -> u64 {
         self.leaves.bytes() + self.bytes
     }
 
-    /// The same, counted anew.
+    /// Recomputes [`Self::bytes`] from scratch, for verification.
     pub fn recount_bytes(&self) -> u64 {
         let leaves = self.leaves.range(ALL_KEYS);
         self.leaves.bytes() + leaves.map(|(first, leaf)| leaf_bytes(first, leaf)).sum::<u64>()
@@ -60,7 +61,8 @@ impl PackedTree {
         Some(leaf.record(leaf.find(key).ok()?))
     }
 
-    /// Puts a version under a key. If there is one, `merge` says what becomes of it.
+    /// Inserts a version at `key`. If the key exists, `merge` receives its record and decides
+    /// whether to replace it.
     pub fn put(
         &mut self,
         key: &[u8],
@@ -95,7 +97,7 @@ impl PackedTree {
         }
     }
 
-    /// Adds an entry under a new key, with a leaf more where there is no room for it.
+    /// Inserts an entry for a new key, splitting or adding a leaf if necessary.
     fn insert(&mut self, key: &[u8], record: Record<'_>) {
         self.len += 1;
         loop {
@@ -104,7 +106,7 @@ impl PackedTree {
             };
             let at = found.unwrap_or_else(|at| at);
             let (before, size) = (leaf.heap_bytes(), leaf.size_with(key, record));
-            // With a shorter prefix the leaf is written anew, and may take less than before.
+            // Saturate, because a shorter prefix re-encodes the leaf, which may make it smaller.
             let is_large = size.saturating_sub(leaf.size()) > LEAF_BYTES / 2;
             if size > LEAF_BYTES && leaf.pack() {
                 let after = leaf.heap_bytes();
@@ -135,9 +137,9 @@ impl PackedTree {
         }
     }
 
-    /// Adds entries in order behind all there are.
+    /// Bulk-loads sorted entries, which must sort after all existing keys.
     pub fn append(&mut self, entries: &[(KeyRef<'_>, Record<'_>)]) {
-        // The last leaf may have room for some.
+        // Rebuild the last leaf together with the new entries, because it may have free space.
         let last = self.leaves.last_mut().map(|(first, _)| first.clone());
         let last = last.and_then(|first| self.take_leaf(&first).map(|leaf| (first, leaf)));
         let (mut first, mut all) = (Key::new(&[]), Vec::new());
@@ -159,17 +161,18 @@ impl PackedTree {
         self.len += entries.len();
     }
 
-    /// Makes the version under a key, an intent, an ordinary one.
+    /// Converts the intent at `key` to a version committed at `commit`.
     pub fn resolve(&mut self, key: &[u8], commit: AsOf) {
         self.change(key, |leaf, at| leaf.resolve(at, commit));
     }
 
-    /// Notes whether there are older versions elsewhere.
+    /// Records whether `key` has older versions outside the tree.
     pub fn set_has_older(&mut self, key: &[u8], has_older: bool) {
         self.change(key, |leaf, at| leaf.set_has_older(at, has_older));
     }
 
-    /// Changes an entry, which may grow by some bytes.
+    /// Modifies the entry at `key` in place, and splits its leaf if the entry's growth overfills
+    /// it.
     fn change(&mut self, key: &[u8], change: impl FnOnce(&mut Leaf, usize)) {
         let Some((leaf, Ok(at))) = self.find_mut(key) else { return };
         let before = leaf.heap_bytes();
@@ -196,7 +199,7 @@ impl PackedTree {
         }
     }
 
-    /// Takes the last entry out, in constant time.
+    /// Removes the last entry in constant time and returns the result of calling `take` on it.
     pub fn pop_last<T>(&mut self, take: impl FnOnce(KeyRef<'_>, Record<'_>) -> T) -> Option<T> {
         let (first, leaf) = self.leaves.last_mut()?;
         let (at, before) = (leaf.len() - 1, leaf.heap_bytes());
@@ -214,7 +217,7 @@ impl PackedTree {
         Some(taken)
     }
 
-    /// The entries in `range`, in order; none if it ends before it starts.
+    /// Returns the entries in `range` in order. An inverted range is empty.
     pub fn range(&self, range: KeyRange<'_>) -> Range<'_> {
         if is_backwards(range) {
             return Range::default();
@@ -235,7 +238,8 @@ impl PackedTree {
         Range { leaves, front, back }
     }
 
-    /// The leaf that a key belongs to, and where it is there, or would be.
+    /// Returns the leaf for `key` and the result of [`Leaf::find`] in it, or `None` if the tree is
+    /// empty.
     fn find_mut(&mut self, key: &[u8]) -> Option<(&mut Leaf, Result<usize, usize>)> {
         let leaf = self.leaves.leaf_of_mut(key)?;
         let found = leaf.find(key);
@@ -253,14 +257,15 @@ impl PackedTree {
         Some(leaf)
     }
 
-    /// Removes the leaf that a key belongs to if it is empty; otherwise puts it and the next one together if both are
+    /// Removes the leaf for `key` if it is empty, or merges it with its right sibling if both are
     /// small.
     fn join(&mut self, key: &[u8]) {
         let Some((first, leaf)) = self.leaves.leaf_of(key) else { return };
         let next = self.leaves.range((Excluded(first.as_slice()), Unbounded)).next();
         let (first, is_empty) = (first.clone(), leaf.is_empty());
         let joined = match next {
-            // The first leaf's key has to stay. Any other's may: what is between them is nowhere.
+            // The first leaf's empty separator must remain, so it passes to the next leaf. Any
+            // other separator can be dropped, because its range has no keys.
             Some((next, other)) if is_empty && first.as_slice().is_empty() => {
                 Some((next.clone(), other.clone()))
             }
@@ -283,18 +288,18 @@ fn leaf_bytes(first: &Key, leaf: &Leaf) -> u64 {
     first.heap_bytes() + leaf.heap_bytes()
 }
 
-/// Cuts the entries from `at` on off; with the key under which they are found.
+/// Splits `leaf` at position `at`, and returns the new right leaf with its separator key.
 fn cut(leaf: &mut Leaf, at: usize) -> (Key, Leaf) {
     let first = separator(leaf.key(at - 1), leaf.key(at));
     (first, leaf.split_off(at))
 }
 
-/// The shortest key above `left` that is not above `right`, which is.
+/// Returns the shortest key `k` with `left < k <= right`. Requires `left < right`.
 fn separator(left: KeyRef<'_>, right: KeyRef<'_>) -> Key {
     right.truncated(left.common_bytes(right) + 1).to_key()
 }
 
-/// Entries in order, from either end.
+/// A double-ended iterator over a key range.
 #[derive(Clone, Debug, Default)]
 pub struct Range<'a> {
     leaves: Leaves<'a>,
@@ -302,7 +307,7 @@ pub struct Range<'a> {
     back: Run<'a>,
 }
 
-/// Neighbouring rows of one leaf, at least one, that are all there as of some time.
+/// A nonempty run of adjacent rows in one leaf, all of which are visible to the scan's snapshot.
 #[derive(Clone, Debug)]
 pub struct SettledRows<'a> {
     leaf: &'a Leaf,
@@ -324,8 +329,9 @@ impl<'a> SettledRows<'a> {
 }
 
 impl<'a> Range<'a> {
-    /// Goes behind the next rows, at most `most` and at least one, without a look at each; `None` if not all of their
-    /// leaf are known to be there as of `at`.
+    /// Consumes the next run of rows in the current leaf, at most `max_rows` but at least one,
+    /// without checking each row's visibility. Returns `None` unless the whole leaf is known to be
+    /// visible at `at`.
     pub fn next_settled(&mut self, at: AsOf, most: usize) -> Option<SettledRows<'a>> {
         if self.front.at == self.front.end {
             self.front = match self.leaves.next() {
@@ -341,7 +347,7 @@ impl<'a> Range<'a> {
     }
 }
 
-/// Neighbouring entries of one leaf.
+/// A cursor over a range of entries in one leaf.
 #[derive(Clone, Debug, Default)]
 struct Run<'a> {
     leaf: Option<&'a Leaf>,

@@ -1,20 +1,20 @@
-//! What is under a key of a packed tree.
+//! The value type of the B+tree.
 
 use crate::version::VersionRef;
 
-/// What is under a key.
+/// The value stored at a key: its newest version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Record<'a> {
     pub version: VersionRef<'a>,
-    /// Whether older versions are kept elsewhere.
+    /// Whether older versions are stored outside the tree.
     pub has_older: bool,
 }
 
-/// What becomes of a record when another version comes under its key.
+/// The action to take when a version is inserted at an existing key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Merge {
-    /// The version takes its place.
+    /// Replace the existing version with the new one.
     Replace { has_older: bool },
-    /// It stays.
+    /// Keep the existing version.
     Keep { has_older: bool },
 }

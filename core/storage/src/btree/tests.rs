@@ -1,4 +1,4 @@
-//! The tree against the standard library's map.
+//! Model-based tests that compare the B+tree with `BTreeMap`, and tests of its space efficiency.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A version on its own, and whether there are older ones.
+/// An owned record: timestamp, log index, row, and whether older versions exist.
 type Owned = (Timestamp, LogIndex, Option<Vec<u8>>, bool);
 
 fn owned(record: Record<'_>) -> Owned {
@@ -22,11 +22,12 @@ fn borrowed((ts, log_index, row, _): &Owned) -> VersionRef<'_> {
 #[derive(Clone, Debug)]
 enum Step {
     Put(Vec<u8>, Owned),
-    /// Several neighbours, upwards or downwards.
+    /// Inserts adjacent keys: (first key, ascending, count).
     Fill(u16, bool, usize),
-    /// A statement of many rows with their keys in them, so far from each other: intents, which are resolved.
+    /// Writes intents whose rows contain their keys, then resolves them: (first key, stride,
+    /// count).
     Load(u16, u32, usize),
-    /// Entries in order behind all others, with rows of about so many bytes.
+    /// Bulk-loads entries after all existing keys: (count, approximate row size in bytes).
     Append(usize, usize),
     Remove(Vec<u8>),
     RemoveRange(Vec<u8>, usize),
@@ -36,7 +37,7 @@ enum Step {
     Range(Bound<Vec<u8>>, Bound<Vec<u8>>, u64),
 }
 
-/// Few enough to meet again; some begin alike, some are long, some are part of others.
+/// Generates keys that often repeat, share prefixes, are long, or are prefixes of other keys.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let long = |(byte, len): (u8, usize)| [vec![b'k'; len], vec![byte]].concat();
     prop_oneof![
@@ -48,7 +49,7 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
     ]
 }
 
-/// Keys of one tenant share a long prefix with each other, and none with those of others.
+/// Returns a key with a long prefix that is shared only within its tenant.
 fn tenant_key(tenant: u8, id: u16) -> Vec<u8> {
     [&[tenant; 250][..], &id.to_be_bytes()].concat()
 }
@@ -193,7 +194,8 @@ impl Pair {
         }
     }
 
-    /// Takes entries from either end, as the bits of `ends` say.
+    /// Compares a range scan with the model, consuming from the end that each bit of `ends`
+    /// selects.
     fn check_range(&self, start: &Bound<Vec<u8>>, end: &Bound<Vec<u8>>, ends: u64) {
         let range = (start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice));
         let mut found = self.tree.range(range);
@@ -221,7 +223,8 @@ impl Pair {
         }
     }
 
-    /// Goes through all entries as somebody does who takes the rows as of `at` together, at most `most` of them.
+    /// Compares a full scan at `at` with the model, taking runs of up to `max_rows` rows where
+    /// possible.
     fn check_settled(&self, at: AsOf, most: usize) {
         let (mut found, mut expected) = (self.tree.range(ALL_KEYS), self.model.iter());
         loop {
@@ -301,7 +304,7 @@ proptest! {
     }
 }
 
-/// Leaves that are put together lose the prefix that each had.
+/// Merging leaves of different tenants loses their prefixes, which must not overfill the result.
 #[test]
 fn leaves_of_many_tenants_stay_small() {
     const ROWS: u16 = 500;
@@ -332,15 +335,15 @@ fn rows_are_counted_by_leaves() {
     let leaves = pair.tree.leaves.range(ALL_KEYS).count();
     assert!(leaves < 60, "{leaves}");
     assert_eq!(counted(&pair), 5_000);
-    // One that is deleted is to be looked at, and so are those beside it.
+    // A tombstone forces per-row visibility checks for its whole leaf.
     pair.put(5_u32.to_be_bytes().to_vec(), (Timestamp(1 << 51), LogIndex(7), None, false));
     assert_eq!(counted(&pair), 0);
     pair.remove(&5_u32.to_be_bytes());
     assert_eq!(counted(&pair), 4_999);
 }
 
-/// Bytes a row of 110 bytes, with its key, takes in a tree of many. So many rows after another are written together, first
-/// as intents.
+/// Returns the bytes per row, including the key, of a large tree of 110-byte rows. The rows are
+/// written as intents and committed in batches of `batch_rows`.
 fn bytes_a_row(keys: impl Iterator<Item = u64>, together: usize) -> u64 {
     let (mut tree, keys) = (PackedTree::default(), keys.collect::<Vec<u64>>());
     for (at, keys) in keys.chunks(together).enumerate() {
@@ -368,12 +371,12 @@ fn leaves_are_full() {
             118,
         ),
         ("descending", bytes_a_row((0..50_000).rev(), 1), 125),
-        ("two series in turn", bytes_a_row((0..50_000).map(|k| (k % 2) << 40 | k), 1), 125),
-        ("anywhere", bytes_a_row((0..50_000).map(spread), 1), 145),
-        ("anywhere, together", bytes_a_row((0..50_000).map(spread), 50_000), 130),
+        ("two interleaved series", bytes_a_row((0..50_000).map(|k| (k % 2) << 40 | k), 1), 125),
+        ("random", bytes_a_row((0..50_000).map(spread), 1), 145),
+        ("random, in one batch", bytes_a_row((0..50_000).map(spread), 50_000), 130),
     ];
     for (order, bytes, most) in cases {
-        assert!(bytes <= most, "{order}: {bytes} bytes a row");
+        assert!(bytes <= most, "{order}: {bytes} bytes per row");
     }
 }
 
@@ -381,7 +384,7 @@ fn leaves_are_full() {
 fn leaves_are_full_that_were_filled_in_order() {
     let (mut tree, keys) = (PackedTree::default(), (0..50_000_u64).collect::<Vec<u64>>());
     let row = |key: &u64| [&[16, 0], &key.to_be_bytes()[..], &[7; 100]].concat();
-    // As many as a chunk of a snapshot has.
+    // Use batches of the size of a snapshot chunk.
     for keys in keys.chunks(1_000) {
         let rows: Vec<([u8; 8], Vec<u8>)> =
             keys.iter().map(|key| (key.to_be_bytes(), row(key))).collect();
@@ -396,10 +399,10 @@ fn leaves_are_full_that_were_filled_in_order() {
         tree.append(&entries);
     }
     let bytes = tree.bytes() / tree.len() as u64;
-    assert!(bytes <= 125, "{bytes} bytes a row");
+    assert!(bytes <= 125, "{bytes} bytes per row");
 }
 
-/// Keys of 254 bytes that their rows contain: where the prefix grows, the place of the keys moves.
+/// Rows contain their 254-byte keys, so the key position within rows moves when the prefix grows.
 #[test]
 fn rows_may_contain_long_keys() {
     let mut pair = Pair::default();

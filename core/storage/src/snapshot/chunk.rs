@@ -1,18 +1,20 @@
-//! Chunks: what a snapshot is cut into.
+//! The format of chunks, the checksummed units in which a snapshot is stored and transferred.
 //!
 //! | offset | bytes | field   | meaning                                                    |
 //! |--------|-------|---------|------------------------------------------------------------|
 //! | 0      | 4     | magic   | `BSNP`                                                     |
-//! | 4      | 2     | version | the first that knew this kind: 1, or 2 for intents         |
+//! | 4      | 2     | version | the version that introduced the kind: 1, or 2 for intents  |
 //! | 6      | 2     | kind    | 1 meta, 2 rows, 3 intents                                  |
 //! | 8      | 8     | number  | 0 for the meta chunk, then 1, 2, …                         |
 //! | 16     | 4     | len     | bytes of payload                                           |
 //! | 20     | 4     | crc     | CRC-32 (IEEE) of bytes 0..20 and the payload               |
 //! | 24     | len   | payload |                                                            |
 //!
-//! Meta payload: group, index, term, timestamp as varints; varint length and bytes of the group's
-//! small state. Rows payload, one after the other: varint table, varint bucket, varint length and
-//! key, varint timestamp, varint log index, varint length and row. Intents payload: varint log index, and the write.
+//! Integers in a payload are varints, and byte strings have a varint length prefix:
+//!
+//! - Meta: the group, index, term and timestamp, then the group's non-row state as a byte string.
+//! - Rows: for each row, the table, bucket, key, timestamp, log index and row.
+//! - Intents: for each intent, the log index and the encoded write.
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{BucketId, GroupId, LogIndex, TableId, Term, Timestamp};
@@ -26,35 +28,35 @@ pub(super) const HEADER: usize = 24;
 const MAGIC: [u8; 4] = *b"BSNP";
 const CHUNK_VERSION: u16 = 2;
 
-/// What a chunk holds.
+/// The type of a chunk's payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     Meta = 1,
     Rows = 2,
-    /// Of a transaction that is prepared.
+    /// The intents of a prepared transaction.
     Intents = 3,
 }
 
-/// What a snapshot is a snapshot of.
+/// The metadata of a snapshot: its group, log position and non-row state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotMeta {
     pub group: GroupId,
-    /// Everything up to this entry is in it.
+    /// The index of the last log entry that the snapshot covers.
     pub index: LogIndex,
     pub term: Term,
-    /// Rows are as of this timestamp.
+    /// The MVCC timestamp at which the rows were read.
     pub ts: Timestamp,
-    /// What the group keeps besides rows, opaque here.
+    /// The group's state other than rows, which is opaque to the storage layer.
     pub state: Bytes,
 }
 
 impl SnapshotMeta {
-    /// The place in time its rows are seen at.
+    /// Returns the MVCC position at which the snapshot's rows are read.
     pub fn as_of(&self) -> AsOf {
         AsOf { ts: self.ts, log_index: self.index }
     }
 
-    /// The snapshot's first chunk.
+    /// Encodes the metadata as the snapshot's first chunk.
     pub fn to_chunk(&self) -> Bytes {
         let mut w = begin();
         w.varint(self.group.0);
@@ -65,7 +67,7 @@ impl SnapshotMeta {
         seal(w, Kind::Meta, 0)
     }
 
-    /// Reads a snapshot's first chunk.
+    /// Decodes the metadata from a snapshot's first chunk.
     pub fn from_chunk(chunk: &Bytes) -> Result<SnapshotMeta, SnapshotDamage> {
         let (header, payload) = open(chunk)?;
         if header.kind != Kind::Meta || header.number != 0 {
@@ -84,21 +86,21 @@ impl SnapshotMeta {
     }
 }
 
-/// A chunk's header, checked.
+/// The validated header of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ChunkHeader {
     pub kind: Kind,
     pub number: u64,
 }
 
-/// A writer with room for the header.
+/// Returns a writer for a new chunk, with space reserved for the header.
 pub(super) fn begin() -> Writer {
     let mut w = Writer::new();
     w.raw(&[0; HEADER]);
     w
 }
 
-/// Fills the header in.
+/// Completes a chunk by filling in its header and checksum.
 pub(super) fn seal(w: Writer, kind: Kind, number: u64) -> Bytes {
     let mut bytes = w.into_vec();
     let len = u32::try_from(bytes.len() - HEADER).expect("a chunk is far below 4 GiB");
@@ -113,12 +115,12 @@ pub(super) fn seal(w: Writer, kind: Kind, number: u64) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// Checks a whole chunk; gives its payload.
+/// Validates a complete chunk and returns its header and payload.
 pub(super) fn open(chunk: &Bytes) -> Result<(ChunkHeader, Bytes), SnapshotDamage> {
     let len = payload_bytes(chunk)?;
     if chunk.len() != HEADER + len {
         return Err(SnapshotDamage::Corrupt(format!(
-            "a chunk of {} bytes says it has {}",
+            "chunk has {} bytes, but its header specifies {}",
             chunk.len(),
             HEADER + len
         )));
@@ -127,7 +129,7 @@ pub(super) fn open(chunk: &Bytes) -> Result<(ChunkHeader, Bytes), SnapshotDamage
     let (version, kind, number) = (r.u16()?, r.u16()?, r.u64()?);
     let (_, crc) = (r.u32()?, r.u32()?);
     if crc != checksum(chunk) {
-        return Err(SnapshotDamage::Corrupt("a chunk's checksum does not match".into()));
+        return Err(SnapshotDamage::Corrupt("chunk checksum mismatch".into()));
     }
     if version > CHUNK_VERSION {
         let error = CodecError::NewerVersion { what: "snapshot chunk", version: version.into() };
@@ -138,19 +140,19 @@ pub(super) fn open(chunk: &Bytes) -> Result<(ChunkHeader, Bytes), SnapshotDamage
         2 => Kind::Rows,
         3 => Kind::Intents,
         other => {
-            return Err(SnapshotDamage::Corrupt(format!("a chunk of unknown kind {other}")));
+            return Err(SnapshotDamage::Corrupt(format!("unknown chunk kind {other}")));
         }
     };
     Ok((ChunkHeader { kind, number }, chunk.slice(HEADER..)))
 }
 
-/// The payload's length, from a chunk's first bytes.
+/// Returns the payload length in bytes from the header at the start of a chunk.
 pub(super) fn payload_bytes(start: &[u8]) -> Result<usize, SnapshotDamage> {
     match start.get(..HEADER) {
         Some(header) if header[0..4] == MAGIC => {
             Ok(u32::from_le_bytes([header[16], header[17], header[18], header[19]]) as usize)
         }
-        _ => Err(SnapshotDamage::Corrupt("bytes that are not a chunk".into())),
+        _ => Err(SnapshotDamage::Corrupt("invalid chunk header".into())),
     }
 }
 
@@ -161,7 +163,7 @@ fn checksum(chunk: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// A row as a chunk holds it.
+/// A row in a chunk, with its location and commit position.
 pub(super) struct ChunkRow<'a> {
     pub table: TableId,
     pub bucket: BucketId,

@@ -1,8 +1,8 @@
-//! A snapshot as a file: `snap/<group>/<index>`, both as 16 hexadecimal digits.
+//! Snapshot files, named `snap/<group>/<index>` with 16 hexadecimal digits for each number.
 //!
 //! | part   | bytes | content                                                         |
 //! |--------|-------|-----------------------------------------------------------------|
-//! | chunks |       | meta chunk, then chunks of rows, one after the other            |
+//! | chunks |       | the meta chunk, followed by the data chunks                     |
 //! | footer | 4     | magic `BSFT`                                                    |
 //! |        | 4     | version, 1                                                      |
 //! |        | 8     | number of chunks                                                |
@@ -10,8 +10,8 @@
 //! |        | 4     | CRC-32 (IEEE) of all chunks                                     |
 //! |        | 4     | CRC-32 (IEEE) of the footer before this field                   |
 //!
-//! It is written under the name `<index>.part`, synced, renamed, and the directory synced. A crash
-//! before the rename is durable leaves a `.part` file that [`clean`] removes, or nothing.
+//! A file is written as `<index>.part`, synced and renamed, and then its directory is synced. A
+//! crash before the rename is durable leaves at most a `.part` file, which [`clean`] removes.
 
 use basalt_base::codec::{CodecError, Reader, Writer};
 use basalt_base::{GroupId, LogIndex};
@@ -24,12 +24,13 @@ use crate::DiskHandle;
 use crate::disk::ROOT_DIR;
 use crate::read_ahead::ReadAhead;
 
-/// The directory of all groups' snapshots.
+/// The directory that contains the snapshots of all groups.
 pub const SNAPSHOT_DIR: &str = "snap";
 const MAGIC: [u8; 4] = *b"BSFT";
 const FILE_VERSION: u32 = 1;
 const FOOTER: usize = 32;
-/// The log's writes wait while a file is synced: of a snapshot there are never more bytes to sync than these.
+/// The number of bytes after which a snapshot file is synced. This bounds the duration of each
+/// sync, which delays WAL writes.
 const SYNCED_EVERY: u64 = 8 << 20;
 
 fn group_dir(group: GroupId) -> String {
@@ -40,7 +41,7 @@ fn file_path(group: GroupId, index: LogIndex) -> String {
     format!("{}/{:016x}", group_dir(group), index.0)
 }
 
-/// Writes one snapshot.
+/// A writer for one snapshot file.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     disk: DiskHandle,
@@ -54,7 +55,7 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    /// Begins the file; the meta chunk is its first.
+    /// Creates the temporary file and writes the meta chunk.
     pub async fn create(
         disk: DiskHandle,
         meta: &SnapshotMeta,
@@ -75,12 +76,12 @@ impl SnapshotWriter {
         }
     }
 
-    /// Adds a chunk, which is checked first: it may come from a peer.
+    /// Appends a chunk after validating its checksum and number, because it may come from a peer.
     pub async fn append(&mut self, chunk: Bytes) -> Result<(), SnapshotDamage> {
         let (header, _) = chunk::open(&chunk)?;
         if header.number != self.chunks {
             return Err(SnapshotDamage::Corrupt(format!(
-                "chunk {} where {} should be",
+                "found chunk {}, expected chunk {}",
                 header.number, self.chunks
             )));
         }
@@ -95,12 +96,13 @@ impl SnapshotWriter {
         self.write(offset, chunk, if is_due { Sync::Data } else { Sync::No }).await
     }
 
-    /// Bytes written so far.
+    /// Returns the bytes written so far.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Makes the snapshot durable under its name, or gives it up.
+    /// Writes the footer and durably renames the file to its final name. Removes the file if the
+    /// footer cannot be written.
     pub async fn finish(self) -> Result<(), SnapshotDamage> {
         if let Err(damage) = self.write_footer().await {
             return self.abandon().await.and(Err(damage));
@@ -123,12 +125,12 @@ impl SnapshotWriter {
         let own = crc32fast::hash(w.as_slice());
         w.u32(own);
         self.write(self.bytes, w.into_bytes(), Sync::No).await?;
-        // The file grew, so its length must reach the disk too.
+        // Use a full sync, because the new file length must be durable too.
         self.disk.run(DiskOp::Sync { file: self.file }).await?;
         Ok(())
     }
 
-    /// Gives the snapshot up and removes what was written.
+    /// Abandons the snapshot and removes its temporary file.
     pub async fn abandon(self) -> Result<(), SnapshotDamage> {
         self.disk.close(self.file).await?;
         let path = format!("{}.part", file_path(self.group, self.index)).into();
@@ -143,29 +145,30 @@ impl SnapshotWriter {
     }
 }
 
-/// Reads one snapshot, chunk by chunk.
+/// A reader that returns the chunks of one snapshot file in order.
 #[derive(Debug)]
 pub struct SnapshotReader {
     disk: DiskHandle,
     file: FileId,
     content: ReadAhead,
-    /// Of the next chunk.
+    /// The position of the next chunk.
     place: ChunkPosition,
     chunks: Chunks,
 }
 
-/// Where a chunk of a snapshot begins.
+/// The position of a chunk in a snapshot file, from which a reader can resume.
 #[derive(Clone, Debug, Default)]
 pub struct ChunkPosition {
-    /// Its number.
+    /// The number of the chunk.
     pub chunk: u64,
     offset: u64,
-    /// Of all chunks before it.
+    /// The running checksum of all preceding chunks.
     crc: crc32fast::Hasher,
+    /// The footer of the file to which this position belongs.
     of: Chunks,
 }
 
-/// What a footer says of all chunks.
+/// The totals over all chunks that a file's footer records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Chunks {
     count: u64,
@@ -174,7 +177,8 @@ struct Chunks {
 }
 
 impl SnapshotReader {
-    /// Opens a finished snapshot, to be read in pieces of so many bytes; its footer is checked.
+    /// Opens a finished snapshot and validates its footer. The file is read in blocks of
+    /// `block_bytes`.
     pub async fn open(
         disk: DiskHandle,
         snapshot: (GroupId, LogIndex),
@@ -183,7 +187,8 @@ impl SnapshotReader {
         SnapshotReader::open_at(disk, snapshot, piece_bytes, ChunkPosition::default()).await
     }
 
-    /// As [`SnapshotReader::open`], to go on where another reader was; from the beginning if that read another file.
+    /// Like [`SnapshotReader::open`], but resumes at `position`. Starts from the beginning if that
+    /// position belongs to a file with a different footer.
     pub async fn open_at(
         disk: DiskHandle,
         (group, index): (GroupId, LogIndex),
@@ -210,30 +215,31 @@ impl SnapshotReader {
         }
     }
 
-    /// How many chunks there are.
+    /// Returns the total number of chunks.
     pub fn chunks(&self) -> u64 {
         self.chunks.count
     }
 
-    /// Where the next chunk begins.
+    /// Returns the position of the next chunk.
     pub fn place(&self) -> &ChunkPosition {
         &self.place
     }
 
-    /// The next chunk, checked; `None` after the last. The first is the meta chunk.
+    /// Reads and validates the next chunk, starting with the meta chunk. Returns `None` after the
+    /// last.
     pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, SnapshotDamage> {
         let (place, all) = (&mut self.place, self.chunks);
         if place.chunk == all.count {
             let crc = place.crc.clone().finalize();
             if (place.offset, crc) != (all.bytes, all.crc) {
-                return corrupt("the chunks are not those the footer tells of");
+                return corrupt("the chunks do not match the footer");
             }
             return Ok(None);
         }
         let header = self.content.peek(HEADER).await?;
         let len = chunk::payload_bytes(&header)? + HEADER;
         if place.offset + len as u64 > all.bytes {
-            return corrupt("a chunk reaches past the end");
+            return corrupt("a chunk extends past the end of the file");
         }
         let mut bytes = self.content.peek(len).await?;
         bytes.truncate(len);
@@ -252,7 +258,7 @@ impl SnapshotReader {
 
 fn read_footer(footer: Bytes, chunk_bytes: u64) -> Result<Chunks, SnapshotDamage> {
     if footer.len() != FOOTER || footer[0..4] != MAGIC {
-        return corrupt("there is no footer");
+        return corrupt("the footer is missing");
     }
     let own = crc32fast::hash(&footer[..FOOTER - 4]);
     let mut r = Reader::new(footer.slice(4..), "snapshot footer");
@@ -272,14 +278,14 @@ fn corrupt<T>(why: &str) -> Result<T, SnapshotDamage> {
     Err(SnapshotDamage::Corrupt(why.into()))
 }
 
-/// The indexes of a group's finished snapshots, oldest first.
+/// Returns the log indexes of a group's finished snapshots, oldest first.
 pub async fn list(disk: &DiskHandle, group: GroupId) -> Result<Vec<LogIndex>, SnapshotDamage> {
     let names = disk.list(&group_dir(group)).await?;
     Ok(names.iter().filter_map(|name| finished_index(name)).collect())
 }
 
-/// Removes a group's unfinished snapshots and all finished ones that are not at a position in `needed`:
-/// older ones, damaged ones, and newer ones that were fetched in vain. Must not run while one is being
+/// Removes a group's unfinished snapshots and the finished ones whose index is not in `needed`:
+/// obsolete, corrupt, or fetched but never installed. Must not run while a snapshot is being
 /// written.
 pub async fn clean(
     disk: &DiskHandle,
@@ -293,7 +299,7 @@ pub async fn clean(
     remove(disk, group, needless).await
 }
 
-/// Removes what a crash has left of a group's unfinished snapshots: they may fill the disk.
+/// Removes the unfinished snapshots left by a crash, which could otherwise fill the disk.
 pub async fn remove_unfinished(disk: &DiskHandle, group: GroupId) -> Result<(), SnapshotDamage> {
     remove(disk, group, is_unfinished).await
 }
@@ -321,7 +327,7 @@ async fn remove(
     Ok(())
 }
 
-/// The index in the name of a finished snapshot.
+/// Parses the log index from the file name of a finished snapshot. Returns `None` for other names.
 fn finished_index(name: &str) -> Option<LogIndex> {
     let index = u64::from_str_radix(name, 16).ok()?;
     (format!("{index:016x}") == name).then_some(LogIndex(index))

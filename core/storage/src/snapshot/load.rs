@@ -1,4 +1,4 @@
-//! Filling a store from a snapshot's chunks.
+//! Restores a store from the chunks of a snapshot.
 
 use std::collections::VecDeque;
 
@@ -13,26 +13,26 @@ use crate::key::Key;
 use crate::store::Store;
 use crate::version::{AsOf, VersionRef};
 
-/// A snapshot being loaded: the meta chunk first, then the others in order.
+/// A snapshot restore in progress, which accepts the meta chunk and then the others in order.
 #[derive(Debug)]
 pub struct SnapshotLoad {
     meta: SnapshotMeta,
     next: u64,
     rows: u64,
-    /// Where the last row belongs.
+    /// The location of the last loaded row, used to verify the row order.
     last: Option<(TableId, BucketId, Key)>,
-    /// What comes on top of the rows, a chunk each.
+    /// The intents of each chunk, which are inserted after all rows are loaded and indexed.
     intents: VecDeque<Vec<(LogIndex, RowWrite)>>,
 }
 
-/// A row's key, and its version.
+/// Converts a decoded row to its key and version.
 fn version((as_of, write): &(AsOf, RowWrite)) -> (&[u8], VersionRef<'_>) {
     let AsOf { ts, log_index } = *as_of;
     (&write.key, VersionRef { ts, log_index, row: write.row.as_deref() })
 }
 
 impl SnapshotLoad {
-    /// Takes the meta chunk.
+    /// Starts a restore from the meta chunk.
     pub fn start(chunk: &Bytes) -> Result<SnapshotLoad, SnapshotDamage> {
         let (meta, intents) = (SnapshotMeta::from_chunk(chunk)?, VecDeque::new());
         Ok(SnapshotLoad { meta, next: 1, rows: 0, last: None, intents })
@@ -42,18 +42,18 @@ impl SnapshotLoad {
         &self.meta
     }
 
-    /// Rows loaded so far.
+    /// Returns the number of rows loaded so far.
     pub fn rows(&self) -> u64 {
         self.rows
     }
 
-    /// Adds the next chunk's rows to `store`, which must have the tables and nothing applied. After an
-    /// error the store is useless.
+    /// Adds the next chunk's rows to `store`, which must have the snapshot's tables and no applied
+    /// entries. After an error, the store must be discarded.
     pub fn chunk(&mut self, store: &mut Store, chunk: &Bytes) -> Result<(), SnapshotDamage> {
         let (header, payload) = open(chunk)?;
         if header.kind == Kind::Meta || header.number != self.next {
             return Err(SnapshotDamage::Corrupt(format!(
-                "chunk {} where {} should be",
+                "found chunk {}, expected chunk {}",
                 header.number, self.next
             )));
         }
@@ -70,7 +70,7 @@ impl SnapshotLoad {
             let (table, bucket) = (rows[0].1.table, rows[0].1.bucket);
             let versions: Vec<(&[u8], VersionRef<'_>)> = rows.iter().map(version).collect();
             if !store.load(table, bucket, &versions) {
-                let why = format!("a row of table {table}, which is unknown");
+                let why = format!("row belongs to unknown table {table}");
                 return Err(SnapshotDamage::Corrupt(why));
             }
         }
@@ -84,7 +84,7 @@ impl SnapshotLoad {
         while r.left() > 0 {
             let (at, write) = (LogIndex(r.varint()?), RowWrite::read(&mut r)?);
             if Some(at) < last || at > self.meta.index || store.table(write.table).is_none() {
-                let why = format!("an intent at {at} in table {} is not in its place", write.table);
+                let why = format!("unexpected intent at {at} in table {}", write.table);
                 return Err(SnapshotDamage::Corrupt(why));
             }
             last = Some(at);
@@ -94,14 +94,15 @@ impl SnapshotLoad {
         Ok(())
     }
 
-    /// Every row is behind the one before it: a scan sees to that.
+    /// Verifies that rows are in strictly ascending table, bucket and key order, as a scan emits
+    /// them.
     fn check_order(&mut self, rows: &[(AsOf, RowWrite)]) -> Result<(), SnapshotDamage> {
         let mut last =
             self.last.as_ref().map(|(table, bucket, key)| (*table, *bucket, key.as_slice()));
         for (_, RowWrite { table, bucket, key, .. }) in rows {
             let place = Some((*table, *bucket, &key[..]));
             if place <= last {
-                let why = format!("a row of table {table} is not in its place");
+                let why = format!("rows of table {table} are out of order");
                 return Err(SnapshotDamage::Corrupt(why));
             }
             last = place;
@@ -110,8 +111,8 @@ impl SnapshotLoad {
         Ok(())
     }
 
-    /// Puts up to `budget` of the rows into the indexes, once the last chunk is there, and then a chunk of intents in their
-    /// places; `false` if there may be more.
+    /// Continues the restore after the last chunk: inserts up to `budget` index entries or, once
+    /// the indexes are complete, one chunk of intents. Returns `true` when no work remains.
     pub fn fill_indexes(&mut self, store: &mut Store, budget: usize) -> bool {
         if store.fill_loaded(budget) >= budget {
             return false;
@@ -122,7 +123,7 @@ impl SnapshotLoad {
         self.intents.is_empty()
     }
 
-    /// Everything is loaded: the store has applied the snapshot's index.
+    /// Completes the restore and sets the store's applied index to the snapshot's index.
     pub fn finish(mut self, store: &mut Store) -> SnapshotMeta {
         while !self.fill_indexes(store, usize::MAX) {}
         store.loaded(self.meta.as_of());

@@ -1,21 +1,21 @@
-//! Snapshots of a group's rows, made while writes go on.
+//! Raft snapshots of a group's rows, taken without blocking writes.
 //!
-//! [`SnapshotScan`] walks the tables in slices, each a bounded number of keys, and sees every row as
-//! of one timestamp and log index; a hold keeps garbage collection from taking what it still needs.
-//! What it sees becomes checksummed chunks. [`SnapshotLoad`] puts them into an empty store. On disk a
-//! snapshot is one file, [`file`]; between instances the same chunks travel one by one.
+//! [`SnapshotScan`] reads the tables in slices of a bounded number of keys. It sees every row as of
+//! one timestamp and log index, and pins these versions against garbage collection. Its output is a
+//! series of checksummed chunks, which [`SnapshotLoad`] restores into an empty store. On disk, the
+//! chunks form one [`file`]. Between instances, they are sent one at a time.
 //!
 //! ```text
-//!   scan:  ─ slice ─┬─ slice ─┬─ slice ─┐        writes between the slices are above the
-//!                 chunk 1   chunk 2   chunk 3     timestamp or the index: not seen
+//!   scan:  ─ slice ─┬─ slice ─┬─ slice ─┐        writes between slices are invisible, because
+//!                 chunk 1   chunk 2   chunk 3     their timestamp or log index is later
 //!   file:  meta │ chunk 1 │ chunk 2 │ chunk 3 │ footer
 //! ```
 //!
-//! What a large transaction has prepared is in it too, behind the rows, while nothing is decided about it: its anchor may
-//! be away for long.
+//! The intents of a prepared but undecided large transaction follow the rows. The snapshot cannot
+//! wait for the decision, because the primary participant may be unavailable for a long time.
 //!
-//! The rows of a table or bucket that is dropped during the scan are kept for it; the log after
-//! the snapshot's index holds the drop.
+//! If a table or bucket is dropped during the scan, its rows are retained for the scan. Replaying
+//! the log after the snapshot's index repeats the drop.
 
 pub mod chunk;
 pub mod file;
@@ -32,7 +32,7 @@ pub use scan::{ScanStep, SliceLimits, SnapshotScan};
 use basalt_base::codec::CodecError;
 use basalt_runtime::DiskError;
 
-/// Why a snapshot cannot be used. Another one, from this disk or from a peer, may be good.
+/// An error that makes a snapshot unusable. Another snapshot, local or from a peer, may still work.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotDamage {
     #[error("the snapshot is corrupt: {0}")]

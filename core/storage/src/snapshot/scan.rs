@@ -1,8 +1,9 @@
-//! Making a snapshot's chunks.
+//! The incremental scan that produces a snapshot's chunks.
 //!
-//! The scan goes through the tables there are when it begins, some keys at a time, while the log is applied. The rows of
-//! one that is dropped or truncated meanwhile stay for it, as do those of a bucket that leaves, and it finds those that
-//! another table takes over.
+//! The scan covers the tables that exist when it starts, and advances in slices while the log
+//! continues to be applied. The store retains the rows of tables that are dropped or truncated and
+//! of buckets that are migrated in the meantime. The scan also follows rows that are moved to
+//! another table by a rewrite.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -21,60 +22,62 @@ use crate::mvcc_tree::Chain;
 use crate::store::{Hold, Store, TableRows};
 use crate::version::AsOf;
 
-/// What one slice may take.
+/// The work limits of one scan slice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SliceLimits {
-    /// A chunk ends with the row that reaches this.
+    /// The target chunk size in bytes. A chunk ends with the row that reaches it.
     pub bytes: usize,
-    /// Keys looked at, whether they have a row to ship or not.
+    /// The maximum number of keys examined, whether or not they have a visible row.
     pub keys: usize,
 }
 
 impl Default for SliceLimits {
-    /// About 200 µs of work.
+    /// Returns limits that amount to about 200 µs of work.
     fn default() -> SliceLimits {
         SliceLimits { bytes: 256 << 10, keys: 1_000 }
     }
 }
 
-/// What a slice gave.
+/// The result of one scan slice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScanStep {
-    /// A chunk with at least one row.
+    /// A chunk with at least one row or intent.
     Chunk(Bytes),
-    /// None of the keys looked at has a row in the snapshot; there are more keys.
+    /// No examined key had a visible row, but the scan is not finished.
     Nothing,
-    /// The chunk before was the last.
+    /// The scan is finished, and the previous chunk was the last.
     Done,
-    /// What was prepared when the scan began has ended: another one has to show how.
+    /// The transaction that was prepared when the scan started has since been decided. The snapshot
+    /// must be abandoned and retaken.
     Outdated,
 }
 
-/// A key that was looked at.
+/// The location of a scanned key.
 type Position = (TableId, BucketId, Key);
 
-/// A scan under way.
+/// A snapshot scan in progress.
 #[derive(Debug)]
 pub struct SnapshotScan {
     at: AsOf,
     hold: Hold,
     dropped: Rc<RefCell<DroppedBuckets>>,
-    /// What is left to look at.
+    /// The tables that are not completely scanned yet.
     tables: VecDeque<TableRows>,
-    /// The last key looked at in the first of them.
+    /// The last key examined in the first of `tables`.
     after: Option<(BucketId, Key)>,
-    /// Where the intents begin in the log that the snapshot shows, and how many of them are done.
+    /// The log index of the first intent in the snapshot, and the number of intents emitted so far.
+    /// `None` if the snapshot has no intents.
     intents: Option<(LogIndex, usize)>,
-    /// Of the next chunk.
+    /// The number of the next chunk.
     number: u64,
 }
 
 impl SnapshotScan {
-    /// Starts a scan of what `meta` is about. `meta.index` must be committed, and applied.
+    /// Starts a scan at the position in `meta`. `meta.index` must be committed and applied.
     pub fn start(store: &mut Store, meta: &SnapshotMeta) -> SnapshotScan {
         assert!(
             meta.index <= store.applied(),
-            "a snapshot at {}, applied is {}",
+            "snapshot index {} is ahead of applied index {}",
             meta.index,
             store.applied()
         );
@@ -86,12 +89,13 @@ impl SnapshotScan {
         SnapshotScan { at, hold, dropped, tables, after: None, intents, number: 1 }
     }
 
-    /// Whether it was begun with this store: another state may have taken that one's place.
+    /// Returns whether the scan was started on `store`, which is false after a snapshot from the
+    /// leader has replaced the store.
     pub fn is_of(&self, store: &Store) -> bool {
         store.keeps(&self.hold)
     }
 
-    /// The next slice.
+    /// Scans the next slice.
     pub fn next_chunk(&mut self, store: &Store, limits: SliceLimits) -> ScanStep {
         if let Some((first, _)) = self.intents
             && store.open_intents_begin() != Some(first)
@@ -112,7 +116,8 @@ impl SnapshotScan {
             let after = self.after.as_ref().filter(|_| nth == 0);
             let from =
                 after.map_or((BucketId(0), None), |(bucket, key)| (*bucket, Some(key.as_slice())));
-            // Where a bucket has come back, the copy of a key goes first: it has the scan's version.
+            // If a dropped bucket has returned, order the copy of a key first, because it has the
+            // version that the snapshot needs.
             let copied = dropped.keys_of(rows.number, from);
             let keys = copied.merge_by(store.keys_of(*rows, from), |a, b| (a.0, a.1) <= (b.0, b.1));
             keys.map(|(bucket, key, chain)| (rows.table, bucket, key, chain))
@@ -121,7 +126,7 @@ impl SnapshotScan {
         slice(self.at, keys, limits, self.number)
     }
 
-    /// Notes the last key that was looked at, and frees the copies of buckets before it.
+    /// Advances the scan position and frees the bucket copies that it has passed.
     fn move_to(&mut self, (table, bucket, key): Position) {
         let dropped = &mut *self.dropped.borrow_mut();
         while let Some(rows) = self.tables.front() {
@@ -156,8 +161,8 @@ impl SnapshotScan {
     }
 }
 
-/// The rows of these keys as of `at`, as far as a slice goes, if there are any, as the chunk of this number;
-/// and the last key looked at.
+/// Encodes one slice of `keys`, as of `at`, into the chunk `number`. Returns the chunk, unless no
+/// row was visible, and the last key examined.
 fn slice<'a>(
     at: AsOf,
     keys: impl Iterator<Item = (TableId, BucketId, KeyRef<'a>, Chain<'a>)>,
@@ -169,7 +174,7 @@ fn slice<'a>(
     let mut drop_one = basalt_runtime::canary!(SnapshotDropsRow);
     for (table, bucket, key, chain) in keys.take(limits.keys.max(1)) {
         last = Some((table, bucket, key));
-        // A snapshot is of a moment before any intent's commit.
+        // Intents are invisible, because a snapshot always precedes their commit.
         let Some((version, as_of)) = chain.as_of(at, None) else { continue };
         let Some(row) = version.row else { continue };
         if std::mem::take(&mut drop_one) {

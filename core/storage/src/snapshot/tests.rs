@@ -1,5 +1,5 @@
-//! Snapshots taken while writes go on, through a file on a disk that crashes, against the state they
-//! are a snapshot of.
+//! Tests that a snapshot reproduces the state at its start, despite concurrent writes, crashes and
+//! corruption.
 
 use basalt_base::{BucketId, GroupId, LogIndex, TableId, Term, Timestamp};
 use basalt_runtime::{Executor, Rng};
@@ -30,7 +30,7 @@ fn empty_store() -> Store {
     store
 }
 
-/// A store that takes random writes, one entry a call.
+/// A store and a generator that applies one random write per log entry.
 struct Writes {
     rng: Rng,
     store: Store,
@@ -55,7 +55,7 @@ impl Writes {
     }
 }
 
-/// Scans in slices of random size, with writes, commits and garbage collection in between.
+/// Scans in slices of random size, interleaved with writes, commits and garbage collection.
 fn scan_under_load(writes: &mut Writes, meta: &SnapshotMeta) -> Vec<Bytes> {
     let mut scan = SnapshotScan::start(&mut writes.store, meta);
     let mut chunks = vec![meta.to_chunk()];
@@ -117,7 +117,7 @@ async fn read_file(disk: DiskHandle, index: LogIndex) -> Result<Vec<Bytes>, Snap
     Ok(chunks)
 }
 
-/// Runs `task` as one process: `None` if the disk's crash point ended it.
+/// Runs `task` as a new process on `disk`. Returns `None` if it reaches the disk's crash point.
 fn process<T: 'static, F: Future<Output = T> + 'static>(
     disk: &mut ModelDisk,
     task: impl FnOnce(DiskHandle) -> F,
@@ -134,18 +134,18 @@ fn sample_chunks() -> Vec<Bytes> {
     scan_under_load(&mut writes, &meta(100, 1000))
 }
 
-/// What happens to a table between two slices.
+/// A change to a table or bucket between two slices.
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Drop(u32),
     Truncate(u32),
-    /// The first one gets the rows of the other, which is gone then.
+    /// The first table takes over the rows of the second, which is removed.
     Replace(u32, u32),
-    /// A bucket leaves, in all tables. Later writes to it are as if it had come back.
+    /// A bucket is dropped from all tables. Later writes to it simulate its return.
     DropBucket(u16),
 }
 
-/// Whatever is dropped, truncated or replaced between two slices, and whatever comes behind it.
+/// Covers drops, truncations and rewrites between any two slices, followed by further writes.
 #[test]
 fn a_table_changed_during_the_scan_is_in_the_snapshot_as_it_was() {
     let one = SliceLimits { bytes: 1, keys: 1 };
@@ -170,7 +170,7 @@ fn a_table_changed_during_the_scan_is_in_the_snapshot_as_it_was() {
                 Change::DropBucket(bucket) => writes.store.drop_bucket(BucketId(bucket)),
                 Change::Replace(id, rows) => {
                     writes.store.replace_table(table(id, id == 1), TableId(rows));
-                    // What has taken them over may go as well.
+                    // Also cover dropping the table that took over the rows.
                     if before % 2 == 0 {
                         writes.store.drop_table(TableId(id));
                     }
@@ -197,7 +197,7 @@ fn a_table_changed_during_the_scan_is_in_the_snapshot_as_it_was() {
 fn what_is_prepared_is_in_a_snapshot_unless_it_ends_meanwhile() {
     let mut store = written(7, 60).store;
     let before = store.state_hash();
-    // New rows, changed ones and deleted ones.
+    // A mix of inserts, updates and deletes.
     let rows = |ids: std::ops::Range<i64>| -> Vec<RowWrite> {
         ids.map(|id| match id % 3 {
             0 => write(1, (id % 5) as u16, id, None),
@@ -217,7 +217,7 @@ fn what_is_prepared_is_in_a_snapshot_unless_it_ends_meanwhile() {
             ScanStep::Chunk(chunk) => chunks.push(chunk),
             ScanStep::Nothing => {}
             ScanStep::Done => break,
-            ScanStep::Outdated => panic!("it has not ended"),
+            ScanStep::Outdated => panic!("the transaction is still undecided"),
         }
     }
     let end = |store: &mut Store, commit: Option<u64>| {
@@ -248,7 +248,7 @@ proptest! {
     fn a_scan_under_load_gives_the_state_it_began_with(seed in any::<u64>()) {
         let mut writes = written(seed, 60);
         let expected = writes.store.state_hash();
-        // What is not committed is not in it, even if its timestamp is below.
+        // Uncommitted entries are excluded even if their timestamps precede the snapshot's.
         for _ in 0..5 {
             writes.one();
         }
@@ -343,12 +343,12 @@ fn the_snapshots_that_are_needed_are_kept() {
         process(disk, |disk| async move { list(&disk, GroupId(3)).await }).unwrap().unwrap()
     };
     assert_eq!(left_by(&mut disk, &[1, 5, 70, 300]), [5, 70, 300].map(LogIndex));
-    // The newest was fetched, and not taken over.
+    // The newest snapshot was fetched but never installed.
     assert_eq!(left_by(&mut disk, &[5, 70]), [5, 70].map(LogIndex));
     assert_eq!(left_by(&mut disk, &[70]), [70].map(LogIndex));
 }
 
-/// A later release must still read these.
+/// Later releases must remain able to read these bytes.
 #[test]
 fn golden_bytes() {
     let mut w = chunk::begin();

@@ -1,47 +1,48 @@
-//! Framing: what is written and made durable at once.
+//! The framing of WAL batches. A batch is the unit that is written and synced at once.
 //!
 //! | offset | bytes | field       | meaning                                                        |
 //! |--------|-------|-------------|----------------------------------------------------------------|
 //! | 0      | 4     | magic       | `BWAL`                                                         |
-//! | 4      | 2     | version     | of this header, 1; later versions keep the header's shape      |
+//! | 4      | 2     | version     | format version; later versions keep this header layout         |
 //! | 6      | 2     | zero        |                                                                |
-//! | 8      | 8     | segment_seq | the segment the batch was written to                           |
-//! | 16     | 8     | lsn         | number of the first record in it that is not carried           |
-//! | 24     | 4     | n           | records, carried ones included                                 |
+//! | 8      | 8     | segment_seq | the segment to which the batch was written                     |
+//! | 16     | 8     | lsn         | LSN of the first record that is not a carried-over copy        |
+//! | 24     | 4     | n           | number of records, including carried-over ones                 |
 //! | 28     | 4     | len         | bytes of payload                                               |
-//! | 32     | 8     | salt        | the log's, a random number                                     |
-//! | 40     | 4     | crc         | CRC-32 (IEEE) of bytes 0..40 and payload, seeded by segment_seq |
+//! | 32     | 8     | salt        | a random number chosen when the log was created                |
+//! | 40     | 4     | crc         | CRC-32 (IEEE) of segment_seq, bytes 0..40 and the payload      |
 //! | 44     | len   | payload     | the records                                                    |
-//! |        |       | zeros       | up to the next multiple of 512                                 |
+//! |        |       | zeros       | padding to the next multiple of 512                            |
 //!
-//! A batch begins and ends on a sector boundary, so that writing one never touches a sector that
-//! holds another. Integers are little-endian.
+//! A batch starts and ends on a sector boundary, so a torn write cannot damage another batch.
+//! Integers are little-endian.
 //!
-//! Behind the last batch of a segment there may be anything that the file held before, rows of clients included.
-//! Whoever writes a row that looks like a batch does not know the salt.
+//! After its last batch, a recycled segment may contain any earlier contents of the file, including
+//! client data. The salt prevents a client from forging a row that recovery would accept as a
+//! batch.
 
 use bytes::Bytes;
 
 use super::Lsn;
 
-/// Batches start at multiples of this.
+/// The alignment of batches in bytes.
 pub(super) const SECTOR: usize = 512;
 pub(super) const HEADER: usize = 44;
-/// Bytes of the header before the checksum.
+/// The number of header bytes that precede the checksum.
 const CHECKED: usize = 40;
 const MAGIC: [u8; 4] = *b"BWAL";
-/// Of the batches and of the rows in them. Those of versions 1 and 2 had other headers.
+/// The format version of batches and of the rows in them. Versions 1 and 2 had different headers.
 const BATCH_VERSION: u16 = 3;
 
-/// What all batches of a segment have in common.
+/// The values that identify a batch as belonging to a given segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Origin {
     pub segment_seq: u64,
-    /// `None` before the first batch of the log is read.
+    /// The log's salt, or `None` until the first batch of the log has been read.
     pub salt: Option<u64>,
 }
 
-/// A batch's header, without magic, version and checksum.
+/// The decoded header of a batch, without its magic number, version and checksum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct BatchHeader {
     pub segment_seq: u64,
@@ -51,31 +52,32 @@ pub(super) struct BatchHeader {
     pub len: u32,
 }
 
-/// A batch whose checksum holds.
+/// A batch with a valid checksum.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Batch {
     pub header: BatchHeader,
-    /// From its first byte to the next batch's, padding included.
+    /// The size of the batch on disk, including header and padding.
     pub bytes_on_disk: usize,
     pub payload: Bytes,
 }
 
-/// What is found at an offset of a segment.
+/// The result of reading a batch at an offset of a segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Found {
     Batch(Batch),
-    /// The checksum holds, but a newer build wrote it.
+    /// A batch with a valid checksum but an unsupported format version.
     Newer(u16),
-    /// No batch of this segment.
+    /// No valid batch of this segment.
     Nothing,
 }
 
-/// The bytes a batch with `payload` bytes takes on disk.
+/// Returns the size on disk of a batch with `payload` bytes of payload.
 pub(super) fn size_on_disk(payload: usize) -> usize {
     (HEADER + payload).next_multiple_of(SECTOR)
 }
 
-/// Fills the header into `bytes`, whose payload starts at `HEADER`, and pads to a sector.
+/// Fills in the header of `bytes`, whose payload starts at `HEADER`, and pads it to a sector
+/// boundary.
 pub(super) fn seal(bytes: &mut Vec<u8>, (segment_seq, salt): (u64, u64), lsn: Lsn, records: u32) {
     let payload = bytes.len() - HEADER;
     let len = u32::try_from(payload).expect("a batch is far below 4 GiB");
@@ -92,7 +94,7 @@ pub(super) fn seal(bytes: &mut Vec<u8>, (segment_seq, salt): (u64, u64), lsn: Ls
     bytes.resize(size_on_disk(payload), 0);
 }
 
-/// Looks for a batch of a segment at `offset`.
+/// Reads and validates the batch at `offset` of a segment.
 pub(super) fn read_at(segment: &Bytes, offset: usize, origin: Origin) -> Found {
     let rest = segment.get(offset..).unwrap_or_default();
     let Some(header) = header_of(rest, origin) else { return Found::Nothing };
@@ -123,13 +125,13 @@ pub(super) fn read_at(segment: &Bytes, offset: usize, origin: Origin) -> Found {
     })
 }
 
-/// The bytes of the batch of this segment that begins here, padding not counted, if its header is to be believed: whether
-/// it is whole is not looked at.
+/// Returns the unpadded size that the batch header at the start of `bytes` declares, without
+/// verifying the checksum. Returns `None` if there is no header of this segment.
 pub(super) fn claimed_size(bytes: &[u8], origin: Origin) -> Option<usize> {
     header_of(bytes, origin).map(|header| HEADER + field_u32(header, 28) as usize)
 }
 
-/// The header of a batch of this segment, if one seems to begin here.
+/// Returns the header at the start of `bytes` if its magic number, segment and salt match.
 fn header_of(bytes: &[u8], origin: Origin) -> Option<&[u8]> {
     let header = bytes.get(..HEADER).filter(|header| header[0..4] == MAGIC)?;
     let is_its = field_u64(header, 8) == origin.segment_seq
@@ -137,8 +139,8 @@ fn header_of(bytes: &[u8], origin: Origin) -> Option<&[u8]> {
     is_its.then_some(header)
 }
 
-/// The seed keeps a batch that a recycled file still holds from ever being taken for one of the
-/// segment the file became.
+/// Computes a batch's checksum. Seeding it with the segment number keeps a stale batch in a
+/// recycled file from validating as part of the new segment.
 fn checksum(segment_seq: u64, header: &[u8], payload: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&segment_seq.to_le_bytes());

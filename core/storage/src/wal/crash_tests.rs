@@ -1,5 +1,5 @@
-//! The log against a simple model: random histories, crashes at any disk operation with loss and
-//! tearing of what was not durable, damage of any byte.
+//! Model-based crash tests of the WAL: random histories, crashes at any disk operation with lost
+//! and torn unsynced writes, and corruption of any byte.
 //!
 //! ```text
 //!   append ─ append ─ flush ─ op op ✗      states of the model:  s0 s1 s2 s3 s4 s5
@@ -23,7 +23,7 @@ const OWNER: WalOwner = WalOwner { cluster: [1; 16], instance: [2; 16] };
 const SALT: u64 = 0x5a17_5a17_5a17_5a17;
 const SMALL: WalConfig = WalConfig { segment_bytes: 4096, spare_segments: 1, piece_bytes: 1536 };
 
-/// A group as its owner knows it; entries are those since the beginning.
+/// The expected state of a group. Its entries are never compacted.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct ModelGroup {
     state: RecoveredGroup,
@@ -63,7 +63,7 @@ impl ModelGroup {
         }
     }
 
-    /// Whether `got` holds this state.
+    /// Returns whether the recovered state `got` matches this model.
     fn matches(&self, got: &RecoveredGroup) -> bool {
         let covered = self.state.mark.as_ref().map_or(LogIndex(0), |mark| mark.index);
         got.hard_state == self.state.hard_state
@@ -74,7 +74,8 @@ impl ModelGroup {
 }
 
 impl ModelGroup {
-    /// An earlier mark is one that was made, and one behind which nothing was released is there.
+    /// Returns whether every recovered older mark was really written, and every older mark whose
+    /// following entries are all unreleased was recovered.
     fn older_marks_match(&self, got: &RecoveredGroup) -> bool {
         let own = &self.state;
         let covered = own.mark.as_ref().map_or(LogIndex(0), |mark| mark.index);
@@ -87,7 +88,8 @@ impl ModelGroup {
     }
 }
 
-/// A group of which nothing is remembered (its empty log was truncated) may be there or not.
+/// Compares all groups. A group with no state (an empty log was truncated) may or may not be
+/// recovered.
 fn matches(model: &Model, got: &Recovered) -> bool {
     let something = |state: &RecoveredGroup| *state != RecoveredGroup::default();
     let expected = model.iter().filter(|(_, m)| something(&m.state));
@@ -96,12 +98,12 @@ fn matches(model: &Model, got: &Recovered) -> bool {
         && expected.zip(found).all(|((a, m), (b, g))| a == b && m.matches(g))
 }
 
-/// One instance's life after life on one disk.
+/// Successive incarnations of one instance on the same disk.
 struct World {
     rng: Rng,
     disk: ModelDisk,
     config: WalConfig,
-    /// The states that recovery may give, by the lsn that reaches them.
+    /// The states that recovery may produce, each with the LSN at which it was reached.
     states: Vec<(Lsn, Model)>,
     durable: Lsn,
     recycled: bool,
@@ -121,7 +123,8 @@ impl World {
         }
     }
 
-    /// Recovers, checks what came back and lives until the next crash.
+    /// Runs one incarnation: recovers, verifies the recovered state, and writes until the next
+    /// crash.
     fn life(&mut self) {
         let mut executor = Executor::new();
         let disk = DiskHandle::new(executor.spawner());
@@ -135,7 +138,7 @@ impl World {
             self.disk.ops_left = Some(self.rng.below(150));
             self.work(wal, &disk);
         }
-        // Of a process that is killed, everything written is still there, durable or not.
+        // Unlike a power loss, killing the process preserves unsynced writes.
         if self.rng.chance(300_000) {
             self.disk.close_all();
             self.disk.ops_left = None;
@@ -212,7 +215,7 @@ impl World {
                 from: LogIndex(self.rng.range(commit, last) + 1),
             }],
             1 => vec![Record::Remove(id)],
-            // A snapshot of another member replaces the log.
+            // A snapshot from the leader replaces the log.
             2 => {
                 let to = last + self.rng.range(1, 20);
                 let truncate = Record::Truncate { group: id, from: LogIndex(0) };
@@ -246,7 +249,7 @@ impl World {
         let index = older.unwrap_or(mark).index;
         group.released = index.max(group.released);
         wal.release(id, index);
-        // It may take effect as soon as the state of now is durable, and stays in effect.
+        // The release may take effect once the current state is durable, and is permanent.
     }
 }
 
@@ -272,7 +275,7 @@ fn recover_with(
     disk.close_all();
     let mut executor = Executor::new();
     let handle = DiskHandle::new(executor.spawner());
-    // Tests go on with handles of their own, which must not name the file that the log goes on in.
+    // Tests continue with new handles, so use file ids that theirs will not collide with.
     for _ in 0..1_000 {
         handle.new_file();
     }
@@ -280,7 +283,7 @@ fn recover_with(
     disk.block_on(&mut executor, &handle, task).expect("no crash point is set")
 }
 
-/// The indexes of the first group's entries behind a mark.
+/// Returns the indexes of group 1's entries after `mark`.
 fn entries_behind_on(disk: &mut ModelDisk, mark: LogIndex) -> Result<Vec<u64>, WalDamage> {
     disk.close_all();
     let mut executor = Executor::new();
@@ -291,7 +294,7 @@ fn entries_behind_on(disk: &mut ModelDisk, mark: LogIndex) -> Result<Vec<u64>, W
     Ok(entries.iter().map(|entry| entry.index.0).collect())
 }
 
-/// Flushes and carries out everything asked for.
+/// Flushes the WAL and executes its disk operations until it is idle.
 fn settle(wal: &mut Wal, disk: &mut ModelDisk, handle: &DiskHandle) {
     loop {
         wal.flush(handle);
@@ -307,7 +310,7 @@ fn settle(wal: &mut Wal, disk: &mut ModelDisk, handle: &DiskHandle) {
     }
 }
 
-/// A log of `batches` batches of one entry each for group 1.
+/// Returns a disk whose log has `batches` batches, each with one entry of group 1.
 fn written_log(batches: u64) -> ModelDisk {
     let mut disk = ModelDisk::default();
     let (mut wal, recovered) = recover_on(&mut disk, OWNER).unwrap();
@@ -325,7 +328,8 @@ proptest! {
 
     #[test]
     fn what_was_reported_durable_survives_any_crash(seed in any::<u64>()) {
-        // Batches of one append and segments left early, in some of the cases.
+        // Enable fault injection, so that some cases use single-append batches and early segment
+        // switches.
         basalt_runtime::probe::begin_run(Vec::new(), Some(Rng::from_u64(seed).fork("buggify")));
         let mut world = World::new(seed);
         for _ in 0..8 {
@@ -346,7 +350,7 @@ proptest! {
         content[at] ^= 1 << rng.below(8);
         match recover_on(&mut disk, OWNER) {
             Ok((_, recovered)) => {
-                // Either padding or zeros were hit, or the last batch.
+                // The flip hit padding, unused space or the last batch.
                 prop_assert!(recovered.durable.0 + 1 >= batches);
                 let entries = recovered.groups.get(&GroupId(1)).map_or(&[][..], |g| &g.entries);
                 prop_assert!(entries.iter().all(|e| e.data[..] == [7; 700]));
@@ -535,12 +539,12 @@ fn a_bad_last_batch_is_cut_for_good() {
     let (_, recovered) = recover_on(&mut disk, OWNER).unwrap();
     assert_eq!(recovered.cut, Some(WalPosition { segment_seq: 1, offset: 1024 }));
     assert_eq!(recovered.durable, Lsn(1));
-    // Repairing the bit later must not bring the batch back.
+    // Repairing the bit later must not resurrect the truncated batch.
     disk.file("wal/0000000000000001")[1100] ^= 1;
     assert_eq!(recover_on(&mut disk, OWNER).unwrap().1.durable, Lsn(1));
 }
 
-/// Recovers a log of one segment with these records in one batch, its checksum in order.
+/// Recovers a single-segment log whose only batch has the two given records and a valid checksum.
 fn recover_crafted(lsn: u64, write: impl Fn(&mut Writer)) -> Result<(Wal, Recovered), WalDamage> {
     let mut w = Writer::new();
     w.raw(&[0; batch::HEADER]);
@@ -644,7 +648,7 @@ fn a_log_that_is_kept_for_an_earlier_mark_names_both_however_many_segments_later
         if index == 10 || index == 20 {
             wal.append(&[mark(GroupId(1), index, 1)]);
             wal.release(GroupId(1), LogIndex(10));
-            // No segment that holds the mark holds an entry that it does not cover.
+            // Add filler, so that no segment contains both the mark and an entry after it.
             for commit in 1..=10 {
                 let state = HardState { commit: LogIndex(commit), ..HardState::default() };
                 wal.append(&[mark(GroupId(2), 10, 1), Record::HardState(GroupId(2), state)]);
@@ -664,7 +668,7 @@ fn a_log_that_is_kept_for_an_earlier_mark_names_both_however_many_segments_later
     assert_eq!(behind, [(11..=40).collect::<Vec<u64>>(), (21..=40).collect()]);
     let gone = entries_behind_on(&mut disk.clone(), LogIndex(1));
     assert!(matches!(gone, Err(WalDamage::Corrupt { .. })), "{gone:?}");
-    // Once it is let go, nobody is told of the earlier one.
+    // Once its entries are released, the older mark is no longer recovered.
     wal.release(GroupId(1), LogIndex(20));
     for index in 41..=60 {
         wal.append(&[entry(1, index, &[7; 700])]);
@@ -672,7 +676,7 @@ fn a_log_that_is_kept_for_an_earlier_mark_names_both_however_many_segments_later
     }
     let (_, recovered) = recover_on(&mut disk, OWNER).unwrap();
     assert_eq!(recovered.groups[&GroupId(1)].older_marks, []);
-    // A snapshot of another member takes the place of the whole log.
+    // A snapshot from the leader replaces the whole log.
     let (mut wal, _) = recover_on(&mut disk, OWNER).unwrap();
     let truncate = Record::Truncate { group: GroupId(1), from: LogIndex(0) };
     wal.append(&[mark(GroupId(1), 60, 1), truncate, mark(GroupId(1), 99, 1)]);
@@ -699,14 +703,14 @@ fn entries_that_the_newest_snapshot_covers_are_not_kept_in_memory() {
     };
     let (mut wal, recovered) = recover_on(&mut disk, OWNER).unwrap();
     assert_eq!(indexes(&recovered), [31, 32, 33, 34, 35]);
-    // Where the newest was damaged, another one may be taken before the log is there again.
+    // If the newest snapshot was corrupt, a new one may be taken before replay reaches its index.
     wal.append(&[mark(GroupId(1), 25, 1)]);
     settle(&mut wal, &mut disk, &handle);
     let (_, recovered) = recover_on(&mut disk, OWNER).unwrap();
     assert_eq!(indexes(&recovered), (26..=35).collect::<Vec<u64>>());
 }
 
-/// Whoever writes rows can have the log hold what looks like its next batch, wherever it ends.
+/// A client can craft row data that looks like the next batch at any position in a recycled file.
 #[test]
 fn what_a_client_wrote_is_never_taken_for_a_batch() {
     let forged = |salt, lsn| {
@@ -733,8 +737,8 @@ fn what_a_client_wrote_is_never_taken_for_a_batch() {
     }
 }
 
-/// A log of several segments, the second of which cannot be read, with a snapshot at `covered` and a group that has
-/// written nothing since its entries.
+/// Returns a multi-segment log whose second segment is unreadable. Group 1 has a snapshot at
+/// `covered`, and group 2 has been idle since it wrote two early entries.
 fn log_with_a_bad_sector(covered: u64, is_quiet_group_covered: bool) -> ModelDisk {
     let mut disk = ModelDisk::default();
     let (mut wal, _) = recover_on(&mut disk, OWNER).unwrap();
@@ -773,7 +777,10 @@ fn a_segment_that_cannot_be_read_and_that_nobody_needs_stops_no_start() {
         settle(&mut wal, &mut disk, &handle);
     }
     let paths = disk.paths();
-    assert!(paths[0].as_str() > "wal/0000000000000002", "it was removed: {paths:?}");
+    assert!(
+        paths[0].as_str() > "wal/0000000000000002",
+        "the unreadable segment was not removed: {paths:?}"
+    );
 }
 
 #[test]
@@ -781,7 +788,7 @@ fn a_segment_that_cannot_be_read_and_is_needed_is_a_failure_of_the_disk_and_no_d
     let mut last_segment = written_log(2);
     last_segment.spoil("wal/0000000000000001", 1100);
     let cases = [
-        ("entries behind the snapshot", log_with_a_bad_sector(4, true)),
+        ("entries after the snapshot", log_with_a_bad_sector(4, true)),
         ("the last entry of a quiet group", log_with_a_bad_sector(10, false)),
         ("the last segment with a batch", last_segment),
     ];
@@ -792,7 +799,7 @@ fn a_segment_that_cannot_be_read_and_is_needed_is_a_failure_of_the_disk_and_no_d
     }
 }
 
-/// The log is read back 4 MiB at a time, and the second batch begins in one piece and ends in the next.
+/// Recovery reads 4 MiB blocks, and the second batch spans two of them.
 #[test]
 fn a_read_that_fails_once_hides_no_batch() {
     let config = WalConfig { segment_bytes: 16 << 20, spare_segments: 1, piece_bytes: 16 << 20 };
@@ -813,7 +820,7 @@ fn a_read_that_fails_once_hides_no_batch() {
     assert_eq!([None, Some(0), Some(1)].map(durable), [Ok(Lsn(4)), Ok(Lsn(4)), Ok(Lsn(4))]);
 }
 
-/// The disk has room again before anybody gives up.
+/// Disk space becomes available again before the instance gives up.
 #[test]
 fn batches_wait_for_room_on_the_disk() {
     let mut disk = ModelDisk::default();
@@ -839,7 +846,8 @@ fn batches_wait_for_room_on_the_disk() {
             }
         }
     };
-    // More than is left of this segment and of the next one; then what is larger than any segment.
+    // First write more than fits in the current and the next segment, then batches that are larger
+    // than any segment.
     let mut written = Lsn(0);
     for (first, size) in [(1, 700), (21, 6_000)] {
         for index in first..first + 20 {
@@ -850,7 +858,7 @@ fn batches_wait_for_room_on_the_disk() {
         }
         assert!(wal.durable() < written);
         for _ in 0..3 {
-            assert_eq!(run(&mut wal, false), 0, "it is not asked for in every turn");
+            assert_eq!(run(&mut wal, false), 0, "the allocation is not retried in every turn");
             wal.try_again();
             assert_eq!(run(&mut wal, false), 1);
         }
@@ -861,7 +869,7 @@ fn batches_wait_for_room_on_the_disk() {
     assert_eq!((recovered.durable, recovered.groups[&GroupId(1)].entries.len()), (written, 40));
 }
 
-/// The first batch of a log, byte for byte: a later release must still read it.
+/// The exact bytes of a log's first batch, which later releases must remain able to read.
 #[test]
 fn golden_bytes() {
     let mut disk = ModelDisk::default();

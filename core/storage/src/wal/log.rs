@@ -1,4 +1,4 @@
-//! The log while the instance runs.
+//! The WAL writer: group commit, and the preallocation, recycling and removal of segments.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,67 +12,69 @@ use super::record::{Record, SnapshotMark, WalOwner, write_segment};
 use super::{HardState, Lsn, WAL_DIR, WalConfig, segment_path};
 use crate::DiskHandle;
 
-/// Where the disk has no room for the next segment, it is tried again after so many batches.
+/// The number of batches after which preallocating the next segment is retried when the disk is
+/// full.
 const AGAIN_AFTER: u64 = 100;
 
-/// What a completed disk operation meant for the log.
+/// The effect of a completed disk operation on the WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WalEvent {
-    /// The operation was not the log's.
+    /// The WAL did not submit this operation.
     NotMine,
-    /// Something moved on; nothing new is durable.
+    /// The operation was handled, but no new records became durable.
     Progress,
-    /// Every record up to here is durable.
+    /// All records up to this LSN are durable.
     Durable(Lsn),
-    /// The disk has no room for the segment that batches wait for. Nothing is lost or in doubt: [`Wal::try_again`].
+    /// Batches are waiting for a new segment, but the disk is full. No data is lost or in doubt,
+    /// and the caller may retry with [`Wal::retry_allocation`].
     NoRoom(DiskError),
-    /// The disk failed. Nothing that is not yet durable will ever be; the instance must stop.
+    /// The disk failed. No further record will become durable, so the instance must stop.
     Failed(DiskError),
 }
 
-/// What a log gave to the disk since it was opened.
+/// Counters of the writes submitted since the WAL was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Written {
     pub batches: u64,
     pub bytes: u64,
 }
 
-/// The write-ahead log; made by [`super::recover`].
+/// The write-ahead log of an instance, created by [`super::recover`].
 #[derive(Debug)]
 pub struct Wal {
     written: Written,
     config: WalConfig,
     owner: WalOwner,
-    /// In every batch.
+    /// The log's random salt, which is stored in every batch header.
     salt: u64,
     tracker: Tracker,
-    /// Batches not yet written, oldest first. Only the last takes more records.
+    /// The batches not yet written, oldest first. Only the last one accepts more records.
     gathering: VecDeque<Gathering>,
-    /// The one batch being written.
+    /// The batch being written. At most one write is in flight.
     writing: Option<Writing>,
-    /// The one chain of operations on files other than the write.
+    /// The running sequence of file maintenance operations, if any.
     job: Option<Job>,
-    /// The segment after the current one, ready to be written to.
+    /// The preallocated segment that follows the current one.
     next: Option<Segment>,
-    /// A file with the next sequence number exists, from before the last crash.
+    /// Whether the file of the next segment already exists from a previous run.
     leftover: bool,
-    /// Files of sealed segments, still open.
+    /// The files of sealed segments that are still open.
     to_close: Vec<FileId>,
-    /// A batch waits for the next segment.
+    /// Whether a batch is waiting for the next segment.
     needs_next: bool,
-    /// So many batches were written when the disk had no room for the next segment.
+    /// The batch count at the time that preallocating the next segment failed for lack of space.
     no_room_at: Option<u64>,
-    /// Batches wait until there is some.
+    /// Whether batches are blocked on a full disk until [`Wal::retry_allocation`] is called.
     waits_for_room: bool,
     last_lsn: Lsn,
     durable: Lsn,
     failed: bool,
 }
 
-/// Records on their way to one batch.
+/// A batch that is still accumulating records or waiting to be written.
 #[derive(Debug)]
 struct Gathering {
-    /// Room for the header, then the records.
+    /// Space for the batch header, followed by the encoded records.
     bytes: Writer,
     records: u32,
     first_lsn: Lsn,
@@ -87,7 +89,7 @@ struct Writing {
     changes: Vec<Change>,
 }
 
-/// What a record means for which segments are needed.
+/// The effect of a record on segment retention.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Entries {
@@ -102,7 +104,8 @@ pub(super) enum Change {
         from: LogIndex,
     },
     Remove(GroupId),
-    /// Not a record: it follows those whose durability it waits for.
+    /// A [`Wal::release`] call. It is not logged, but is queued after the records that must be
+    /// durable before it takes effect.
     Release {
         group: GroupId,
         index: LogIndex,
@@ -113,22 +116,23 @@ pub(super) enum Change {
 pub(super) struct Segment {
     pub seq: u64,
     pub file: FileId,
-    /// The file's length.
+    /// The length of the file in bytes.
     pub len: u64,
-    /// Where the next batch goes.
+    /// The offset at which the next batch is written.
     pub end: u64,
-    /// The highest entry of each group in it that was neither truncated nor overwritten.
+    /// The highest index of each group's entries in this segment, ignoring truncated and
+    /// overwritten ones.
     pub highest: BTreeMap<GroupId, LogIndex>,
 }
 
 impl Segment {
-    /// A segment of which only its file is known.
+    /// Creates the state of a segment that has not been opened or read yet.
     pub fn new(seq: u64, len: u64) -> Segment {
         Segment { seq, file: FileId(0), len, end: 0, highest: BTreeMap::new() }
     }
 }
 
-/// Disk operations done one after the other.
+/// A sequence of file maintenance operations that run one at a time.
 #[derive(Debug)]
 struct Job {
     op: OpId,
@@ -137,13 +141,13 @@ struct Job {
     then: JobResult,
 }
 
-/// What a step may find no room for on the disk.
+/// The disk space that a step needs, and for lack of which it may fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Takes {
     Nothing,
-    /// A name in a directory.
+    /// A directory entry.
     Name,
-    /// Bytes of an open file.
+    /// Data blocks of an open file.
     Bytes,
 }
 
@@ -164,11 +168,13 @@ enum JobResult {
     Trimmed,
 }
 
-/// What the durable batches say.
+/// The per-group and per-segment state implied by the durable batches, which determines the
+/// segments that are still needed.
 #[derive(Debug, Default)]
 pub(super) struct Tracker {
     groups: BTreeMap<GroupId, GroupTrack>,
-    /// Oldest first; sequence numbers have no holes and the current segment's follows.
+    /// The sealed segments, oldest first. Their sequence numbers are consecutive and precede the
+    /// current one.
     pub sealed: VecDeque<Segment>,
     pub current: Option<Segment>,
 }
@@ -193,12 +199,12 @@ impl Wal {
             config.segment_bytes >= 2048
                 && config.segment_bytes <= 1 << 31
                 && config.segment_bytes.is_multiple_of(SECTOR as u64),
-            "a WAL segment of {} bytes",
+            "invalid WAL segment size of {} bytes",
             config.segment_bytes
         );
         assert!(
             config.piece_bytes > 0 && config.piece_bytes.is_multiple_of(SECTOR as u64),
-            "pieces of {} bytes",
+            "invalid WAL allocation step of {} bytes",
             config.piece_bytes
         );
         Wal {
@@ -222,7 +228,7 @@ impl Wal {
         }
     }
 
-    /// Adds records that become durable together or not at all; gives the lsn of the last.
+    /// Buffers records that become durable atomically, and returns the LSN of the last one.
     pub fn append(&mut self, records: &[Record]) -> Lsn {
         let Some((first, rest)) = records.split_first() else { return self.last_lsn };
         let mut encoded = Writer::new();
@@ -232,13 +238,13 @@ impl Wal {
         let full = self.config.segment_bytes / 2;
         let fits = |g: &Gathering| (g.bytes.len() + encoded.len()) as u64 <= full;
         if !self.gathering.back().is_some_and(fits)
-            || basalt_runtime::buggify!("wal: a batch of its own")
+            || basalt_runtime::buggify!("wal: start a new batch for an append")
         {
             let mut bytes = Writer::new();
             bytes.raw(&[0; HEADER]);
             self.gathering.push_back(Gathering { bytes, records: 0, first_lsn, changes: vec![] });
         }
-        let gathering = self.gathering.back_mut().expect("one was just made sure of");
+        let gathering = self.gathering.back_mut().expect("a batch was just ensured");
         gathering.bytes.raw(encoded.as_slice());
         for record in records {
             gathering.records += 1;
@@ -248,8 +254,8 @@ impl Wal {
         self.last_lsn
     }
 
-    /// Starts writing what gathered, unless a write is in flight, and looks after the files.
-    /// Called once at the end of each turn.
+    /// Starts writing the oldest buffered batch unless a write is in flight, and starts segment
+    /// maintenance. Must be called at the end of each turn.
     pub fn flush(&mut self, disk: &DiskHandle) {
         if self.failed {
             return;
@@ -258,7 +264,7 @@ impl Wal {
         self.housekeep(disk);
     }
 
-    /// Takes the result of an operation.
+    /// Handles the result of a disk operation.
     pub fn disk_done(&mut self, op: OpId, result: &DiskResult, disk: &DiskHandle) -> WalEvent {
         let is_write = self.writing.as_ref().is_some_and(|w| w.op == op);
         let is_job = self.job.as_ref().is_some_and(|j| j.op == op);
@@ -274,7 +280,8 @@ impl Wal {
                     WalEvent::Progress
                 };
             }
-            // What the file holds now is unknown, and asking again would only hide that.
+            // Never retry, because the file's contents are now unknown and a later success would
+            // hide that.
             self.failed = true;
             return WalEvent::Failed(error.clone());
         }
@@ -289,33 +296,33 @@ impl Wal {
         WalEvent::Progress
     }
 
-    /// Asks once more for the room that batches wait for, with the next flush.
+    /// Retries the failed segment allocation at the next flush.
     pub fn try_again(&mut self) {
         self.waits_for_room = false;
     }
 
-    /// The file that it writes to, if there is one yet.
+    /// Returns the file of the current segment, if there is one.
     pub fn file(&self) -> Option<FileId> {
         self.tracker.current.as_ref().map(|segment| segment.file)
     }
 
-    /// What was given to the disk so far.
+    /// Returns the number of batches and bytes submitted so far.
     pub fn written(&self) -> Written {
         self.written
     }
 
-    /// Every record up to here is durable.
+    /// Returns the LSN up to which all records are durable.
     pub fn durable(&self) -> Lsn {
         self.durable
     }
 
-    /// The lsn of the last record appended.
+    /// Returns the LSN of the last appended record.
     pub fn last_lsn(&self) -> Lsn {
         self.last_lsn
     }
 
-    /// Entries of `group` up to `index` are no longer needed. `index` must not exceed the group's
-    /// snapshot mark; takes effect once everything appended so far is durable.
+    /// Declares that the entries of `group` up to `index` are no longer needed. `index` must not
+    /// exceed the group's snapshot mark. Takes effect once all records appended so far are durable.
     pub fn release(&mut self, group: GroupId, index: LogIndex) {
         let change = Change::Release { group, index };
         if let Some(batch) = self.gathering.back_mut() {
@@ -327,30 +334,31 @@ impl Wal {
         }
     }
 
-    /// Bytes appended and not yet durable.
+    /// Returns the bytes that are appended but not yet durable.
     #[cfg(test)]
     pub(super) fn bytes_waiting(&self) -> u64 {
         let gathered: usize = self.gathering.iter().map(|batch| batch.bytes.len()).sum();
         gathered as u64 + self.writing.as_ref().map_or(0, |writing| writing.bytes_on_disk)
     }
 
-    /// Whether [`Wal::bytes_retained`] is more than `bytes`.
+    /// Returns whether [`Wal::bytes_retained`] exceeds `bytes`.
     pub fn retains_more_than(&self, bytes: u64) -> bool {
         let all = self.tracker.sealed.iter().map(|s| s.len).sum::<u64>()
             + self.tracker.current.as_ref().map_or(0, |s| s.end);
-        // The sum over all segments is an upper bound, and needs no look at the groups.
+        // Check the total size first, because it is an upper bound that needs no per-group lookups.
         all > bytes && self.bytes_retained() > bytes
     }
 
-    /// Bytes from the oldest needed segment to the end: what only snapshots can shrink.
+    /// Returns the bytes from the oldest needed segment to the end of the log. Only snapshots can
+    /// reduce it.
     pub fn bytes_retained(&self) -> u64 {
         let needed = self.tracker.sealed.iter().skip(self.tracker.releasable());
         let current = self.tracker.current.as_ref().map_or(0, |s| s.end);
         needed.map(|s| s.len).sum::<u64>() + current
     }
 
-    /// The groups whose entries keep the oldest needed segment, each with the index up to which it
-    /// must release for the segment to go. Empty when only the current segment is needed.
+    /// Returns the groups that retain the oldest needed segment, each with the index that it must
+    /// release to free the segment. Empty if only the current segment is needed.
     pub fn pinned_by(&self) -> Vec<(GroupId, LogIndex)> {
         let Some(oldest) = self.tracker.sealed.get(self.tracker.releasable()) else {
             return Vec::new();
@@ -369,7 +377,8 @@ impl Wal {
         }
         let Some(batch) = self.gathering.front() else { return };
         let payload = batch.bytes.len() - HEADER;
-        // A file that was cut in the padding of its last batch is shorter than what it holds.
+        // Saturate, because a file truncated within the padding of its last batch is shorter than
+        // `end`.
         let room = self.tracker.current.as_ref().map_or(0, |s| s.len.saturating_sub(s.end));
         let fits = room >= size_on_disk(payload) as u64;
         let head = if fits && !self.leaves_segment_early() {
@@ -382,20 +391,21 @@ impl Wal {
             }
             head
         };
-        let batch = self.gathering.pop_front().expect("looked at above");
+        let batch = self.gathering.pop_front().expect("the queue was checked above");
         self.write(batch, head, disk);
     }
 
-    /// Whether to go on in the next segment, which is ready, though the current one has room.
+    /// Returns whether fault injection forces a switch to the next segment before the current one
+    /// is full.
     fn leaves_segment_early(&self) -> bool {
         let used = |segment: &Segment| segment.end >= segment.len / 4;
         self.next.is_some()
             && self.tracker.current.as_ref().is_some_and(used)
-            && basalt_runtime::buggify!("wal: the next segment early")
+            && basalt_runtime::buggify!("wal: switch segments early")
     }
 
     fn write(&mut self, batch: Gathering, head: Head, disk: &DiskHandle) {
-        let segment = self.tracker.current.as_ref().expect("a segment with room");
+        let segment = self.tracker.current.as_ref().expect("the current segment has space");
         let last_lsn = Lsn(batch.first_lsn.0 + u64::from(batch.records) - 1);
         let mut bytes = batch.bytes.into_vec();
         bytes.splice(HEADER..HEADER, head.bytes);
@@ -404,7 +414,7 @@ impl Wal {
         let bytes_on_disk = bytes.len() as u64;
         assert!(
             segment.end + bytes_on_disk <= segment.len,
-            "a batch of {bytes_on_disk} bytes at {} of {}",
+            "batch of {bytes_on_disk} bytes at offset {} overflows a segment of {} bytes",
             segment.end,
             segment.len
         );
@@ -429,7 +439,8 @@ impl Wal {
         self.durable = done.last_lsn;
     }
 
-    /// The `Segment` record and what it carries: every group's state before the batch to come, and where its log ends.
+    /// Encodes the preamble of a new segment: the `Segment` record, followed by a copy of each
+    /// group's snapshot mark, end of log and hard state.
     fn segment_head(&self) -> Head {
         let mut carried = Writer::new();
         let mut records = 0;
@@ -454,8 +465,8 @@ impl Wal {
         Head { bytes: bytes.into_vec(), records: records + 1 }
     }
 
-    /// Makes the next segment the current one. `false`: it is not ready, or too small, and a later
-    /// flush tries again.
+    /// Seals the current segment and switches to the next. Returns `false` if the next one is not
+    /// ready or is smaller than `needed` bytes, in which case a later flush retries.
     fn switch_segment(&mut self, needed: u64, disk: &DiskHandle) -> bool {
         let Some(next) = self.next.take_if(|next| next.len >= needed) else {
             self.needs_next = true;
@@ -478,8 +489,11 @@ impl Wal {
         self.start_job(steps, JobResult::NextGrown(needed), disk);
     }
 
-    /// Fills a file with zeros from `len` bytes to more of them. A shell's disk may do one thing at a time: in
-    /// one go whoever commits would wait for all of them. Where there is no segment to write to yet, everybody does.
+    /// Returns the steps that zero-fill a file from `len` to `needed` bytes.
+    ///
+    /// The host may run disk operations serially, so one large allocation would delay commits. A
+    /// single step is used if there is no current segment, because all writes have to wait for it
+    /// anyway.
     fn pieces(&self, file: FileId, len: u64, needed: u64) -> impl Iterator<Item = DiskOp> + use<> {
         let is_waited_for = self.tracker.current.is_none();
         let piece = if is_waited_for { needed } else { self.config.piece_bytes };
@@ -490,12 +504,13 @@ impl Wal {
         })
     }
 
-    /// Starts the next piece of work on files, if there is one and none is going on.
+    /// Starts preallocating the next segment or removing an old one, unless a job is running.
     fn housekeep(&mut self, disk: &DiskHandle) {
         if self.job.is_some() {
             return;
         }
-        // The next segment's file proves that the current one holds a durable batch.
+        // Recovery relies on the next segment's file being created only after the current one has a
+        // durable batch.
         let current_started = self.tracker.current.as_ref().is_none_or(|s| s.end > 0);
         let has_waited = self.no_room_at.is_none_or(|at| self.written.batches >= at + AGAIN_AFTER);
         let is_due = has_waited || self.needs_next || self.oldest_is_reusable();
@@ -532,7 +547,8 @@ impl Wal {
         (steps, Segment { seq, file, len, end: 0, highest: BTreeMap::new() })
     }
 
-    /// A file of another size is left to be trimmed.
+    /// Returns whether the oldest segment can be recycled. A file of nonstandard size is removed
+    /// instead.
     fn oldest_is_reusable(&self) -> bool {
         let same_size = |s: &Segment| s.len == self.config.segment_bytes;
         self.tracker.releasable() > 0 && self.tracker.sealed.front().is_some_and(same_size)
@@ -543,7 +559,7 @@ impl Wal {
             self.to_close.drain(..).map(|file| DiskOp::Close { file }).collect();
         let oldest = self.tracker.sealed.pop_front().expect("a releasable segment");
         steps.push_back(DiskOp::Remove { path: segment_path(oldest.seq).into() });
-        // Durable before the following one goes: the names left must have no hole.
+        // Sync before the next removal, so that a crash cannot leave a gap in the sequence numbers.
         steps.push_back(DiskOp::SyncDir { dir: WAL_DIR.into() });
         steps
     }
@@ -554,21 +570,22 @@ impl Wal {
         self.job = Some(Job { op: disk.submit(first), takes, steps, then });
     }
 
-    /// The disk has no room for the next segment, which holds nothing yet: that is no failure, and it is tried again
-    /// later. `false` if something else was asked for.
+    /// Handles a full disk while the next segment is being prepared. This is not fatal, because
+    /// that segment has no data yet, and is retried later. Returns `false` if the failed step was
+    /// not an allocation.
     fn give_up_next(&mut self, disk: &DiskHandle) -> bool {
         let Some(job) = self.job.take_if(|job| job.takes != Takes::Nothing) else { return false };
         self.waits_for_room = self.needs_next;
         if self.needs_next {
-            basalt_runtime::sometimes!("wal: batches wait for room on the disk");
+            basalt_runtime::sometimes!("wal: batches wait for disk space");
         } else {
-            basalt_runtime::sometimes!("wal: no room yet for the next segment");
+            basalt_runtime::sometimes!("wal: no disk space to preallocate the next segment");
         }
         self.no_room_at = Some(self.written.batches);
         if let (JobResult::NextReady(Segment { file, seq, .. }), Takes::Bytes) =
             (job.then, job.takes)
         {
-            // What it has got of the room is for others.
+            // Remove the partly allocated file to give its space back.
             let path = segment_path(seq).into();
             let dir = WAL_DIR.into();
             let steps = [DiskOp::Close { file }, DiskOp::Remove { path }, DiskOp::SyncDir { dir }];
@@ -598,14 +615,14 @@ impl Wal {
     }
 }
 
-/// What precedes the records in a segment's first batch.
+/// The encoded records that precede the new records in a segment's first batch.
 #[derive(Default)]
 struct Head {
     bytes: Vec<u8>,
     records: u32,
 }
 
-/// Consecutive entries become one change.
+/// Appends the retention change of `record`, coalescing consecutive entries of a group.
 fn push_change(changes: &mut Vec<Change>, record: &Record) {
     let change = change_of(record);
     if let Change::Entries { group, first, .. } = change
@@ -632,7 +649,7 @@ pub(super) fn change_of(record: &Record) -> Change {
 }
 
 impl Tracker {
-    /// Takes a change that is durable in the current segment.
+    /// Applies a change that is durable in the current segment.
     pub(super) fn apply(&mut self, change: Change) {
         match change {
             Change::Entries { group, first, last } => {
@@ -687,7 +704,7 @@ impl Tracker {
         self.groups.get(&group).map_or(LogIndex(u64::MAX), |t| t.released)
     }
 
-    /// How many of the oldest sealed segments hold nothing that is needed.
+    /// Returns the number of oldest sealed segments that contain nothing that is still needed.
     fn releasable(&self) -> usize {
         // Until the current segment has its first batch, the last sealed one has the only copy of
         // the groups' state.

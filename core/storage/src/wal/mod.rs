@@ -1,43 +1,45 @@
-//! The write-ahead log: one an instance, shared by all its Raft groups.
+//! The write-ahead log. Each instance has one, shared by all its Raft groups.
 //!
 //! # Model
 //!
-//! Records gather in memory; [`Wal::flush`], called at the end of each turn, writes what gathered as
-//! one batch with one `fdatasync`, unless one is in flight: then the next batch gathers meanwhile.
-//! A completed batch makes its [`Lsn`]s durable. [`Wal`] is a state machine: it asks for operations
-//! through a [`DiskHandle`](super::DiskHandle) and is told of their results.
+//! Records are buffered in memory. At the end of each turn, [`Wal::flush`] writes them as one batch
+//! with one `fdatasync` (group commit). While a write is in flight, the next batch keeps
+//! accumulating. When a batch completes, its [`Lsn`]s are durable. [`Wal`] is a state machine that
+//! submits operations through a [`DiskHandle`](super::DiskHandle) and receives their results.
 //!
 //! ```text
-//!   wal/0000000000000007   sealed, oldest: what it holds was released, will be renamed to …0011
-//!   wal/0000000000000008   sealed, needed: group 3 has entries in it that no snapshot covers
+//!   wal/0000000000000007   sealed, oldest: fully released, will be recycled as …000b
+//!   wal/0000000000000008   sealed, needed: has entries of group 3 that no snapshot covers
 //!   wal/0000000000000009   current: batch batch batch zeros…
-//!   wal/000000000000000a   next: allocated ahead, in pieces between writes; holds no batch of its own yet
+//!   wal/000000000000000a   next: preallocated in steps between writes; has no batch yet
 //! ```
 //!
-//! The first batch of a segment repeats the hard state and snapshot mark of every group, and where its log ends, so an
-//! older segment is needed for its entries only. Segments are given up oldest first, once every entry in
-//! them is released, truncated or overwritten; a released file is renamed to become the next
-//! segment. After a start the log goes on where it ended, in the same segment. Formats: [`batch`] and [`record`].
+//! The first batch of a segment repeats every group's hard state, snapshot mark and end of log, so
+//! older segments are needed only for their entries. Segments are freed oldest first, once all
+//! their entries are released, truncated or overwritten, and a freed file is recycled as the next
+//! segment. After a restart, the log continues in the segment in which it ended. See [`batch`] and
+//! [`record`] for the formats.
 //!
-//! As long as the entries behind an earlier mark are not released, recovery finds that mark too, and the
-//! log can go on from its snapshot: the segment of the first such entry is there, and the mark is in
-//! its head, which repeats it, or behind that.
+//! As long as the entries after an older snapshot mark are not released, recovery also finds that
+//! mark, so the group can fall back to its snapshot. This holds because the segment with the first
+//! such entry is retained, and the mark is either repeated in that segment's preamble or written
+//! later.
 //!
-//! # Why a crash at each point is safe
+//! # Crash safety
 //!
-//! | crash                                  | what recovery sees                                          |
-//! |----------------------------------------|-------------------------------------------------------------|
-//! | in a batch's write                     | a bad last batch: cut; nothing in it was reported durable   |
-//! | after the write, before its sync       | all or part of it; what is whole is kept, and written again with a sync, since it may be in the page cache only |
-//! | while the next segment is allocated    | a last file without a batch: becomes the next segment       |
-//! | in a recycling rename                  | the old name: a released segment is read again, no harm; the new name: as above, since checksums are seeded by the sequence number |
-//! | in recovery                            | recovery changes only what it would cut or rewrite again    |
+//! | crash                           | result of recovery                                          |
+//! |---------------------------------|-------------------------------------------------------------|
+//! | during a batch write            | the torn last batch is truncated; none of it was reported durable |
+//! | between a write and its sync    | a complete batch is kept, and is rewritten and synced because it may exist only in the page cache |
+//! | during preallocation            | the last file has no batch and becomes the next segment     |
+//! | during a recycling rename       | with the old name, a released segment is harmlessly replayed; with the new name, it has no valid batch, because checksums are seeded with the sequence number |
+//! | during recovery                 | recovery is idempotent: it only changes what it would truncate or rewrite again |
 //!
-//! The next segment is made only after the current one holds a durable batch. So a segment without
-//! a batch is corrupt unless it is the last, sequence numbers have no holes, and lsns have none.
-//! Anything else is corruption: the instance may have acknowledged what it lost, and must not vote
-//! again under its id. Damage to the very last batch alone cannot be told from a torn write.
-//! A segment that the disk cannot read is no harm where nobody needs its entries ([`recover`](mod@recover)).
+//! The next segment is created only after the current one has a durable batch. Only the last
+//! segment may therefore lack a batch, and neither sequence numbers nor LSNs have gaps. Anything
+//! else is corruption: the instance may have acknowledged the lost records, so it must never vote
+//! again under its id. Corruption of only the last batch is indistinguishable from a torn write. An
+//! unreadable segment is tolerated if none of its entries is needed ([`recover`](mod@recover)).
 
 pub mod batch;
 #[cfg(test)]
@@ -56,21 +58,23 @@ use basalt_base::GroupId;
 use basalt_base::codec::CodecError;
 use basalt_runtime::DiskError;
 
-/// The directory of the segments.
+/// The directory that contains the WAL segments.
 pub const WAL_DIR: &str = "wal";
 
-/// Number of a record in the whole log; the first is 1. Durable up to `Lsn(n)` means records 1..=n are.
+/// A log sequence number: the position of a record in the whole WAL, starting at 1. If `Lsn(n)` is
+/// durable, so are all records up to `n`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Lsn(pub u64);
 
-/// Sizes of the log's parts.
+/// The size parameters of the WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WalConfig {
-    /// A segment's size, unless a batch needs a larger one. A multiple of 512, at least 2,048.
+    /// The segment size in bytes, unless a batch needs more. A multiple of 512 and at least 2,048.
     pub segment_bytes: u64,
-    /// Released segments kept for reuse; more are removed.
+    /// The number of released segments kept for recycling. Any others are removed.
     pub spare_segments: usize,
-    /// A new segment is filled with zeros in pieces of so many bytes; between them the log is written.
+    /// The bytes zero-filled per step when a segment is preallocated. Batches are written between
+    /// steps.
     pub piece_bytes: u64,
 }
 
@@ -80,31 +84,31 @@ impl Default for WalConfig {
     }
 }
 
-/// What the log holds of one group.
+/// The state of one Raft group as recovered from the WAL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveredGroup {
     pub hard_state: HardState,
-    /// The latest snapshot mark, if there is one.
+    /// The latest snapshot mark, if any.
     pub mark: Option<SnapshotMark>,
-    /// Earlier marks that every entry up to the end of the log follows, oldest first.
+    /// Older snapshot marks, oldest first, after which the WAL still has every entry.
     pub older_marks: Vec<SnapshotMark>,
-    /// All behind the latest mark. The log may hold some before it, too: [`entries_behind`] gives them.
+    /// The entries after the latest mark. Use [`entries_after`] to read those after an older mark.
     pub entries: Vec<LogEntry>,
 }
 
-/// What the log holds.
+/// The result of WAL recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
     pub groups: BTreeMap<GroupId, RecoveredGroup>,
-    /// Everything up to here is durable.
+    /// The LSN of the last recovered record, which is durable.
     pub durable: Lsn,
-    /// Where a torn batch was cut off, if one was.
+    /// The position at which a torn batch was truncated, if any.
     pub cut: Option<WalPosition>,
-    /// The log held nothing: a new instance, or one that lost its disk.
+    /// Whether the WAL was empty, because the instance is new or has lost its disk.
     pub fresh: bool,
 }
 
-/// A place in the log, for messages.
+/// A byte position in the WAL, for diagnostics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WalPosition {
     pub segment_seq: u64,
@@ -117,11 +121,11 @@ impl std::fmt::Display for WalPosition {
     }
 }
 
-/// Why the log cannot be used.
+/// An error that prevents WAL recovery.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalDamage {
-    /// Something before valid data is bad or missing. The instance may have acknowledged what is
-    /// lost: it must not vote again under its id.
+    /// Data that precedes valid data is corrupt or missing. The instance may have acknowledged the
+    /// lost records, so it must never vote again under its id.
     #[error("the log is corrupt: {at}: {why}; the instance must rejoin under a new identity")]
     Corrupt { at: WalPosition, why: String },
     #[error("{at} belongs to another instance or cluster; was the data directory copied?")]
@@ -146,7 +150,7 @@ fn segment_path(seq: u64) -> String {
     format!("{WAL_DIR}/{seq:016x}")
 }
 
-/// The sequence number in a segment's name; `None` for a file that is not a segment.
+/// Parses the sequence number from a segment's file name. Returns `None` for other files.
 fn segment_seq(name: &str) -> Option<u64> {
     let seq = u64::from_str_radix(name, 16).ok()?;
     (segment_name(seq) == name).then_some(seq)

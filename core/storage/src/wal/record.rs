@@ -1,11 +1,11 @@
-//! The records inside a batch.
+//! The encoding of the records within a WAL batch.
 //!
 //! | field   | bytes  | meaning                                                     |
 //! |---------|--------|-------------------------------------------------------------|
 //! | kind    | 1      | see below                                                   |
 //! | version | 1      | format version of this record, 1                            |
 //! | group   | varint | the Raft group; 0 (unused) in a `Segment` record            |
-//! | body    |        | by kind                                                     |
+//! | body    |        | depends on the kind                                         |
 //!
 //! | kind | record       | body                                                               |
 //! |------|--------------|--------------------------------------------------------------------|
@@ -14,7 +14,7 @@
 //! | 3    | SnapshotMark | varint index, varint term, varint length, configuration            |
 //! | 4    | Truncate     | varint from                                                        |
 //! | 5    | Remove       | –                                                                  |
-//! | 9    | Segment      | cluster 16 bytes, instance 16 bytes, varint number of records carried |
+//! | 9    | Segment      | cluster 16 bytes, instance 16 bytes, varint carried-over records   |
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{GroupId, InstanceId, LogIndex, Term};
@@ -30,7 +30,8 @@ const TRUNCATE: u8 = 4;
 const REMOVE: u8 = 5;
 const SEGMENT: u8 = 9;
 
-/// Whose log this is. A segment of another owner is refused: it was copied or mounted by mistake.
+/// The cluster and instance that own a WAL. Recovery rejects segments of another owner, which were
+/// copied or mounted by mistake.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct WalOwner {
     pub cluster: [u8; 16],
@@ -42,44 +43,46 @@ pub struct WalOwner {
 pub struct LogEntry {
     pub index: LogIndex,
     pub term: Term,
-    /// The Raft library's entry type, opaque here.
+    /// The Raft entry type, which is opaque to the WAL.
     pub kind: u8,
     pub data: Bytes,
 }
 
-/// What a Raft member must never forget.
+/// The Raft state that a member must persist across restarts.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct HardState {
     pub term: Term,
-    /// `InstanceId(0)` for no vote in this term.
+    /// The candidate voted for in `term`, or `InstanceId(0)` if the member has not voted.
     pub vote: InstanceId,
     pub commit: LogIndex,
 }
 
-/// A durable snapshot covers everything up to `index`.
+/// A record that a durable snapshot covers the log up to `index`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct SnapshotMark {
     pub index: LogIndex,
     pub term: Term,
-    /// The group's membership at `index`, opaque here.
+    /// The group's encoded membership at `index`, which is opaque to the WAL.
     pub conf: Bytes,
 }
 
-/// One fact about one group.
+/// A WAL record, which changes the persistent state of one Raft group.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Record {
-    /// Replaces whatever the log held at and after `index`.
+    /// Appends an entry, first truncating the group's log at the entry's index.
     Entry(GroupId, LogEntry),
     HardState(GroupId, HardState),
-    /// A log that ends below the mark is emptied and starts after it. Entries above it stay; an
-    /// installed snapshot that conflicts with them is preceded by `Truncate { from: 0 }`.
+    /// Records a snapshot. A log that ends before the mark is emptied and restarts after it.
+    /// Entries after the mark are kept, so an installed snapshot that conflicts with them must be
+    /// preceded by `Truncate { from: 0 }`.
     SnapshotMark(GroupId, SnapshotMark),
-    /// Drops the entries at and after `from`. In the head of a segment: the log goes on there.
+    /// Removes the entries from index `from` on. In a segment preamble, it records the next index
+    /// of the log.
     Truncate {
         group: GroupId,
         from: LogIndex,
     },
-    /// The instance left the group: everything about it is forgotten.
+    /// Discards all state of a group that the instance has left.
     Remove(GroupId),
 }
 
@@ -128,11 +131,12 @@ impl Record {
     }
 }
 
-/// What a batch may hold: facts, and at the head of a segment's first batch its `Segment` record.
+/// An element of a batch: a group's record, or the `Segment` record that starts a segment's first
+/// batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Item {
     Fact(Record),
-    /// The segment's owner; the next `carried` records repeat what earlier segments said.
+    /// The segment's owner. The next `carried` records are copies of state from earlier segments.
     Segment {
         owner: WalOwner,
         carried: u64,
@@ -148,7 +152,7 @@ pub(super) fn write_segment(w: &mut Writer, owner: &WalOwner, carried: u64) {
     w.varint(carried);
 }
 
-/// Reads one item. The fields of an entry share the memory of the batch.
+/// Decodes one item. An entry's data shares the batch's buffer.
 pub(super) fn read_item(r: &mut Reader) -> CodecResult<Item> {
     let kind = r.u8()?;
     let version = r.u8()?;

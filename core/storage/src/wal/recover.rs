@@ -1,15 +1,18 @@
-//! Reading the log back.
+//! WAL recovery.
 //!
-//! [`Replay`] reads the segments in order, piece by piece, and judges them. Of a segment that others follow it reads
-//! nothing behind the last batch: the numbers in the next one tell whether anything is missing.
+//! [`Replay`] reads and validates the segments in order, in blocks. In a segment that others
+//! follow, it ignores everything after the last batch, because the next segment's LSN reveals any
+//! gap.
 //!
-//! Before anyone acts on what was read, [`recover`] makes sure that it is durable: the last batch may have
-//! been read from the page cache of a process that died before its sync, so it is written again.
-//! The sector after it is cleared, so that a torn batch stays cut whatever happens next. The log goes on there.
+//! Before its result is used, [`recover`] makes it durable. The last batch is rewritten and synced,
+//! because it may have been read from the page cache after a process died before syncing it. The
+//! following sector is zeroed, so that a torn batch can never reappear. Writing continues at that
+//! position.
 //!
-//! A segment that the disk cannot read is passed over, with all before it: the head of the next one tells what every
-//! group's state was, and where its log went on. Where an entry behind a snapshot is missing in the end, nothing is
-//! known of it, and the disk's error is all there is to say.
+//! An unreadable segment is skipped together with all earlier ones, because the next segment's
+//! preamble has every group's state and end of log. If an entry after a snapshot then turns out to
+//! be missing, recovery fails with the disk error instead of reporting corruption, because the
+//! entry may still be intact.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -30,21 +33,22 @@ use crate::DiskHandle;
 use crate::disk::ROOT_DIR;
 use crate::read_ahead::ReadAhead;
 
-/// No log counts this far: a larger number is damage, and there may be none after it.
+/// The largest valid index, term, LSN or segment number. Larger values are treated as corruption,
+/// because incrementing them could overflow.
 const NUMBER_MAX: u64 = u64::MAX >> 1;
 
-/// Bytes of the log that are read at once, and looked through in one turn.
+/// The bytes of WAL that are read at once and processed in one turn.
 const PIECE_BYTES: usize = 4 << 20;
 
 fn piece_bytes() -> usize {
-    if basalt_runtime::buggify!("wal: read back in small pieces") { 4 << 10 } else { PIECE_BYTES }
+    if basalt_runtime::buggify!("wal: recover with small reads") { 4 << 10 } else { PIECE_BYTES }
 }
 
-/// Reads the log of `owner`, makes what was read durable and gives the log to continue. A log that begins gets this
-/// `salt`, which nobody else may know.
+/// Recovers the WAL of `owner`, makes the recovered records durable, and returns the writer and the
+/// recovered state. A new log uses `salt`, which must be unpredictable to clients.
 ///
-/// The operations it submits must be carried out for it to finish, and those of the returned
-/// [`Wal`] follow by themselves with its first flush.
+/// The caller must execute the submitted disk operations for the future to complete. The returned
+/// [`Wal`] submits its own operations from its first flush on.
 pub async fn recover(
     disk: DiskHandle,
     owner: WalOwner,
@@ -67,8 +71,8 @@ pub async fn recover(
     Ok(replay.finish(config, salt))
 }
 
-/// The entries of a group behind an older mark that [`recover`] has found: those that the newest one covers are not in
-/// what it gives.
+/// Rereads the WAL and returns a group's entries after an older snapshot `mark`. [`recover`] only
+/// returns the entries after the newest mark.
 pub async fn entries_behind(
     disk: &DiskHandle,
     owner: WalOwner,
@@ -86,7 +90,7 @@ pub async fn entries_behind(
     Ok(found.known.entries)
 }
 
-/// Bytes to write into a segment before the log may be used.
+/// Bytes that must be written to a segment before the WAL is used.
 struct Patch {
     at: WalPosition,
     data: Bytes,
@@ -107,33 +111,34 @@ impl Patch {
     }
 }
 
-/// Which entries stay in memory while the log is read.
+/// The entries that replay keeps in memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kept {
-    /// Those behind the newest mark.
+    /// Only the entries after each group's newest snapshot mark.
     Uncovered,
     All,
 }
 
-/// The log as far as it was read.
+/// The state of a WAL replay in progress.
 struct Replay {
     owner: WalOwner,
     kept: Kept,
-    /// Of all batches; `None` before the first.
+    /// The log's salt, or `None` before the first batch.
     salt: Option<u64>,
     groups: BTreeMap<GroupId, GroupReplay>,
     tracker: Tracker,
-    /// The lsn the next batch must have; `None` before the first.
+    /// The LSN that the next batch must have, or `None` before the first batch.
     expected: Option<Lsn>,
     previous_seq: Option<u64>,
-    /// The last batch and where it is.
+    /// The position and bytes of the last valid batch.
     last_batch: Option<Patch>,
-    /// Where the last segment with a batch ends, and the one after it, with the sector found there.
+    /// The end positions of the last nonempty segment and of an empty one after it, each with the
+    /// sector found there.
     ends: Vec<Patch>,
-    /// The last segment read holds no batch.
+    /// The start of the last segment read, if it has no batch.
     empty_segment: Option<WalPosition>,
     cut: Option<WalPosition>,
-    /// Why the beginning of the log was passed over.
+    /// The disk error because of which the beginning of the WAL was skipped.
     unread: Option<DiskError>,
 }
 
@@ -159,16 +164,17 @@ impl Replay {
         }
     }
 
-    /// Reads and judges all segments.
+    /// Reads and validates all segments.
     async fn read(disk: &DiskHandle, owner: WalOwner, kept: Kept) -> Result<Replay, WalDamage> {
         let names = disk.list(WAL_DIR).await?;
         let mut seqs: Vec<u64> = names.iter().filter_map(|name| segment_seq(name)).collect();
         seqs.sort_unstable();
         let mut replay = Replay::new(owner, kept);
         match replay.segments(disk, &seqs).await {
-            // What is wrong may come from what could not be read.
+            // The apparent corruption may be caused by the skipped segments, so report the disk
+            // error.
             Err(WalDamage::Corrupt { at, why }) if replay.unread.is_some() => {
-                tracing::error!(%at, why, "the log cannot do without what cannot be read");
+                tracing::error!(%at, why, "WAL recovery failed: a required segment is unreadable");
                 Err(replay.unread.map_or(WalDamage::Corrupt { at, why }, WalDamage::Disk))
             }
             read => read.map(|()| replay),
@@ -194,12 +200,13 @@ impl Replay {
         self.check_end()
     }
 
-    /// Begins anew behind these segments, the last of which cannot be read. They go as soon as segments are removed.
+    /// Restarts the replay after the segments `seqs`, the last of which is unreadable. They are
+    /// tracked as unneeded, so that they are eventually removed.
     fn pass_over(&mut self, seqs: &[u64], error: DiskError) {
         tracing::warn!(
             segment = seqs.last(),
             error = error.message,
-            "a part of the log cannot be read"
+            "WAL segment is unreadable, skipping it and all earlier segments"
         );
         let mut tracker = Tracker::default();
         tracker.sealed.extend(seqs.iter().map(|seq| Segment::new(*seq, 0)));
@@ -216,7 +223,7 @@ impl Replay {
         Origin { segment_seq, salt: self.salt }
     }
 
-    /// Takes the batches of the next segment, a file of `len` bytes.
+    /// Replays the batches of the next segment, whose file has `len` bytes.
     async fn segment(
         &mut self,
         seq: u64,
@@ -244,7 +251,8 @@ impl Replay {
         }
     }
 
-    /// Turns to the next segment, whose file has `len` bytes.
+    /// Starts the next segment, whose file has `len` bytes, and checks that it follows the previous
+    /// one.
     fn begin_segment(&mut self, seq: u64, len: u64) -> Result<(), WalDamage> {
         let start = WalPosition { segment_seq: seq, offset: 0 };
         check_number(start, seq)?;
@@ -259,24 +267,24 @@ impl Replay {
         Ok(())
     }
 
-    /// The last good batch of a segment ends at `end`; the next sector is `rest`.
+    /// Records that a segment's last valid batch ends at `end`, where the sector `rest` follows.
     fn end_segment(&mut self, seq: u64, end: u64, rest: Bytes) {
         let at = WalPosition { segment_seq: seq, offset: end };
         if end == 0 {
-            // Not part of the log: the file that will be its next segment.
+            // The file is not part of the log yet, and will become its next segment.
             self.empty_segment = Some(at);
             self.tracker.current = self.tracker.sealed.pop_back();
         } else {
             self.cut = None;
             self.ends.clear();
         }
-        // A batch that began here did not arrive whole.
+        // A batch header at this position indicates a torn write.
         self.cut = self.cut.or(claimed_size(&rest, self.origin(seq)).map(|_| at));
         self.ends.push(Patch { at, data: rest });
     }
 
-    /// Takes the batches of a piece, which begins at `start` of its segment; gives the bytes up to the first that is not
-    /// whole.
+    /// Replays the complete batches in `block`, which is at offset `start` of its segment. Returns
+    /// the bytes consumed.
     fn batches(&mut self, seq: u64, start: u64, piece: &Bytes) -> Result<usize, WalDamage> {
         let mut taken = 0;
         loop {
@@ -297,7 +305,8 @@ impl Replay {
         }
     }
 
-    /// A good batch after the end shows that what ends there is no torn tail.
+    /// Fails if a valid batch follows the apparent end of the log, because that indicates
+    /// corruption rather than a torn write.
     async fn check_tails(&self, disk: &DiskHandle) -> Result<(), WalDamage> {
         for end in &self.ends {
             let seq = end.at.segment_seq;
@@ -317,11 +326,11 @@ impl Replay {
         self.salt = Some(batch.header.salt);
         check_number(at, lsn.0)?;
         if lsn.0 == 0 {
-            return corrupt(at, "lsn 0, though the first is 1");
+            return corrupt(at, "invalid LSN 0");
         }
         if self.expected.is_some_and(|expected| expected != lsn) {
             let expected = self.expected.map_or(0, |e| e.0);
-            return corrupt(at, format!("lsn {} where {expected} should be", lsn.0));
+            return corrupt(at, format!("found LSN {}, expected LSN {expected}", lsn.0));
         }
         let mut reader = Reader::new(batch.payload.clone(), "log batch");
         let mut carried = 0;
@@ -331,24 +340,24 @@ impl Replay {
                     return Err(WalDamage::Foreign { at, found: owner });
                 }
                 Item::Segment { carried: count, .. } if at.offset == 0 && number == 0 => {
-                    // The record that says so repeats nothing either.
+                    // The `Segment` record itself has no LSN either.
                     carried = count.saturating_add(1);
                 }
                 Item::Fact(record) if at.offset > 0 || number > 0 => {
                     self.record(at, record, u64::from(number) < carried)?;
                 }
-                _ => return corrupt(at, "a segment's owner is not where it should be"),
+                _ => return corrupt(at, "missing or misplaced segment header record"),
             }
         }
         reader.finish().map_err(|error| unreadable(at, error))?;
         let Some(new) = u64::from(batch.header.records).checked_sub(carried) else {
-            return corrupt(at, "fewer records than it says it carries");
+            return corrupt(at, "batch has fewer records than its carried-over count");
         };
         self.expected = Some(Lsn(lsn.0 + new));
         Ok(())
     }
 
-    /// Takes a record; one that is `carried` repeats what earlier segments said.
+    /// Replays one record. `is_carried` marks a copy in a segment preamble.
     fn record(
         &mut self,
         at: WalPosition,
@@ -380,7 +389,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Judges the log as a whole.
+    /// Verifies that every group's log is complete from its snapshot mark to its commit index.
     fn check_end(&self) -> Result<(), WalDamage> {
         let at = self.ends.last().map_or(WalPosition { segment_seq: 1, offset: 0 }, |end| end.at);
         if self.expected.is_none() && at.segment_seq != 1 {
@@ -403,8 +412,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Whether entries were let go that are needed: an older mark took the place of a newer one, whose snapshot was
-    /// damaged.
+    /// Returns whether replay discarded entries that are needed after all. This happens when an
+    /// older mark superseded a newer one whose snapshot was corrupt.
     fn lacks_entries(&self) -> bool {
         let lacks = |group: &GroupReplay| {
             (group.known.entries.len() as u64) < group.last.0.saturating_sub(group.covered().0)
@@ -412,7 +421,7 @@ impl Replay {
         self.groups.values().any(lacks)
     }
 
-    /// What must be written before the log may be used: the last batch again, and zeros after it.
+    /// Returns the writes that finish recovery: the last batch again, and zeros after it.
     fn patches(&mut self) -> Vec<Patch> {
         let mut patches: Vec<Patch> = self.last_batch.take().into_iter().collect();
         let dirty = self.ends.drain(..).filter(|end| end.data.iter().any(|byte| *byte != 0));
@@ -431,7 +440,7 @@ impl Replay {
     }
 }
 
-/// Where the first whole batch of a segment is in a part of its file, which begins at a sector.
+/// Returns the offset of the first valid batch in a sector-aligned byte range of a segment.
 async fn find_batch(
     disk: &DiskHandle,
     file: FileId,
@@ -459,12 +468,12 @@ async fn find_batch(
 
 fn check_number(at: WalPosition, number: u64) -> Result<(), WalDamage> {
     if number > NUMBER_MAX {
-        return corrupt(at, format!("the number {number}, to which no log counts"));
+        return corrupt(at, format!("number {number} is out of range"));
     }
     Ok(())
 }
 
-/// The largest number in a record that others are counted from.
+/// Returns the largest index or term in a record, for the overflow check.
 fn largest_number(record: &Record) -> u64 {
     match record {
         Record::Entry(_, entry) => entry.index.0.max(entry.term.0),
@@ -475,26 +484,26 @@ fn largest_number(record: &Record) -> u64 {
     }
 }
 
-/// A group while the log is read.
+/// The replay state of one group.
 ///
 /// ```text
 ///                missing_to            last
 ///   ─────────────────┴──────────────────┴
-///    in segments that  read, of which some
-///    are gone          are in `known.entries`
+///    in removed        replayed; some are kept
+///    segments          in `recovered.entries`
 /// ```
 #[derive(Default)]
 struct GroupReplay {
     known: RecoveredGroup,
-    /// Where its log ends; at least the mark.
+    /// The last index of the group's log, which is at least that of its snapshot mark.
     last: LogIndex,
-    /// So many entries up to there were read.
+    /// The number of consecutive entries replayed that end at `last`.
     read: u64,
 }
 
 impl GroupReplay {
-    /// Puts an entry after dropping those at and after its index. Where none was read it may have any index; a gap is
-    /// refused with the last one.
+    /// Appends an entry after truncating the log at its index. The first replayed entry may have
+    /// any index. After that, a gap fails with the last index.
     fn put(&mut self, entry: LogEntry, kept: Kept) -> Result<(), LogIndex> {
         self.truncate(entry.index);
         if self.read > 0 && self.last.0 + 1 != entry.index.0 {
@@ -502,14 +511,14 @@ impl GroupReplay {
         }
         (self.last, self.read) = (entry.index, self.read + 1);
         if kept == Kept::All || entry.index > self.covered() {
-            // Entries outlive the segment's buffer.
+            // Copy the data, so that the entry does not keep the whole read buffer alive.
             let data = Bytes::copy_from_slice(&entry.data);
             self.known.entries.push(LogEntry { data, ..entry });
         }
         Ok(())
     }
 
-    /// Takes the mark that is the latest from here on. One that is repeated says nothing new.
+    /// Makes `mark` the latest snapshot mark. Repeating a mark has no effect.
     fn add_mark(&mut self, mark: SnapshotMark, kept: Kept) {
         let known = &mut self.known;
         known.older_marks.retain(|older| older.index < mark.index);
@@ -524,8 +533,8 @@ impl GroupReplay {
         }
     }
 
-    /// Takes the head of a segment, which says that the log goes on with `next`. Entries before it that were not read are
-    /// missing from here on.
+    /// Handles a segment preamble that says that the log continues at `next`. Earlier entries that
+    /// were not replayed count as missing.
     fn goes_on_at(&mut self, next: LogIndex) {
         let last = LogIndex(next.0.saturating_sub(1));
         if last > self.last {
@@ -538,7 +547,7 @@ impl GroupReplay {
         self.known.mark.as_ref().map_or(LogIndex(0), |mark| mark.index)
     }
 
-    /// The last index that was not read: all entries after it, up to `last`, were.
+    /// Returns the highest index that was not replayed. All later entries up to `last` were.
     fn missing_to(&self) -> LogIndex {
         LogIndex(self.last.0.saturating_sub(self.read))
     }
@@ -553,7 +562,7 @@ impl GroupReplay {
         }
     }
 
-    /// Lets go of entries up to `index`.
+    /// Discards the entries up to `index` from memory.
     fn drop_to(&mut self, index: LogIndex) {
         let dropped = self.known.entries.partition_point(|entry| entry.index <= index);
         self.known.entries.drain(..dropped);
