@@ -1,4 +1,4 @@
-//! What an instance is told at its start. As JSON it begins a recording.
+//! The startup configuration of an instance. Its JSON form is stored in the header of a recording.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,68 +9,73 @@ use basalt_exec::slice::SLICE_ROWS;
 use basalt_pgwire::scram;
 use serde::{Deserialize, Serialize};
 
-/// Everything `basalt run` says about one instance.
+/// The configuration of one instance, as given to `basalt run`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Where other instances reach this one.
+    /// The address at which other instances reach this instance.
     pub address: String,
-    /// Where PostgreSQL clients reach it; shown in `_pico_peer_address`.
+    /// The address for PostgreSQL clients, shown in `_pico_peer_address`.
     pub pg_address: String,
     pub http_address: String,
-    /// Instances to join through. Empty, or only this instance's own address: bootstrap a cluster.
+    /// The addresses of instances to join the cluster through. If there is none other than this
+    /// instance's own, the instance bootstraps a new cluster.
     pub peers: Vec<String>,
     pub cluster_name: Option<String>,
     pub instance_name: Option<String>,
     pub replicaset_name: Option<String>,
     pub tier: String,
-    /// Replication factor of the default tier; used by the instance that bootstraps.
+    /// The replication factor of the default tier. Used only when bootstrapping a cluster.
     pub replication_factor: u8,
-    /// Sorted by key; keys are upper case.
+    /// The instance's failure domain labels. Keys are uppercase.
     pub failure_domain: BTreeMap<String, String>,
     pub limits: Limits,
     pub times: Times,
 }
 
-/// What bounds an instance.
+/// The resource limits of an instance.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limits {
-    /// Memory of the instance, in bytes: rows and indexes, logs, statements, sessions.
+    /// The total memory limit, in bytes, covering rows, indexes, Raft logs, statements and
+    /// sessions.
     pub memory: u64,
-    /// Size of a segment of the write-ahead log, in bytes.
+    /// The size of a WAL segment, in bytes.
     pub wal_segment: u64,
-    /// Log of a group, in bytes, beyond which a snapshot is taken and the log cut. In memory up to twice as much
-    /// stays for followers that are a little behind, and four times for those that are sent a snapshot.
+    /// The size of a Raft group's log, in bytes, above which a snapshot is taken and the log is
+    /// compacted. Up to twice this size is retained in memory for lagging followers, and up to four
+    /// times for followers that are receiving a snapshot.
     pub log_before_snapshot: u64,
-    /// Target size of a chunk of a snapshot, in bytes.
+    /// The target size of a snapshot chunk, in bytes.
     pub snapshot_chunk: usize,
-    /// Client connections.
+    /// The maximum number of client connections.
     pub connections: usize,
-    /// A message of a client, in bytes.
+    /// The maximum size of a client protocol message, in bytes.
     pub message: usize,
-    /// Rows and values a statement may hold at once, in bytes.
+    /// The memory that one statement may use for rows and values, in bytes.
     pub statement_memory: usize,
-    /// From so many bytes on, a statement writes to temporary files what it can, and keeps the rest of its memory for
-    /// what it cannot.
+    /// The statement memory use, in bytes, at which operators start spilling to temporary files.
+    /// The rest of `statement_memory` is reserved for operators that cannot spill.
     #[serde(default = "spill_from")]
     pub spill_from: usize,
-    /// What temporary files may take on the disk, in bytes.
+    /// The maximum total size of temporary files, in bytes.
     #[serde(default = "temporary")]
     pub temporary: u64,
-    /// What all statements under way may hold together, in bytes.
+    /// The memory that all running statements may use together, in bytes.
     #[serde(default = "statements_memory")]
     pub statements_memory: usize,
-    /// Rounds of hashing that a new password takes, as PostgreSQL's `scram_iterations`.
+    /// The iteration count for hashing new passwords, like PostgreSQL's `scram_iterations`.
     pub scram_iterations: u32,
-    /// Bytes of the log that may wait for a majority before the next write waits too: twice what one
-    /// statement may write, so that the disks have enough to do and a client that never waits for its
-    /// replies still cannot fill the memory of a leader that nobody confirms.
+    /// The amount of uncommitted log, in bytes, above which new writes wait for replication.
+    ///
+    /// The default is twice the largest write of one statement. That keeps the disks busy, yet
+    /// stops a pipelining client from exhausting the memory of a leader that has lost its quorum.
     #[serde(default = "uncommitted_max")]
     pub uncommitted: u64,
-    /// Rows that a statement looks at before others have their turn, and that an index which is being built
-    /// takes in a turn. Below the usual number a slice stands for a long one: time passes between two, so
-    /// that a small table is to a simulation what a large one is to a cluster.
+    /// The number of rows that a statement or an index build processes per time slice.
+    ///
+    /// With a value below the default, time also passes between slices, so that a small table in a
+    /// simulation behaves like a large table in production.
     #[serde(default = "slice_rows")]
     pub slice_rows: usize,
 }
@@ -79,7 +84,7 @@ fn slice_rows() -> usize {
     SLICE_ROWS
 }
 
-/// Three quarters of what a statement may hold by default.
+/// Returns the default spill threshold: three quarters of the default statement memory limit.
 fn spill_from() -> usize {
     192 << 20
 }
@@ -88,7 +93,7 @@ fn temporary() -> u64 {
     TEMPORARY_TIMES << 30
 }
 
-/// Temporary files may take so many times the memory of the instance.
+/// The limit on temporary files, as a multiple of the instance's memory limit.
 const TEMPORARY_TIMES: u64 = 16;
 
 fn statements_memory() -> usize {
@@ -99,16 +104,16 @@ fn uncommitted_max() -> u64 {
     2 * limits::WRITE_BYTES_MAX as u64
 }
 
-/// Periods and patience.
+/// The intervals and timeouts of an instance.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Times {
     pub group: GroupTimes,
-    /// Between two reports to the leader of the ring.
+    /// The interval between status reports to the ring leader.
     pub report: Duration,
     /// How long a statement waits for a leader before it fails.
     pub statement_patience: Duration,
-    /// Between two attempts of an instance to join.
+    /// The interval between attempts to join a cluster.
     pub join_retry: Duration,
 }
 
@@ -133,9 +138,13 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Limits for an instance with so many bytes of memory. A statement or transaction may hold a quarter of it, those
-    /// under way together half, at least 16 and 32 MiB. Temporary files are written from three quarters of the former
-    /// on, and take up to sixteen times the memory. The log of a group is cut at an eighth, from 8 to 128 MiB.
+    /// Derives the limits for an instance with `memory` bytes of memory:
+    ///
+    /// - One statement or transaction may use a quarter of the memory, but at least 16 MiB.
+    /// - All running statements together may use half, but at least 32 MiB.
+    /// - Spilling starts at three quarters of the statement limit, and temporary files may take 16
+    ///   times the memory.
+    /// - A Raft log is compacted at an eighth of the memory, clamped to between 8 and 128 MiB.
     pub fn of_memory(memory: u64) -> Limits {
         let usual = Limits::default();
         let part = |n: u64, least: u64| (memory / n).max(least);
@@ -153,9 +162,11 @@ impl Limits {
 }
 
 impl Times {
-    /// As servers have them: a leader stays one on a machine that is busy for a moment, and where answers take up to a
-    /// quarter of a second between data centres. All members of a cluster need the same: the lease of a leader counts on
-    /// the others' election timeout.
+    /// Returns the production timings. The election timeout is long enough for a leader to survive
+    /// a brief stall, or a round trip of up to 250 ms between data centers.
+    ///
+    /// All members of a cluster must use the same timings, because a leader's lease relies on the
+    /// followers' election timeout.
     pub fn of_servers() -> Times {
         let usual = Times::default();
         Times { group: GroupTimes { election_ticks: 30, ..usual.group }, ..usual }

@@ -1,4 +1,4 @@
-//! When something is due by itself, and what the housekeeping has seen.
+//! The deadlines and change detection that let most turns skip timers and housekeeping.
 
 use basalt_base::{CatalogVersion, InstanceId, LogIndex, Term};
 use basalt_consensus::group::Group;
@@ -6,16 +6,18 @@ use basalt_runtime::Mono;
 
 use crate::membership::phase::Phase;
 
-/// When something is due by itself, and what the housekeeping saw last.
+/// The times at which timers and housekeeping are next due, and the state that housekeeping last
+/// saw.
 #[derive(Debug, Default)]
 pub struct Dues {
-    /// As of the end of the last turn, nothing is due before.
+    /// The earliest time at which any timed work is due, as of the end of the last turn.
     pub by_itself: Mono,
     pub housekeeping: Mono,
     pub seen: HousekeepingView,
 }
 
-/// What the housekeeping goes by, besides the time, as far as others may wait for it.
+/// A summary of the state that housekeeping depends on. Housekeeping runs immediately when it
+/// changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HousekeepingView {
     pub phase: Option<Phase>,
@@ -23,7 +25,8 @@ pub struct HousekeepingView {
     pub ring_applied: LogIndex,
     pub leads_ring: bool,
     pub shard: Option<GroupView>,
-    /// The schema version of the rows, and the newest that was refused.
+    /// The replica set's schema version, and the version of the last schema change that it
+    /// rejected.
     pub schema: (CatalogVersion, Option<CatalogVersion>),
 }
 
@@ -33,9 +36,9 @@ pub struct GroupView {
     leader: Option<InstanceId>,
     voters: usize,
     learners: usize,
-    /// Two sets of voters decide.
+    /// Whether the group is in a joint consensus configuration.
     is_joint: bool,
-    /// A change of the members is on its way.
+    /// Whether a membership change is pending.
     is_changing: bool,
 }
 

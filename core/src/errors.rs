@@ -1,14 +1,15 @@
-//! What a client is told where a statement was not carried out here, and why.
+//! Errors for statements that could not be routed or whose outcome is unknown.
 
 use basalt_base::{GroupId, SqlError, SqlState};
 use basalt_session::Outcome;
 
-/// `57P03`: this instance has no catalog yet.
+/// Returns the `57P03` error for an instance that has no catalog yet.
 pub fn starting() -> SqlError {
     SqlError::new(SqlState::CannotConnectNow, "the instance is starting up")
 }
 
-/// `57P03`: nothing was done; nobody leads for too long.
+/// Returns the `57P03` error for a statement that timed out waiting for a leader of `group`. The
+/// statement had no effect.
 pub fn no_leader(group: GroupId) -> SqlError {
     SqlError::new(
         SqlState::CannotConnectNow,
@@ -18,13 +19,13 @@ pub fn no_leader(group: GroupId) -> SqlError {
     .with_hint("Retry when a majority of its instances is up.")
 }
 
-/// `08007`: it was asked for, and may be done or not.
+/// Returns the `08007` error for a request that was sent but may or may not have been executed.
 pub fn outcome_unknown() -> SqlError {
-    basalt_runtime::sometimes!("serve: an outcome nobody knows");
+    basalt_runtime::sometimes!("serve: outcome unknown");
     basalt_session::outcome_unknown()
 }
 
-/// How a statement ends that failed and waits for nothing.
+/// Returns the outcome of a failed statement whose response need not wait for a commit.
 pub fn failed(error: SqlError) -> Outcome {
     Outcome { result: Err(error), gate: None }
 }

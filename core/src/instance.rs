@@ -1,34 +1,36 @@
-//! The top: everything of one instance, behind one `step`.
+//! A database instance as a deterministic state machine: events in, effects out.
 //!
-//! A shell calls [`Instance::step`] for each event of a turn and [`Instance::end_turn`] once after
-//! them. Events only put things where they belong; the turn's end does the work:
+//! The host (the network runtime or the simulator) calls [`Instance::step`] for each event of a
+//! turn, and then [`Instance::end_turn`] once. `step` only dispatches the event, and `end_turn`
+//! does the work:
 //!
 //! ```text
-//!   step: bytes → session queue · message → Raft or a task · disk result → log or a task
-//!   end_turn: timers → housekeeping → (tasks → one Ready a group)* → one write of the log → client output
-//!             → wake-up
-//!             nothing to do → wake-up
+//!   step:     client bytes → session queue · message → Raft or a task · disk result → WAL or a task
+//!   end_turn: timers → housekeeping → (tasks → one Ready per group)* → one WAL write
+//!             → client output → next wakeup
+//!             if idle: → next wakeup
 //! ```
 //!
-//! # The map
+//! # Modules
 //!
-//! A module uses only what is above it here, and so do the modules of each folder: a test reads the paths that are named.
+//! A module may depend only on those listed above it, and a test enforces this layering, also
+//! within each folder.
 //!
-//! | module | what it is |
+//! | module | responsibility |
 //! |---|---|
-//! | [`config`], [`errors`], [`message`], [`result_rows`] | what an instance is told at its start, what it tells clients, what instances say to each other |
-//! | [`state`] | what an instance remembers, with the two Raft members: the [ring](state::ring)'s and the [`shard`](crate::shard). It knows no task |
-//! | [`wait`], [`rpc`], [`everyone`] | waiting; requests to one instance, to a leader, to all |
-//! | [`rows`], [`memory`] | what may be done with the rows here in one go, and what there is room for |
-//! | [`transfer`] | snapshots, which cut logs and bring newcomers up to date; buckets that move to another replica set |
-//! | [`membership`] | starting, joining, finding one another, reports, leaving |
-//! | [`transaction`] | what writers wait for; large transactions; those over several replica sets |
-//! | [`statement`] | from a text to its rows: planned, routed, run here, sent to the leader, or spread over several replica sets; `COMMIT` |
-//! | [`advisory_locks`] | `pg_advisory_lock` and `LOCK TABLE`, over the whole cluster |
-//! | [`ddl`] | changes of the catalog, and what they ask of the rows |
-//! | [`governing`] | the governor's steps, carried out by the ring's leader |
-//! | [`serve`], [`engine`], [`clients`] | who asks for all that: other instances, sessions, connections |
-//! | [`turn`], [`inspect`], [`watch`], [`replay`] | the turn's end; what the shell, a checker and a recording see |
+//! | [`config`], [`errors`], [`message`], [`result_rows`] | startup configuration, client errors, peer messages |
+//! | [`state`] | the instance's state, including its two Raft replicas (ring and data); no tasks |
+//! | [`wait`], [`rpc`], [`everyone`] | async waits; RPCs to an instance or a leader; broadcasts |
+//! | [`rows`], [`memory`] | synchronous access to the local shard; memory admission control |
+//! | [`transfer`] | Raft snapshots and log compaction; bucket migration |
+//! | [`membership`] | startup, joining, peer discovery, status reports, shutdown |
+//! | [`transaction`] | write admission, large transactions, two-phase commit |
+//! | [`statement`] | planning, routing, and local, forwarded or distributed execution; `COMMIT` |
+//! | [`advisory_locks`] | cluster-wide `pg_advisory_lock` and `LOCK TABLE` |
+//! | [`ddl`] | catalog changes, table rewrites and constraint validation |
+//! | [`governing`] | execution of the governor's steps on the ring leader |
+//! | [`serve`], [`engine`], [`clients`] | entry points for peers, sessions and client connections |
+//! | [`turn`], [`inspect`], [`watch`], [`replay`] | the event loop; introspection for the host and the simulator; replay of recordings |
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -51,22 +53,24 @@ use crate::rpc::message::{Body, JoinReply, Msg, Response, ResponseKind};
 use crate::state::{Shared, State};
 use crate::txn::{commit, deadlocks, in_doubt};
 
-/// How often the log asks for room on a full disk, and after how long the instance gives up.
+/// The interval at which a WAL write is retried on a full disk. The instance stops after
+/// [`DISK_FULL_TIMEOUT`].
 const ROOM_RETRY: Duration = Duration::from_millis(100);
 const ROOM_PATIENCE: Duration = Duration::from_secs(5);
 
-/// One instance: a shard replica and a member of the ring.
+/// A database instance: one replica of a replica set and one replica of the ring.
 pub struct Instance {
     pub(crate) executor: Executor,
     pub(crate) state: Shared,
-    /// Since the last turn there was an event that asks for something by itself.
+    /// Whether an event since the last turn requires a full turn.
     stirred: bool,
-    /// The last turn left work to this one.
+    /// Whether the last turn left unfinished work.
     more: bool,
 }
 
 impl Instance {
-    /// An instance that has not read its disk yet: the first event must be [`Event::Boot`].
+    /// Creates an instance that has not read its data directory yet. The first event must be
+    /// [`Event::Boot`]. All randomness is derived from `seed`.
     pub fn new(config: Config, seed: [u8; 32]) -> Instance {
         let executor = Executor::new();
         let state = State::new(
@@ -78,7 +82,7 @@ impl Instance {
         Instance { executor, state: Rc::new(RefCell::new(state)), stirred: false, more: false }
     }
 
-    /// Takes one event. Its consequences follow at the latest in [`Instance::end_turn`].
+    /// Dispatches one event. Its effects are emitted no later than the next [`Instance::end_turn`].
     pub fn step(&mut self, now: Now, event: Event<Msg>, effects: &mut Effects<Msg>) {
         let state = &mut *self.state.borrow_mut();
         state.now = now;
@@ -129,17 +133,19 @@ impl Instance {
         }
     }
 
-    /// Bytes of memory that it counts: of its rows and logs, and of what statements hold.
+    /// Returns the accounted memory of rows, Raft logs and statements, in bytes.
     pub fn counted_bytes(&self) -> u64 {
         self.state.borrow().counted_bytes()
     }
 
-    /// The cluster it belongs to; `None` until it has joined or made one.
+    /// Returns the UUID of this instance's cluster, or `None` until it has joined or bootstrapped
+    /// one.
     pub fn cluster(&self) -> Option<Uuid> {
         self.state.borrow().identity.as_ref().map(|identity| identity.cluster)
     }
 
-    /// Ends a turn: does what its events asked for, and says when to be called again.
+    /// Ends a turn: runs the work triggered by its events and by expired timers, and appends the
+    /// effects, including the next wakeup, to `effects`.
     pub fn end_turn(&mut self, now: Now, effects: &mut Effects<Msg>) {
         let keeps_house = {
             let state = &mut *self.state.borrow_mut();
@@ -190,13 +196,13 @@ impl Instance {
         state.follow_leaders();
         state.flush_clients();
         state.count_turn();
-        // What leaves can let a session go on.
+        // Flushing output can unblock a session, so check for ready tasks again.
         self.more = more || self.executor.has_ready();
         state.schedule(self.more);
         effects.append(&mut state.effects);
     }
 
-    /// What was done since the last call: by one turn, if called after each.
+    /// Returns and resets the work counters. If called after every turn, they cover one turn.
     pub fn take_work(&mut self) -> TurnWork {
         self.state.borrow().work.take()
     }
@@ -214,8 +220,9 @@ impl Instance {
                 | Body::Stranger { .. }
         );
         if msg.cluster != own && !stranger {
-            // Members also speak to one that joins before it has heard that it is one, and hear it.
-            tracing::debug!(from = %from.0, "message of another cluster, or from before joining, dropped");
+            // This is expected during a join: members may contact the new instance before it learns
+            // that it was accepted.
+            tracing::debug!(from = %from.0, "dropped a message from another cluster or before joining");
             state.answer_stranger(from, msg.cluster, &msg.body);
             return;
         }
@@ -350,7 +357,7 @@ impl State {
         if self.reach.detour(peer).is_none() {
             let deadline = self.now.mono + self.config.times.group.heartbeat();
             self.requests.link_down(id, deadline);
-            // Its clients may be gone; nobody would ever end what they began.
+            // The peer may have crashed, and its sessions would then never end their transactions.
             self.transactions.close_if(|transaction| transaction.instance == id);
         }
         for group in
@@ -362,7 +369,8 @@ impl State {
         }
     }
 
-    /// A disk operation that no task waits for is the log's, or nobody's.
+    /// Passes the completion of a disk operation that no task awaits to the WAL, which ignores
+    /// operations that it did not start.
     fn log_done(
         &mut self,
         shared: &Shared,
@@ -384,7 +392,9 @@ impl State {
         }
     }
 
-    /// What has filled the disk may give room back soon: a snapshot that is given up, say. Until then writes wait.
+    /// Schedules a retry of a WAL write that failed on a full disk, because space may be freed
+    /// soon, for example by an abandoned snapshot. Writes wait in the meantime. Stops the instance
+    /// after [`DISK_FULL_TIMEOUT`].
     fn wait_for_room(&mut self, shared: &Shared, error: DiskError) {
         let now = self.now.mono;
         let since = *self.durability.no_room_since.get_or_insert(now);

@@ -1,16 +1,18 @@
-//! How much memory an instance uses, and what is refused for want of it.
+//! Memory accounting and admission control.
 //!
 //! ```text
-//!   0          counted                 uncounted           85 %     95 %   limit
-//!   ├──────────────────────────┬─────────────────────────┬──┴────────┴───────┤
-//!   │ rows · logs · statements │ sessions, plans, buffers │   growth, then deletes and statements
+//!   0          counted                  uncounted           85 %     95 %   limit
+//!   ├──────────────────────────┬──────────────────────────┬──┴────────┴───────┤
+//!   │ rows · logs · statements │ sessions, plans, buffers │   refused: growth, then deletes and statements
 //! ```
-//! The instance counts its rows, the logs it keeps in memory and what statements hold. The shell measures what
-//! the process holds ([`HeldMemory`]). The difference changes slowly, so the last one known is added to what is
-//! counted now: a write counts at once, and so does a row that garbage collection frees.
+//! The instance counts the memory of its rows, in-memory Raft logs and running statements. The host
+//! periodically measures the whole process ([`HeldMemory`]). The difference changes slowly, so
+//! current use is estimated as the current count plus the last measured difference. Writes and
+//! garbage collection therefore affect the estimate immediately.
 //!
-//! Freed blocks between others stay in physical memory until their neighbours are free, too. New rows fill them
-//! where they fit; where they do not and the process has grown to its limit, growth is refused as well.
+//! Because of fragmentation, freed blocks stay resident until their neighbors are freed too. New
+//! rows reuse such blocks if they fit. If they do not, and the resident size reaches the limit,
+//! growth is refused as well.
 
 use std::time::Duration;
 
@@ -26,21 +28,24 @@ use super::state::{Shared, State};
 use super::wait;
 use crate::query::resources::Measured;
 
-/// However full the memory is, the statements under way may hold so many bytes together: enough to read rows
-/// and to delete some.
+/// The memory, in bytes, that running statements may always use together, even when the instance is
+/// full. It is enough to read and delete rows.
 const STATEMENTS_MIN: usize = 16 << 20;
-/// What a session takes in memory.
+/// The estimated memory of one session, in bytes.
 const SESSION_BYTES: u64 = 32 << 10;
-/// For so long after a write was refused, logs are cut early.
+/// How long memory pressure lasts after a write is refused. Logs are compacted early during that
+/// time.
 const WANTED_FOR: Duration = Duration::from_secs(1);
-/// The part of the limit that a log may then take before a snapshot is taken of all rows.
+/// Under memory pressure, a log is compacted when it exceeds the memory limit divided by this
+/// number.
 const SHORT_LOG_PART: u64 = 32;
-/// Rows with old versions that are worth waiting for. Under constant updates there are always some.
+/// The number of rows with obsolete versions above which a write waits for garbage collection.
+/// Constant updates always leave a few.
 const GARBAGE_ROWS: usize = 1_000;
 
 impl State {
-    /// Bytes of the rows, of the logs and of what statements hold, as they are counted. Writes that are not
-    /// committed count twice: they are on their way to the disk and to followers, too.
+    /// Returns the accounted memory of rows, logs and statements, in bytes. Uncommitted writes
+    /// count twice, because they are also buffered for the disk and the followers.
     pub fn counted_bytes(&self) -> u64 {
         let logs = self.groups().map(|group| group.node().log_bytes() as u64);
         let rows = self.shard.as_ref().map_or(0, |s| s.store.bytes() + s.uncommitted_bytes());
@@ -53,7 +58,7 @@ impl State {
         ring.into_iter().chain(self.shard.as_ref().map(|shard| &shard.group))
     }
 
-    /// What is in use, and the limit.
+    /// Returns the current memory use and the limit.
     pub fn memory_use(&self) -> MemoryUse {
         let counted = self.counted_bytes();
         let Measured { uncounted, resident, .. } = self.measured;
@@ -61,7 +66,8 @@ impl State {
         MemoryUse { limit, counted, held: counted + uncounted, resident }
     }
 
-    /// Takes a measurement, and lets statements hold what is left. Where nothing is, kept plans go first.
+    /// Records a memory measurement from the host and resizes the statement memory pools to the
+    /// remaining capacity. Clears the plan cache if no capacity remains.
     pub fn memory_measured(&mut self, held: HeldMemory) {
         let uncounted = held.allocated.saturating_sub(self.counted_bytes());
         self.measured = Measured { uncounted, resident: held.resident, ..self.measured };
@@ -76,25 +82,27 @@ impl State {
         }
     }
 
-    /// What a statement that runs in slices may keep. More goes to temporary files, where its operators can do that.
+    /// Returns the memory budget for a time-sliced statement. Operators that can spill use
+    /// temporary files above the spill threshold.
     pub fn statement_memory(&self) -> Memory {
         let limits = &self.config.limits;
         let memory = Memory::new(limits.statement_memory, &self.workbench.memory);
         memory.spilling(&self.temporary, limits.spill_from)
     }
 
-    /// Whether so much may be added.
+    /// Checks that there is memory for the allocation `wanted`. A refusal starts a period of memory
+    /// pressure.
     ///
     /// # Errors
-    /// `53200`; where [`State::frees_memory`], there may be room soon.
+    /// `53200`. A retry may succeed soon if [`State::is_reclaiming_memory`].
     pub fn admit(&mut self, wanted: Wanted) -> SqlResult<()> {
         self.memory_use().admit(wanted).inspect_err(|_| {
             self.measured.wanted_until = self.now.mono + WANTED_FOR;
         })
     }
 
-    /// Whether sessions may keep more: another of them, or a prepared statement. They are not counted, so only what
-    /// was measured speaks against it.
+    /// Checks that there is memory for another session or prepared statement. These are not
+    /// accounted, so the check passes until the host has supplied a measurement.
     ///
     /// # Errors
     /// `53200`.
@@ -105,13 +113,13 @@ impl State {
         self.memory_use().admit(Wanted { bytes: SESSION_BYTES, demand: Demand::Delete })
     }
 
-    /// Whether a write was refused a moment ago.
+    /// Returns whether a write was recently refused for lack of memory.
     pub fn is_short_of_memory(&self) -> bool {
         self.now.mono < self.measured.wanted_until
     }
 
-    /// Bytes of a group's log in memory beyond which a snapshot is taken and the log cut: fewer where rows have
-    /// no room.
+    /// Returns the in-memory size of a Raft log, in bytes, above which it is compacted. The
+    /// threshold is lower under memory pressure.
     pub fn log_limit(&self) -> u64 {
         let limits = &self.config.limits;
         let part =
@@ -119,7 +127,7 @@ impl State {
         limits.log_before_snapshot.min(part)
     }
 
-    /// Whether memory is being given back: by a snapshot, behind which the log is cut, or by garbage collection.
+    /// Returns whether log compaction or MVCC garbage collection is about to free memory.
     pub fn frees_memory(&self) -> bool {
         let limit = self.log_limit();
         let will_be_cut = |group: &Group| {
@@ -135,10 +143,11 @@ impl State {
     }
 }
 
-/// Waits until so much may be added, as long as memory is being freed.
+/// Waits until there is memory for the allocation `wanted`, but only while memory is being
+/// reclaimed and no longer than the leader wait timeout.
 ///
 /// # Errors
-/// `53200`; that of `interrupt`.
+/// `53200`, or the error of `interrupt`.
 pub async fn wait_for_room(me: &Shared, wanted: Wanted, interrupt: &Interrupt) -> SqlResult<()> {
     let deadline = me.borrow().now.mono + me.borrow().config.times.statement_patience;
     loop {
@@ -147,7 +156,7 @@ pub async fn wait_for_room(me: &Shared, wanted: Wanted, interrupt: &Interrupt) -
         if refused.is_ok() || is_hopeless {
             return refused;
         }
-        basalt_runtime::sometimes!("memory: a write waits for what is being freed");
+        basalt_runtime::sometimes!("memory: write waits for reclamation");
         interrupt.check()?;
         wait::pause(me).await;
     }

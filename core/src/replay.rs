@@ -1,8 +1,8 @@
-//! A recording fed to an instance again.
+//! Deterministic replay of a recording.
 //!
-//! The instance gets the configuration and the seed it had and, turn by turn, the events it was given
-//! then. What it does must be what it did: the trace hash after each turn says so. The first turn that
-//! goes differently was not decided by the events alone, or by this code.
+//! The replayed instance gets the recorded configuration and seed, and then the recorded events,
+//! turn by turn. The trace hash after each turn must match the recorded one. A mismatch means that
+//! the code is nondeterministic or differs from the code that made the recording.
 
 use basalt_runtime::{
     BadRecording, Effects, Event, Item, Now, RecordingHeader, RecordingReader, RecordingWriter,
@@ -12,51 +12,51 @@ use basalt_runtime::{
 use super::{Config, Instance, Msg};
 
 impl Config {
-    /// Begins the recording of an instance that is made of this configuration and seed.
+    /// Starts a recording of an instance created from this configuration and `seed`.
     ///
     /// # Errors
-    /// The configuration is longer than any can be.
+    /// The serialized configuration exceeds the maximum record length.
     pub fn begin_recording(&self, seed: [u8; 32]) -> Result<RecordingWriter, TooLong> {
         let program = env!("CARGO_PKG_VERSION").to_owned();
-        let config = serde_json::to_string(self).expect("plain data");
+        let config = serde_json::to_string(self).expect("the configuration is serializable");
         RecordingWriter::new(&RecordingHeader { seed, program, config })
     }
 }
 
-/// Why a recording cannot be replayed to its end.
+/// An error that prevents a recording from being replayed to its end.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
     #[error(transparent)]
     Damaged(#[from] BadRecording),
-    #[error("the configuration in the recording is none of this program: {0}")]
+    #[error("recorded configuration is not valid for this program: {0}")]
     Config(serde_json::Error),
 }
 
-/// An instance that is given a recording's events.
+/// A replay in progress: an instance that is fed the events of a recording.
 pub struct Replay {
     reader: RecordingReader,
-    /// The instance and the program it ran in, once the start of the recording is read.
+    /// The instance and the recorded program version, once the header has been read.
     begun: Option<(Instance, String)>,
     trace: Trace,
     turns: u64,
     events: Vec<(Now, Event<Msg>)>,
 }
 
-/// A turn that was carried out again.
+/// The result of replaying one turn.
 #[derive(Debug)]
 pub struct Turn {
-    /// From 1.
+    /// The turn number, starting at 1.
     pub number: u64,
     pub now: Now,
     pub events: Vec<(Now, Event<Msg>)>,
     pub effects: Effects<Msg>,
-    /// The trace hash after it; what was recorded and what came out now.
+    /// The recorded trace hash after the turn, or `None` if the turn's end was not recorded.
     pub recorded: Option<u64>,
     pub replayed: u64,
 }
 
 impl Turn {
-    /// Whether the instance did what it did then, as far as that is known.
+    /// Returns whether the replayed trace hash matches the recorded one, or none was recorded.
     pub fn is_same(&self) -> bool {
         self.recorded.is_none_or(|recorded| recorded == self.replayed)
     }
@@ -79,25 +79,27 @@ impl Replay {
         }
     }
 
-    /// Takes the next bytes of the recording.
+    /// Appends the next bytes of the recording to the input buffer.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.reader.feed(bytes);
     }
 
-    /// The version of the program that was recorded; `None` before the recording's start is read.
+    /// Returns the version of the program that made the recording, or `None` until the header has
+    /// been read.
     pub fn program(&self) -> Option<&str> {
         self.begun.as_ref().map(|(_, program)| program.as_str())
     }
 
-    /// Bytes that are not a whole record: at the end of the recording, what a cut left.
+    /// Returns the number of buffered bytes that are not yet consumed. At the end of the input,
+    /// these are a truncated record.
     pub fn bytes_left(&self) -> usize {
         self.reader.left()
     }
 
-    /// Carries out the next turn; `None` until more bytes come.
+    /// Replays the next turn. Returns `None` if more input is needed.
     ///
     /// # Errors
-    /// The recording is damaged or foreign.
+    /// The recording is corrupt or was made by an incompatible program.
     pub fn next_turn(&mut self) -> Result<Option<Turn>, ReplayError> {
         if self.begun.is_none() {
             let Some(header) = self.reader.header()? else { return Ok(None) };
@@ -114,8 +116,9 @@ impl Replay {
         Ok(None)
     }
 
-    /// Carries out the events of a turn whose end was not recorded: the instance died in it, or the
-    /// recording was cut short. `None` if there are none. Nothing may follow.
+    /// Replays the events of a final turn whose end was not recorded, because the instance crashed
+    /// or the recording was truncated. Returns `None` if there are no such events. No turn may be
+    /// replayed afterward.
     pub fn unfinished_turn(&mut self) -> Option<Turn> {
         let (now, _) = *self.events.last()?;
         self.carry_out(now, None)

@@ -1,6 +1,6 @@
-//! Everything an instance is made of, and what the tasks inside it borrow.
+//! The mutable state of an instance, shared by its tasks.
 //!
-//! Tasks hold a [`Shared`] and borrow it between two waits, never across one.
+//! A task holds an [`InstanceHandle`] and borrows the state between await points, never across one.
 
 pub use crate::membership::catalog_lag::CatalogLag;
 pub use crate::membership::phase::Phase;
@@ -49,61 +49,65 @@ use crate::rpc::relay_state::Reach;
 use crate::timers::Timers;
 use crate::txn::leader_state::{Deadlocks, Frozen, LockedTables, Moving, TwoPhase};
 
-/// What a task holds.
+/// A task's shared handle to the instance's [`State`].
 pub type Shared = Rc<RefCell<State>>;
 
-/// Carries out a request here that this instance has for itself. What asks is below what answers.
+/// The function that executes a request that the instance sends to itself. It is a function pointer
+/// because the RPC client is layered below the RPC server.
 pub type Handler =
     for<'a> fn(&'a Shared, RequestKind) -> Pin<Box<dyn Future<Output = ResponseKind> + 'a>>;
 
-/// One instance.
+/// All mutable state of one instance.
 pub struct State {
     pub config: Config,
     pub handler: Handler,
     pub rng: Rng,
-    /// The time of this turn.
+    /// The time of the current turn.
     pub now: Now,
     pub effects: Effects<Msg>,
-    /// Raft messages of this turn.
+    /// The Raft messages produced in this turn, batched by recipient.
     raft_batches: Vec<RaftBatch>,
-    /// The wake-up that was asked for and has not come.
+    /// The time of the pending wakeup request, or `Mono::NEVER` if there is none.
     pub asked_wake: Mono,
     pub dues: Dues,
     pub spawner: Spawner,
     pub disk: DiskHandle,
-    /// For what statements have no room for in memory.
+    /// The temporary files to which statements spill.
     pub temporary: TemporarySpace,
-    /// Counts what this turn does.
+    /// The counters of the work done in this turn.
     pub work: WorkMeter,
     pub phase: Phase,
-    /// The ring's state here was once as new as the leader's: a catalog older than that must not
-    /// answer anybody.
+    /// Whether the local ring replica has caught up with the leader at least once since startup.
+    /// Until then, the catalog may be stale and must not be used to serve clients.
     pub caught_up: bool,
-    /// This instance once had all rows of its replica set, and could take the place of another since.
+    /// Whether the local data replica has caught up with its replica set at least once since
+    /// startup.
     pub has_rows: bool,
-    /// The cluster has told this instance that it is no member any more.
+    /// Whether this instance has been notified that it was expelled.
     pub is_expelled: bool,
-    /// Whether the rows led here have a newer schema than the catalog here.
+    /// Whether the local catalog lags behind the schema of the replica set that this instance
+    /// leads.
     pub catalog_lag: CatalogLag,
     pub identity: Option<Identity>,
     pub durability: Durability,
     pub workbench: Workbench,
     pub measured: Measured,
-    /// What `/metrics` counts.
+    /// The metrics served at `/metrics`.
     pub counting: Counting,
     pub ring: Option<RingMember>,
     pub shard: Option<ShardMember>,
-    /// Where instances are reached; the ring's word, and who spoke to us.
+    /// The peer addresses learned from incoming messages and gossip. They take precedence over
+    /// those in the ring.
     pub addresses: BTreeMap<InstanceId, PeerAddr>,
-    /// The replica sets that hold the rows, as of the end of the last turn.
+    /// The bucket-to-replica-set map, as of the end of the last turn.
     pub routes: Rc<Routes>,
-    /// Who led each group when this instance last looked.
+    /// The last observed leader of each group, for detecting leader changes.
     pub leaders: BTreeMap<GroupId, InstanceId>,
-    /// Who leads which replica set of others, while the ring cannot tell.
+    /// The presumed leaders of other replica sets, used while the ring has no leader to track them.
     pub redirects: BTreeMap<GroupId, InstanceId>,
-    /// Who waits until somebody leads a group.
+    /// The tasks waiting for a group to have a known leader.
     pub waiting_for_leader: Vec<(GroupId, Resolver<()>)>,
-    /// Where messages are known not to arrive now.
+    /// The peers whose direct link is known to be down.
     pub broken_links: BTreeSet<PeerAddr>,
     pub reach: Reach,
     pub discovery: Discovery,
@@ -117,14 +121,14 @@ pub struct State {
     pub deadlocks: Deadlocks,
     pub frozen: Frozen,
     pub moving: Moving,
-    /// What a transaction has written that has written nothing.
+    /// An empty write buffer, used for statements that track reads but have no buffered writes.
     pub no_writes: Store,
-    /// The schema change whose rows are being changed here.
+    /// The version of the schema change whose backfill is running on this instance.
     pub changing_rows: Option<CatalogVersion>,
     pub waits: Waits,
-    /// Advisory locks of the sessions of this instance.
+    /// The advisory locks of this instance's sessions.
     pub advisory: AdvisoryClaims,
-    /// Advisory locks of all instances, while this one leads the ring.
+    /// The cluster-wide advisory lock table, used while this instance is the ring leader.
     pub advisory_table: AdvisoryTable,
     pub arrived: Arrived,
     pub timers: Timers,
@@ -132,18 +136,18 @@ pub struct State {
     pub snapshots: Snapshots,
     pub members: Remembered,
     pub governing: Governing,
-    /// Answers to our `Join` messages, by arrival.
+    /// The unprocessed replies to this instance's join requests, in arrival order.
     pub join_replies: Vec<JoinReply>,
 }
 
-/// Raft messages of one turn for one peer.
+/// A batch of Raft messages for one peer.
 struct RaftBatch {
     to: InstanceId,
     entry_bytes: usize,
     messages: Vec<(GroupId, raft::Message)>,
 }
 
-/// A batch with so many bytes of entries is full.
+/// The size of log entries, in bytes, at which a Raft batch is full.
 const RAFT_BATCH_BYTES: usize = 256 << 10;
 
 impl State {
@@ -218,17 +222,17 @@ impl State {
         }
     }
 
-    /// This instance's id; 0 before it has one.
+    /// Returns this instance's ID, or 0 before it has an identity.
     pub fn me(&self) -> InstanceId {
         self.identity.as_ref().map_or(InstanceId(0), |i| i.id)
     }
 
-    /// The tag of this instance's cluster in messages; 0 before it has one.
+    /// Returns the tag of this instance's cluster in peer messages, or 0 before it has an identity.
     pub fn cluster_tag(&self) -> u64 {
         self.identity.as_ref().map_or(0, |i| Msg::cluster_tag(i.cluster))
     }
 
-    /// The member of `group` on this instance.
+    /// Returns the local replica of `group`, or `None` if this instance is not a member.
     pub fn group(&self, group: GroupId) -> Option<&Group> {
         if group == GroupId::RING {
             return self.ring.as_ref().map(|r| &r.group);
@@ -243,7 +247,8 @@ impl State {
         self.shard.as_mut().map(|s| &mut s.group).filter(|g| g.id() == group)
     }
 
-    /// Who leads `group`, as far as this instance knows.
+    /// Returns the known leader of `group`: from the local replica if there is one, and otherwise
+    /// from the ring.
     pub fn leader_of(&self, group: GroupId) -> Option<InstanceId> {
         if let Some(member) = self.group(group) {
             return member.leader();
@@ -255,7 +260,7 @@ impl State {
         self.ring.as_ref().map_or(CatalogVersion(0), |ring| ring.state.catalog.version)
     }
 
-    /// Ends this instance: nothing is acknowledged from here on.
+    /// Stops this instance. Nothing is acknowledged afterward.
     pub fn stop(&mut self, reason: StopReason) {
         if self.phase != Phase::Stopped {
             tracing::info!(?reason, "stopping");
@@ -264,7 +269,7 @@ impl State {
         }
     }
 
-    /// Ends when this instance knows a leader of `group`.
+    /// Returns a completion that ends once a leader of `group` is known.
     pub fn wait_for_leader(&mut self, group: GroupId) -> Completion<()> {
         let (completion, resolver) = self.spawner.completion();
         self.waiting_for_leader.push((group, resolver));
@@ -279,7 +284,8 @@ impl State {
         self.effects.push(leaving);
     }
 
-    /// `msg` for `to` as it leaves: straight, or in an envelope by way of another.
+    /// Returns the effect that sends `msg` to `to`, either directly or in an envelope through a
+    /// relay.
     fn on_its_way(&self, to: PeerAddr, lane: Lane, msg: Msg) -> Effect<Msg> {
         let Some(via) = self.reach.detour(&to) else { return Effect::Send { to, lane, msg } };
         let mut message = Vec::new();
@@ -294,7 +300,7 @@ impl State {
         Effect::Send { to: via.clone(), lane, msg }
     }
 
-    /// Sends to an instance by id; `false` if nobody knows where it is.
+    /// Sends a message to the instance `to`. Returns `false` if its address is unknown.
     pub fn send_to(&mut self, to: InstanceId, lane: Lane, body: Body) -> bool {
         let Some(address) = self.address_of(to) else { return false };
         self.send(address, lane, body);
@@ -309,8 +315,8 @@ impl State {
         Some(PeerAddr::new(known.endpoints.peer.as_str()))
     }
 
-    /// Whether an instance belongs to the cluster, as far as this one knows. One that was expelled and
-    /// still speaks is told.
+    /// Returns whether the instance `id` is a known member of the cluster. If it was expelled, also
+    /// notifies it at the address `at`.
     pub fn is_member(&mut self, id: InstanceId, at: &PeerAddr) -> bool {
         let ring = self.ring.as_ref().map(|ring| &ring.state);
         let Some(instance) = ring.and_then(|ring| ring.instances.get(&id)) else { return false };
@@ -321,8 +327,9 @@ impl State {
         !expelled
     }
 
-    /// Instance `id` is reached at `address`, unless a newer one is heard there: then its data was lost, the
-    /// instance came back as that one, and this is an old word.
+    /// Records that the instance `id` is at `address`, unless a newer instance is live there. In
+    /// that case `id` lost its data and rejoined as the newer instance, so the information is
+    /// stale.
     pub fn learned(&mut self, id: InstanceId, address: &PeerAddr) {
         if self.addresses.get(&id) == Some(address) {
             return;
@@ -335,7 +342,7 @@ impl State {
         self.addresses.insert(id, address.clone());
     }
 
-    /// The instance behind an address, if it is known.
+    /// Returns the ID of the instance at `address`, if it is known.
     pub fn instance_at(&self, address: &PeerAddr) -> Option<InstanceId> {
         if let Some((id, _)) = self.addresses.iter().find(|(_, a)| *a == address) {
             return Some(*id);
@@ -345,8 +352,8 @@ impl State {
         members.find(|i| *i.endpoints.peer == *address.0).map(|i| i.id)
     }
 
-    /// Takes messages of a group for the end of the turn: what all groups have for one peer leaves
-    /// together.
+    /// Queues a group's Raft messages until the end of the turn, so that the messages of all groups
+    /// for one peer are sent together.
     pub fn send_raft(&mut self, group: GroupId, messages: Vec<raft::Message>) {
         if messages.is_empty() {
             return;
@@ -380,30 +387,32 @@ impl State {
         self.timers.sleep_until(&self.spawner, at)
     }
 
-    /// As [`State::sleep_until`], for a task that waits for something else too.
+    /// Like [`State::sleep_until`], but for use as a timeout by a task that is also waiting for
+    /// something else.
     pub fn deadline(&mut self, at: Mono) -> Completion<()> {
         self.timers.deadline(&self.spawner, at)
     }
 
-    /// Until when a statement that asks for something now looks for whoever can answer it.
+    /// Returns the deadline for a wait for a leader that starts now.
     pub fn patience_ends(&self) -> Mono {
         self.now.mono + self.config.times.statement_patience
     }
 
-    /// A statement of the session `pid` begins to wait; `transaction`: for a lock, under this id.
+    /// Records, for `pg_stat_activity`, that the session `pid` has started to wait for `event`. For
+    /// a row lock wait, `transaction` is the waiting transaction.
     pub fn begin_wait(&mut self, pid: i32, event: WaitEvent, transaction: Option<TransactionId>) {
         let since = self.now.wall.since_2000();
         self.waits.0.insert(pid, Waiting { event, since, transaction });
     }
 
-    /// Asks for bytes of randomness from the instance's own stream.
+    /// Returns `N` bytes from the instance's seeded random number generator.
     pub fn random<const N: usize>(&mut self) -> [u8; N] {
         let mut bytes = [0; N];
         self.rng.fill(&mut bytes);
         bytes
     }
 
-    /// A fresh version 4 uuid from the seeded stream.
+    /// Returns a version 4 UUID from the instance's seeded random number generator.
     pub fn random_uuid(&mut self) -> uuid::Uuid {
         uuid::Builder::from_random_bytes(self.random()).into_uuid()
     }

@@ -1,15 +1,15 @@
-//! Waiting for a time, as a completion.
+//! Timers for tasks, exposed as completions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_runtime::{Completion, Mono, Resolver, Spawner};
 
-/// Who waits for a time.
+/// The purpose of a timer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
-    /// A task that waits for nothing else.
+    /// A sleep: the task waits only for the timer.
     Sleep,
-    /// A task that waits for something, but no longer than until then.
+    /// A timeout on a wait for something else.
     Deadline,
 }
 
@@ -19,27 +19,29 @@ struct Timer {
     resolver: Resolver<()>,
 }
 
-/// Timers that somebody waits for, by time.
+/// The pending timers, ordered by expiration time.
 #[derive(Debug, Default)]
 pub struct Timers {
-    /// The second part of the key keeps two timers of one time apart, first asked first woken.
+    /// The timers by expiration time and sequence number, so that simultaneous timers fire in
+    /// creation order.
     queue: BTreeMap<(Mono, u64), Timer>,
     next: u64,
-    /// Timers that were still waited for when the rest was cleared away.
+    /// The number of timers that survived the last sweep for abandoned ones.
     kept: usize,
 }
 
-/// Fewer timers than this are not worth a look at who still waits.
+/// The number of timers below which abandoned ones are not swept.
 const FEW: usize = 64;
 
 impl Timers {
-    /// A completion that resolves at `at`, or in the next turn if that has passed. The task that awaits it
-    /// waits for nothing else.
+    /// Returns a completion that resolves at `at`, or in the next turn if that time has passed. The
+    /// awaiting task counts as asleep.
     pub fn sleep_until(&mut self, spawner: &Spawner, at: Mono) -> Completion<()> {
         self.add(spawner, at, Kind::Sleep)
     }
 
-    /// As [`Timers::sleep_until`], for a task that waits for something else too.
+    /// Like [`Timers::sleep_until`], but for use as a timeout. The awaiting task does not count as
+    /// asleep.
     pub fn deadline(&mut self, spawner: &Spawner, at: Mono) -> Completion<()> {
         self.add(spawner, at, Kind::Deadline)
     }
@@ -52,9 +54,9 @@ impl Timers {
         completion
     }
 
-    /// Lets timers go that nobody waits for any more, most of them deadlines of statements that ended in
-    /// time. It looks at all of them, each time they have doubled: so there are at most twice as many as are
-    /// waited for, and a few, and a timer costs two looks.
+    /// Removes abandoned timers, which are mostly the timeouts of statements that finished in time.
+    /// The sweep runs whenever the queue has doubled, so the amortized cost per timer is constant
+    /// and the queue stays within about twice the live timers of the last sweep.
     fn clear_abandoned(&mut self) {
         if self.queue.len() < FEW + 2 * self.kept {
             return;
@@ -63,7 +65,7 @@ impl Timers {
         self.kept = self.queue.len();
     }
 
-    /// Wakes everyone whose time has come.
+    /// Fires all timers that have expired by `now`.
     pub fn fire(&mut self, now: Mono) {
         while let Some(entry) = self.queue.first_entry() {
             if entry.key().0 > now {
@@ -73,13 +75,13 @@ impl Timers {
         }
     }
 
-    /// Tasks asleep: those that wait for nothing but a time, or for several.
+    /// Returns the number of tasks that are waiting only for sleep timers.
     pub fn asleep(&self) -> usize {
         let sleepers = self.queue.values().filter(|timer| timer.kind == Kind::Sleep);
         sleepers.filter_map(|timer| timer.resolver.waiter()).collect::<BTreeSet<_>>().len()
     }
 
-    /// When [`Timers::fire`] should be called next.
+    /// Returns the time at which [`Timers::fire`] must be called next.
     pub fn next_wake(&self) -> Mono {
         self.queue.first_key_value().map_or(Mono::NEVER, |((at, _), _)| *at)
     }
@@ -104,11 +106,7 @@ mod tests {
             drop(timers.deadline(&spawner, Mono((3 << 40) + at)));
             assert!(timers.queue.len() <= FEW + 2 * 102, "{}", timers.queue.len());
         }
-        assert_eq!(
-            timers.asleep(),
-            1,
-            "one task waits for two of them, the others wait for something else"
-        );
+        assert_eq!(timers.asleep(), 1, "one task sleeps on two timers, and deadlines do not count");
         drop(executor);
         assert_eq!(timers.asleep(), 0);
         waited.truncate(1);

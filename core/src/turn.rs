@@ -1,11 +1,14 @@
-//! One turn, after its events: timers, tasks, one `Ready` a group, one write of the log, client output.
+//! The end of a turn, after its events: timers, tasks, one `Ready` per group, one WAL write, and
+//! client output.
 //!
-//! Tasks and Raft feed one another (a task proposes, a commit wakes a task), so both run in rounds
-//! until nothing moves. Everything the rounds produced goes to disk in one batch.
+//! Tasks and Raft drive each other (a task proposes an entry, and its commit wakes a task), so they
+//! run in alternating rounds until neither makes progress. All WAL records of a turn are written in
+//! one batch (group commit).
 //!
-//! A turn that brings nothing but a tick too early, or word that bytes have left, ends before all that. One
-//! in which nothing is due by time passes over what time brings, and over the housekeeping (reports, the
-//! governor's plan, cutting of logs) unless something changed that it goes by: most turns bring one message.
+//! Most turns carry a single message, so there are two shortcuts. A turn with only an early tick or
+//! a flush notification ends immediately. A turn in which no timer is due skips time-based work,
+//! and also skips housekeeping (reports, the governor, log compaction) unless its inputs have
+//! changed.
 
 use basalt_base::{GroupId, LogIndex};
 use basalt_consensus::group::Group;
@@ -20,15 +23,17 @@ use crate::rebalance::bucket_map::Routes;
 use crate::replication::ring_replica::RingMember;
 use crate::rpc::message::{Body, Response, ResponseKind};
 
-/// Rounds of tasks and Raft in one turn; more work waits for the next turn, which comes at once.
+/// The maximum number of rounds of tasks and Raft per turn. Remaining work runs in the next turn,
+/// which follows immediately.
 pub const MAX_ROUNDS: usize = 64;
-/// The part of a statement's patience that a leader which was replaced has to tell how a change of the catalog
-/// ended that was asked of it: nobody repeats one whose end is unknown.
+/// A deposed ring leader gets the leader wait timeout divided by this number to report the outcome
+/// of a proposal. Proposals get this extra time because one with an unknown outcome cannot be
+/// retried.
 const CHANGE_PATIENCE_PART: u32 = 5;
 
 impl State {
-    /// What time brings: sleepers, late requests, ticks; and what messages did to the roles of groups. Gives
-    /// whether anything was due by itself.
+    /// Fires timers, expires requests, ticks the Raft groups, and handles role changes caused by
+    /// this turn's messages. Returns whether any timed work was due.
     pub fn advance_time(&mut self) -> bool {
         let now = self.now.mono;
         let is_due = now >= self.dues.by_itself;
@@ -57,7 +62,7 @@ impl State {
             && advances(&shard.group)
         {
             shard.group.advance(now);
-            // What happens to a role happens when its messages come: before any statement of this turn.
+            // Handle role changes now, before any statement runs in this turn.
             shard.follow_role(until);
             shard.expire(now);
         }
@@ -67,8 +72,8 @@ impl State {
         is_due
     }
 
-    /// Whether the housekeeping may have something to do: once a tick, and at once where something changed
-    /// that others may wait for.
+    /// Returns whether housekeeping should run in this turn: when timed work is due, at least once
+    /// per Raft tick, and whenever its inputs have changed.
     pub fn keeps_house(&mut self, is_due: bool) -> bool {
         let now = self.now.mono;
         let view = self.housekeeping_view();
@@ -83,7 +88,8 @@ impl State {
         keeps
     }
 
-    /// Part of the housekeeping: frees what nobody reads any more, and goes on with an index.
+    /// Runs storage and transaction maintenance as part of housekeeping: garbage collection, index
+    /// builds, and aborting stale transactions and intents.
     pub fn tidy(&mut self) {
         self.shard.iter_mut().for_each(ShardMember::tidy);
         self.forget_transactions();
@@ -103,7 +109,7 @@ impl State {
         }
     }
 
-    /// One round of Raft; `false` if nothing moved.
+    /// Runs one round of Raft for both groups. Returns whether another round may make progress.
     pub fn drive_groups(&mut self) -> bool {
         if matches!(self.phase, Phase::Damaged | Phase::Stopped) {
             return false;
@@ -115,7 +121,7 @@ impl State {
         ring || shard
     }
 
-    /// Sends the answers whose `Ready` has become durable, and tells raft.
+    /// Notifies Raft of newly durable `Ready`s, and sends the messages that were waiting for them.
     fn release_durable(&mut self) {
         let durable = self.durability.durable();
         if let Some(ring) = &mut self.ring {
@@ -131,7 +137,8 @@ impl State {
         }
     }
 
-    /// Requests to a leader that was replaced are given little more time.
+    /// Refreshes the bucket map, shortens the deadlines of requests to deposed leaders, and wakes
+    /// the tasks that are waiting for a leader.
     pub fn follow_leaders(&mut self) {
         let now = self.now.mono;
         let soon = now + self.config.times.group.election_timeout();
@@ -200,25 +207,27 @@ impl State {
         self.send_raft(group, messages);
     }
 
-    /// Asks for the next wake-up. A turn with `more_work` is followed by another one at once.
+    /// Requests the next wakeup from the host. With `more_work`, the next turn follows immediately.
     pub fn schedule(&mut self, more_work: bool) {
         let at = if more_work { self.now.mono } else { self.next_work() };
         self.dues.by_itself = at;
         self.wake_at(at);
     }
 
-    /// Whether there is nothing to do in this turn, if no event of it asks for something by itself.
+    /// Returns whether no timed or background work is due, so that a turn without significant
+    /// events can be skipped.
     pub fn is_quiet(&self) -> bool {
         self.next_work() > self.now.mono && !self.governing.wants_to_plan()
     }
 
-    /// Ends a turn in which there is nothing to do.
+    /// Ends a turn that has no work, only scheduling the next wakeup.
     pub fn end_quietly(&mut self) {
         self.counting.metrics.turns += 1;
         self.schedule(false);
     }
 
-    /// Unless one as early is on its way: a `Tick` too early asks again.
+    /// Requests a wakeup at `at`, unless one that is at least as early is pending. That turn then
+    /// schedules the next one.
     fn wake_at(&mut self, at: Mono) {
         if at < self.asked_wake && self.phase != Phase::Stopped {
             self.asked_wake = at;
@@ -226,7 +235,7 @@ impl State {
         }
     }
 
-    /// When there is something to do if nothing happens until then.
+    /// Returns the earliest time at which there is work if no events arrive.
     fn next_work(&self) -> Mono {
         let has_more = |shard: &ShardMember| shard.is_untidy() || shard.has_backlog();
         let untidy = self.shard.as_ref().is_some_and(has_more);
@@ -244,7 +253,7 @@ impl State {
         at
     }
 
-    /// At the end of a turn.
+    /// Updates the metrics at the end of a turn.
     pub fn count_turn(&mut self) {
         let now = self.now.mono;
         self.counting.metrics.turns += 1;

@@ -1,6 +1,7 @@
-//! Waiting: for a while, for a turn, for several things at once, for a log.
+//! Async helpers for tasks: sleeping, yielding to the next turn, combining futures, and waiting for
+//! the log.
 //!
-//! A task borrows the instance between two waits, never across one.
+//! A task borrows the instance between await points, never across one.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -17,21 +18,21 @@ use super::state::Shared;
 use crate::membership::phase::Phase;
 use crate::rpc::message::ResponseKind;
 
-/// Between two attempts to find a leader.
+/// The default delay between retries, for example when looking for a leader.
 pub const RETRY: Duration = Duration::from_millis(20);
-/// Who waits for a leader looks this often by itself.
+/// The longest that a task waits for a leader to become known before it retries anyway.
 const LEADERLESS_PAUSE: Duration = Duration::from_millis(250);
-/// How often those who wait for a row, or for a time, look whether they still should.
+/// The interval at which a blocked or sleeping statement checks for interrupts and deadlines.
 pub const LOCK_LOOK: Duration = Duration::from_millis(100);
-/// How often a new instance looks whether its first log batch is on disk.
+/// The interval for polling whether the WAL is durable.
 const LOG_POLL: Duration = Duration::from_millis(1);
 
-/// A short wait before the next attempt.
+/// Sleeps for [`RETRY_DELAY`].
 pub async fn pause(me: &Shared) {
     pause_for(me, RETRY).await;
 }
 
-/// Waits for so long.
+/// Sleeps for `time`.
 pub async fn pause_for(me: &Shared, time: Duration) {
     let pause = {
         let state = &mut *me.borrow_mut();
@@ -41,8 +42,8 @@ pub async fn pause_for(me: &Shared, time: Duration) {
     pause.await;
 }
 
-/// A short wait before the leader of `group` is asked for anything again. Where none is known there is nobody
-/// to ask: then until there is one, or for a while, at most until `deadline`.
+/// Waits before retrying a request to the leader of `group`. If a leader is known, sleeps for
+/// `time`. Otherwise waits for one, at most for [`LEADERLESS_PAUSE`] or until `deadline`.
 pub async fn pause_for_leader(me: &Shared, group: GroupId, time: Duration, deadline: Mono) {
     let leaderless = {
         let state = &mut *me.borrow_mut();
@@ -56,7 +57,7 @@ pub async fn pause_for_leader(me: &Shared, group: GroupId, time: Duration, deadl
     }
 }
 
-/// Waits until the task is woken, by whatever it has looked at.
+/// Suspends the task once, until a waker that it has already registered fires.
 pub async fn woken() {
     let mut is_woken = false;
     poll_fn(|_| match std::mem::replace(&mut is_woken, true) {
@@ -66,7 +67,7 @@ pub async fn woken() {
     .await;
 }
 
-/// Waits for a slice of the next turn.
+/// Yields until the scheduler gives this task a time slice in a later turn.
 pub async fn next_turn(me: &Shared) {
     let turn = {
         let state = &mut *me.borrow_mut();
@@ -75,7 +76,8 @@ pub async fn next_turn(me: &Shared) {
     turn.await;
 }
 
-/// As [`next_turn`], if a slice was spent in this one. For what is done in small steps, before each.
+/// Yields like [`next_turn`], but only if a time slice's worth of work has been done in this turn.
+/// Call it before each small unit of work.
 pub async fn share_turn(me: &Shared) {
     let is_spent = me.borrow().slices.is_one_spent();
     if is_spent {
@@ -83,7 +85,7 @@ pub async fn share_turn(me: &Shared) {
     }
 }
 
-/// Waits for `what`, but not after `late` has ended.
+/// Waits for `future`, or returns `None` when `timer` fires first.
 pub async fn in_time<T>(what: impl Future<Output = Option<T>>, late: Completion<()>) -> Option<T> {
     let (mut what, mut late) = (pin!(what), pin!(late));
     poll_fn(|context| match what.as_mut().poll(context) {
@@ -93,7 +95,7 @@ pub async fn in_time<T>(what: impl Future<Output = Option<T>>, late: Completion<
     .await
 }
 
-/// Waits for `future`, or gives `None` as soon as the statement is to end.
+/// Waits for `future`, or returns `None` as soon as `interrupt` is raised.
 pub async fn unless_interrupted<T>(
     interrupt: &Interrupt,
     future: impl Future<Output = T>,
@@ -106,7 +108,7 @@ pub async fn unless_interrupted<T>(
     .await
 }
 
-/// Waits for all of these; gives what came of each, in their order.
+/// Runs `futures` concurrently, and returns their outputs in input order.
 pub async fn join<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
     let mut waiting: Vec<_> = futures.into_iter().map(Box::pin).map(Some).collect();
     let mut ended: Vec<Option<F::Output>> = waiting.iter().map(|_| None).collect();
@@ -124,7 +126,8 @@ pub async fn join<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Out
     ended.into_iter().flatten().collect()
 }
 
-/// Waits for `what`, and does something else until then.
+/// Waits for `future` while also polling `background`, which never completes and is dropped
+/// afterward.
 pub async fn beside<T>(
     what: impl Future<Output = T>,
     meanwhile: impl Future<Output = Infallible>,
@@ -137,7 +140,7 @@ pub async fn beside<T>(
     .await
 }
 
-/// Waits until what the log was given so far is on disk. The turns in between write it.
+/// Waits until all WAL records appended so far are durable, or the instance has stopped.
 pub async fn log_is_durable(me: &Shared) {
     let target = me.borrow().durability.wal().map_or(0, |wal| wal.last_lsn().0);
     loop {
@@ -153,8 +156,9 @@ pub async fn log_is_durable(me: &Shared) {
     }
 }
 
-/// Gives a response once everything up to `index` is committed. Where this instance lost its lead, the next leader is to
-/// be asked: it knows whether the entry is there.
+/// Returns `response` once the replica set's log is committed up to `index`, or immediately if that
+/// is `None`. Returns `NotLeader` if the entry is overwritten or its fate is unknown, so that the
+/// caller retries on the next leader.
 pub async fn settled(me: &Shared, index: Option<LogIndex>, response: ResponseKind) -> ResponseKind {
     let waiting = {
         let state = &mut *me.borrow_mut();

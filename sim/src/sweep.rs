@@ -53,7 +53,7 @@ impl Summary {
 
     /// Returns a line of bucket migration statistics, or `None` if there were no migrations.
     pub fn moves_line(&self) -> Option<String> {
-        const MOVED: &str = "buckets: given to another replica set";
+        const MOVED: &str = "buckets: migrated to another replica set";
         let (moves, runs) = (self.marks.get(MOVED)?, self.runs_with.get(MOVED)?);
         let average = *moves as f64 / *runs as f64;
         Some(format!("bucket migrations {moves}, in {runs} seeds: {average:.1} each"))

@@ -228,7 +228,7 @@ fn a_leader_whose_disk_hangs_makes_way_and_is_back_when_it_goes_on() {
 /// its disk is wiped, it contacts the peers that it is then configured with.
 #[test]
 fn a_founder_that_is_told_of_nobody_comes_back() {
-    const ASKED: &str = "boot: the others are known from the list of members only";
+    const ASKED: &str = "boot: peers known only from the members file";
     let fault = |kind: Kind, at_ms: u64, amount: u64| {
         let (for_ms, nodes, peers) = (Some(200), vec![0], Vec::new());
         Fault { kind, at_ms, for_ms, nodes, peers, amount }

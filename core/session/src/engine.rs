@@ -797,7 +797,7 @@ impl Interrupt {
 }
 
 impl Call<'_> {
-    /// Bytes of its text and parameters, about.
+    /// Returns the approximate size of the statement text and parameters, in bytes.
     pub fn bytes(&self) -> usize {
         self.prepared.text.len() + self.params.iter().map(Datum::memory_bytes).sum::<usize>()
     }

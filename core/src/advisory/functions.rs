@@ -1,13 +1,13 @@
-//! What a statement asks for with `pg_advisory_lock` and its like.
+//! The advisory lock functions (`pg_advisory_lock` and related), implemented as async calls.
 //!
-//! A call ends the run of its statement, as with others that wait ([`access`](super::access)); the next run finds the
-//! answer. The runs may see other rows, and make other calls:
+//! A call suspends the statement, which is restarted once the result is cached. A later attempt may
+//! see different rows and make different calls:
 //!
 //! ```text
 //!   SELECT id FROM job WHERE NOT done AND pg_try_advisory_xact_lock(id) LIMIT 1
-//!   run 1   job 5                    5 is locked; meanwhile another session has done it
-//!   run 2   job 6                    6 is locked
-//!   run 3   job 6, which is locked   the result; the lock on 5 was taken for nothing, and is given back
+//!   attempt 1   job 5                   locks 5; meanwhile another session finishes job 5
+//!   attempt 2   job 6                   locks 6
+//!   attempt 3   job 6, already locked   returns it; the surplus lock on 5 is released
 //! ```
 
 use std::cell::RefCell;
@@ -25,15 +25,15 @@ use crate::rpc::pending::Answer;
 use crate::state::Shared;
 use crate::wait::unless_interrupted;
 
-/// The calls of a statement, in all its runs.
+/// The cached results of a statement's advisory lock calls, across all of its attempts.
 #[derive(Debug, Default)]
 pub struct AdvisoryCalls(RefCell<BTreeMap<LockCall, Calls>>);
 
-/// The calls of one function with the same arguments.
+/// The results of the calls of one function with the same arguments, in call order.
 #[derive(Debug, Default)]
 struct Calls {
     answers: Vec<bool>,
-    /// Calls made in this run.
+    /// The number of results consumed by the current attempt.
     made: usize,
 }
 
@@ -42,7 +42,8 @@ impl AdvisoryCalls {
         self.0.borrow_mut().values_mut().for_each(|calls| calls.made = 0);
     }
 
-    /// What the next call of this run gives, if that is known.
+    /// Returns the cached result for the next occurrence of `call` in this attempt, or `None` if it
+    /// must be executed first.
     pub fn answer(&self, call: LockCall) -> Option<bool> {
         let calls = &mut *self.0.borrow_mut();
         let calls = calls.get_mut(&call)?;
@@ -51,7 +52,8 @@ impl AdvisoryCalls {
         Some(answer)
     }
 
-    /// Whether the run has not needed every lock that was taken for the statement.
+    /// Returns whether an earlier attempt acquired a lock that the current attempt has not
+    /// requested.
     pub fn has_spare(&self) -> bool {
         self.0.borrow().iter().any(|(call, calls)| calls.spare(call).is_some())
     }
@@ -64,10 +66,11 @@ impl AdvisoryCalls {
         Some(spare)
     }
 
-    /// Asks the session's instance.
+    /// Executes `call` on the session's home instance and caches the result. Returns a warning for
+    /// an attempt to unlock a lock that is not held.
     ///
     /// # Errors
-    /// `40P01`, `55P03`, `53200`; that of `interrupt`.
+    /// `40P01`, `55P03`, `53200`, or the error of `interrupt`.
     pub async fn ask(
         &self,
         me: &Shared,
@@ -83,7 +86,7 @@ impl AdvisoryCalls {
             Some(Answer::Response(ResponseKind::Locked(done))) => done,
             Some(Answer::Response(ResponseKind::Failed(error))) => return Err(error),
             _ => {
-                let message = "the instance of the session does not answer";
+                let message = "the session's instance is not responding";
                 return Err(SqlError::new(SqlState::ConnectionFailure, message));
             }
         };
@@ -98,17 +101,18 @@ impl AdvisoryCalls {
         Ok(warning)
     }
 
-    /// Gives back what was taken for nothing.
+    /// Releases the locks that earlier attempts acquired but the final attempt did not request.
     pub async fn give_back(&self, me: &Shared, pid: i32) {
         while let Some((lock, scope)) = self.take_spare() {
-            basalt_runtime::sometimes!("advisory locks: one was taken for nothing");
+            basalt_runtime::sometimes!("advisory locks: surplus lock released");
             ask_home(me, pid, AdvisoryRequest::TakeBack { pid, lock, scope }).await;
         }
     }
 }
 
 impl Calls {
-    /// A lock that was taken and that no call of this run has asked for.
+    /// Returns the lock of `call` if it was acquired more often than the current attempt has
+    /// requested it.
     fn spare(&self, call: &LockCall) -> Option<(AdvisoryLock, LockScope)> {
         match call {
             LockCall::Take { lock, scope, .. }
@@ -135,7 +139,8 @@ async fn ask_home(me: &Shared, pid: i32, what: AdvisoryRequest) -> Answer {
     }
 }
 
-/// What `name(args)` asks for; `None` for a function that has nothing to do with advisory locks.
+/// Parses a function name and arguments into an advisory lock call. Returns `None` for any other
+/// function.
 pub fn call_of(name: &str, args: &[Datum]) -> Option<LockCall> {
     let name = name.strip_prefix("pg_")?;
     let (waits, name) = match name.strip_prefix("try_") {
@@ -161,7 +166,7 @@ pub fn call_of(name: &str, args: &[Datum]) -> Option<LockCall> {
     }
 }
 
-/// What the function of `call` returns.
+/// Converts the result of `call` to the SQL function's return value.
 pub fn value_of(call: LockCall, answer: bool) -> Datum {
     match call {
         LockCall::Take { waits: true, .. } | LockCall::ReleaseAll => Datum::text(""),

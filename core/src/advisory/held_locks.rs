@@ -1,7 +1,7 @@
-//! The advisory locks that the sessions of this instance have.
+//! The advisory locks held by this instance's sessions.
 //!
-//! A session may take a lock several times, and has it until it has given it up as often. The leader of the ring hears of
-//! the first time and the last.
+//! Locks are reentrant: a session holds a lock until it has released it as many times as it
+//! acquired it. Only the first acquisition and the last release are sent to the ring leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,26 +11,29 @@ use basalt_types::lock_tag::AdvisoryLock;
 
 use super::message::{Claim, Claims, Incarnation, LockScope, Registration};
 
-/// Different locks of one session, and of all sessions of an instance: it renews them all at once.
+/// The maximum number of distinct locks per session. There is also a limit per instance, because
+/// one renewal message lists them all.
 const LOCKS_MAX: usize = 10_000;
 const LOCKS_MAX_IN_ALL: usize = 100_000;
 
+/// The held and pending advisory locks of this instance's sessions, and the state of their lease.
 #[derive(Debug, Default)]
 pub struct AdvisoryClaims {
-    /// See [`Incarnation::number`].
+    /// This process's [`Incarnation::number`], or 0 until it is first needed.
     pub incarnation: u64,
-    /// The last number given to a claim or a report.
+    /// The last sequence number assigned to a claim or report.
     last: u64,
     sessions: BTreeMap<i32, BTreeMap<AdvisoryLock, Held>>,
-    /// Claims that are not answered yet.
+    /// The sequence numbers of the claims that are awaiting the leader's decision.
     wanted: BTreeSet<u64>,
-    /// Different locks of all sessions.
+    /// The number of distinct locks held, summed over all sessions.
     count: usize,
-    /// The latest one that was heard of.
+    /// The latest known registration with the ring leader.
     pub registration: Registration,
-    /// When the latest message was sent that a leader of the ring has answered.
+    /// When the last request that a ring leader acknowledged was sent. The lease is measured from
+    /// this time.
     pub confirmed: Mono,
-    /// They are told to the ring's leader now and then, as long as there are any.
+    /// Whether the renewal task is running.
     pub are_renewed: bool,
 }
 
@@ -38,7 +41,8 @@ pub struct AdvisoryClaims {
 struct Held {
     number: u64,
     by_session: u64,
-    /// When the present transaction took it, each time: numbers to compare with a [mark](AdvisoryClaims::mark).
+    /// The sequence number of each acquisition by the current transaction, for comparison with a
+    /// savepoint's [mark](AdvisoryClaims::mark).
     by_transaction: Vec<u64>,
 }
 
@@ -65,27 +69,29 @@ impl AdvisoryClaims {
         self.last
     }
 
-    /// Takes a lock once more that the session has; `false` if it has it not.
+    /// Increments the hold count of a lock that the session already holds. Returns `false` if it
+    /// does not hold the lock.
     pub fn take_again(&mut self, pid: i32, lock: AdvisoryLock, scope: LockScope) -> bool {
         let at = self.next_number();
         let held = self.sessions.get_mut(&pid).and_then(|locks| locks.get_mut(&lock));
         held.map(|held| held.add(scope, at)).is_some()
     }
 
-    /// A session wants a lock that it has not.
+    /// Registers a pending claim for a lock that the session does not hold.
     ///
     /// # Errors
-    /// `53200`.
+    /// `53200` if the session or the instance has reached its lock limit.
     pub fn want(&mut self, pid: i32, lock: AdvisoryLock, now: Mono) -> SqlResult<Claim> {
         let own = self.sessions.get(&pid).map_or(0, BTreeMap::len);
         if own >= LOCKS_MAX || self.count >= LOCKS_MAX_IN_ALL {
             return Err(SqlError::new(SqlState::OutOfMemory, "out of shared memory")
                 .with_detail(format!(
-                    "A session may have {LOCKS_MAX} advisory locks, those of an instance {LOCKS_MAX_IN_ALL}."
+                    "The limit is {LOCKS_MAX} advisory locks per session and {LOCKS_MAX_IN_ALL} per instance."
                 )));
         }
         if self.are_none() {
-            // Nobody could have lost anything before.
+            // Start a new lease, because no locks are held that an expired one could have
+            // invalidated.
             self.confirmed = now;
         }
         let number = self.next_number();
@@ -93,7 +99,8 @@ impl AdvisoryClaims {
         Ok(Claim { number, pid, lock })
     }
 
-    /// What a session wanted it has; or, without a scope, it wants it no more.
+    /// Resolves a pending claim: records it as held with `scope`, or withdraws it if `scope` is
+    /// `None`.
     pub fn answered(&mut self, claim: Claim, scope: Option<LockScope>) {
         self.wanted.remove(&claim.number);
         let Some(scope) = scope else { return };
@@ -103,7 +110,8 @@ impl AdvisoryClaims {
         self.count += usize::from(before.is_none());
     }
 
-    /// Gives up what `ends` says of each lock of a session. Gives the claims that are over.
+    /// Applies `decrement` to each of a session's locks, removes the locks that are no longer held,
+    /// and returns their claim numbers.
     fn give_up(&mut self, pid: i32, mut ends: impl FnMut(&AdvisoryLock, &mut Held)) -> Vec<u64> {
         let Some(locks) = self.sessions.get_mut(&pid) else { return Vec::new() };
         locks.iter_mut().for_each(|(lock, held)| ends(lock, held));
@@ -117,7 +125,8 @@ impl AdvisoryClaims {
         over
     }
 
-    /// `pg_advisory_unlock`. `None`: the session has not taken it for its whole length.
+    /// Releases one session-level hold, for `pg_advisory_unlock`. Returns the claims that ended, or
+    /// `None` if the session has no session-level hold on the lock.
     pub fn release(&mut self, pid: i32, lock: AdvisoryLock) -> Option<Vec<u64>> {
         let held =
             self.sessions.get_mut(&pid)?.get_mut(&lock).filter(|held| held.by_session > 0)?;
@@ -125,22 +134,25 @@ impl AdvisoryClaims {
         Some(self.give_up(pid, |_, _| ()))
     }
 
-    /// `pg_advisory_unlock_all`.
+    /// Releases all session-level holds, for `pg_advisory_unlock_all`. Returns the claims that
+    /// ended.
     pub fn release_all(&mut self, pid: i32) -> Vec<u64> {
         self.give_up(pid, |_, held| held.by_session = 0)
     }
 
-    /// Where a transaction is that may come back here.
+    /// Returns a mark for a savepoint, to be passed to [`AdvisoryClaims::rollback_to_mark`].
     pub fn mark(&mut self) -> u64 {
         self.next_number()
     }
 
-    /// What a transaction took behind a [mark](AdvisoryClaims::mark), or all of it for 0.
+    /// Releases the transaction-level holds acquired after `mark`, or all of them if `mark` is 0.
+    /// Returns the claims that ended.
     pub fn go_back(&mut self, pid: i32, mark: u64) -> Vec<u64> {
         self.give_up(pid, |_, held| held.by_transaction.retain(|at| *at <= mark))
     }
 
-    /// One that a statement has taken for nothing.
+    /// Undoes one acquisition that a restarted statement did not need. Returns the claims that
+    /// ended.
     pub fn take_back(&mut self, pid: i32, lock: AdvisoryLock, scope: LockScope) -> Vec<u64> {
         self.give_up(pid, |of, held| match scope {
             _ if *of != lock => {}
@@ -149,7 +161,7 @@ impl AdvisoryClaims {
         })
     }
 
-    /// A session has ended.
+    /// Releases all locks of a session that has ended. Returns their claim numbers.
     pub fn end_session(&mut self, pid: i32) -> Vec<u64> {
         let locks = self.sessions.remove(&pid).into_iter().flat_map(BTreeMap::into_values);
         let numbers: Vec<u64> = locks.map(|held| held.number).collect();
@@ -157,13 +169,14 @@ impl AdvisoryClaims {
         numbers
     }
 
-    /// A leader of the ring has answered what was sent then, and knows the locks by this registration. `false`: another one
-    /// has taken over since, and the answer says nothing.
+    /// Records that a ring leader acknowledged, under `registration`, a request sent at `sent`.
+    /// Returns `false` if the acknowledgment is stale because a newer registration is known.
     pub fn registered(&mut self, registration: Registration, sent: Mono) -> bool {
         if registration < self.registration {
             return false;
         }
-        // Under a new one the leader may lack what was had under the old one: the next renewal tells.
+        // Under a new registration the leader may not know the locks already held, so only a full
+        // renewal extends their lease.
         if registration == self.registration || self.sessions.is_empty() {
             self.confirmed = self.confirmed.max(sent);
         }
@@ -171,12 +184,12 @@ impl AdvisoryClaims {
         true
     }
 
-    /// The sessions that have locks.
+    /// Returns the process IDs of the sessions that hold locks.
     pub fn holders(&self) -> Vec<i32> {
         self.sessions.keys().copied().collect()
     }
 
-    /// All that the leader of the ring has to know.
+    /// Returns a report of all held and pending claims, for the ring leader.
     pub fn report(&mut self, instance: InstanceId) -> Claims {
         let number = self.next_number();
         let claims = self.sessions.iter().flat_map(|(pid, locks)| {
@@ -202,13 +215,14 @@ mod tests {
         let mut claims = AdvisoryClaims::default();
         assert!(claims.registered(of(3, 1), at(1)));
         assert_eq!(claims.confirmed, at(1));
-        // The next leader asks what there is: what the last one gives now, that one may have given to others.
+        // Once the next leader has collected claims, it may regrant whatever the old leader grants
+        // afterward.
         claims.registration = claims.registration.max(of(4, 0));
         assert!(!claims.registered(of(3, 1), at(2)));
         assert_eq!(claims.confirmed, at(1));
         assert!(claims.registered(of(4, 1), at(3)));
         assert_eq!(claims.confirmed, at(3));
-        // What was had before may be lost where the instance is known by a new registration.
+        // A new registration does not extend the lease on locks that were already held.
         let key = basalt_types::lock_tag::AdvisoryKey::of_one(1);
         let lock = AdvisoryLock { key, is_shared: false };
         let claim = claims.want(1, lock, at(3)).unwrap();

@@ -1,8 +1,8 @@
-//! The advisory locks of the cluster, as the leader of the ring knows them.
+//! The ring leader's table of all advisory locks in the cluster.
 //!
-//! They are in its memory only. The instances that have the sessions know them as well and tell the next leader, which
-//! gives no lock before it has heard all of them, or before those that are silent have ended the sessions of theirs:
-//! [`advisory_locks`](crate::instance::advisory_locks).
+//! The table exists only in memory. Each instance also knows its own sessions' locks and reports
+//! them to a new leader, which grants no lock until every instance has reported or its lease has
+//! expired.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,35 +14,36 @@ use basalt_types::lock_tag::AdvisoryKey;
 
 use super::message::{Claim, Claims, Incarnation, Registration};
 
+/// The cluster-wide advisory lock table, valid for one term of the ring leader.
 #[derive(Debug, Default)]
 pub struct AdvisoryTable {
-    /// The term in which the rest is true.
+    /// The leader term for which the table is valid.
     term: Option<Term>,
-    /// Registrations so far.
+    /// The number of registrations issued in this term.
     registrations: u64,
     instances: BTreeMap<InstanceId, Known>,
-    /// Incarnations that were followed by others: what still comes of them is old.
+    /// Superseded incarnations, whose delayed messages must be ignored.
     former: BTreeSet<u64>,
     locks: BTreeMap<AdvisoryKey, Lock>,
-    /// The instances are being asked what they have.
+    /// Whether a round of collecting the instances' claims is in progress.
     pub is_recalling: bool,
 }
 
-/// An instance that has told what its sessions have.
+/// The leader's record of one instance's claims and lease.
 #[derive(Debug)]
 struct Known {
     incarnation: u64,
     registration: u64,
-    /// Claims that were given up before they were asked for here.
+    /// The claims whose release arrived before their acquire request.
     released: BTreeSet<u64>,
-    /// The highest number of a report or a release.
+    /// The highest sequence number of any report or release received.
     latest: u64,
     heard: Mono,
-    /// The claims of the instance, held or waiting.
+    /// The lock key of each held or waiting claim, by sequence number.
     claims: BTreeMap<u64, AdvisoryKey>,
 }
 
-/// Never empty.
+/// The holders and the wait queue of one lock key. The entry is removed when both are empty.
 #[derive(Debug, Default)]
 struct Lock {
     held: Vec<(InstanceId, Claim)>,
@@ -53,29 +54,30 @@ struct Lock {
 struct Waiting {
     from: InstanceId,
     claim: Claim,
-    /// Microseconds since 2000.
+    /// When the wait began, in microseconds since 2000-01-01 UTC.
     since: i64,
     resolver: Resolver<()>,
 }
 
-/// What becomes of a claim.
+/// The result of a request for an advisory lock.
 #[derive(Debug)]
 pub enum Taken {
     Granted,
     Refused,
-    /// Resolves when it is granted; ends without an answer where it has to be asked for again.
+    /// The claim is queued. The completion resolves when the lock is granted, and ends without a
+    /// value if the request must be retried.
     Later(Completion<()>),
 }
 
 impl AdvisoryTable {
-    /// Begins anew, where the ring is led in another term now.
+    /// Clears the table if `term` differs from the term for which it was built.
     pub fn begin_term(&mut self, term: Term) {
         if self.term != Some(term) {
             *self = AdvisoryTable { term: Some(term), ..AdvisoryTable::default() };
         }
     }
 
-    /// Under which the locks of an instance are known.
+    /// Returns the registration of `instance`. Its number is 0 if the instance is not registered.
     pub fn registration(&self, instance: InstanceId) -> Registration {
         let number = self.instances.get(&instance).map_or(0, |known| known.registration);
         Registration { term: self.term.map_or(0, |term| term.0), number }
@@ -85,7 +87,7 @@ impl AdvisoryTable {
         self.instances.contains_key(&instance)
     }
 
-    /// An instance that has no locks, as far as anybody knows.
+    /// Registers an incarnation with no locks, unless it is already registered.
     pub fn meet(&mut self, of: Incarnation, now: Mono) {
         if self.instances.get(&of.instance).is_none_or(|known| known.incarnation != of.number) {
             let (held, wanted) = (Vec::new(), Vec::new());
@@ -93,7 +95,8 @@ impl AdvisoryTable {
         }
     }
 
-    /// Takes over what an instance says that its sessions have and want. Gives claims that others exclude by now.
+    /// Reconciles the table with an instance's report and renews its lease. Returns the reported
+    /// claims that now conflict with other sessions' locks, which the instance has therefore lost.
     pub fn renew(&mut self, claims: Claims, now: Mono) -> Vec<Claim> {
         let Claims { of: Incarnation { instance, number: incarnation }, number, held, wanted } =
             claims;
@@ -150,7 +153,8 @@ impl AdvisoryTable {
         }
     }
 
-    /// A session wants a lock. `None`: its instance has told of something later.
+    /// Grants, refuses or queues a claim. Returns `None` if the request is stale: its incarnation
+    /// is not registered or the claim has already been released.
     pub fn take(
         &mut self,
         spawner: &Spawner,
@@ -170,7 +174,7 @@ impl AdvisoryTable {
         if lock.held.contains(&(of.instance, claim)) {
             return Some(Taken::Granted);
         }
-        // Asked again, it keeps its place.
+        // A retried request keeps its position in the queue.
         let before = lock.waiting.iter().position(|w| (w.from, w.claim) == (of.instance, claim));
         let at = before.unwrap_or_else(|| lock.place_of(claim));
         if before.is_none() && !lock.is_excluded(claim, Some(at)) {
@@ -192,7 +196,7 @@ impl AdvisoryTable {
         Some(Taken::Later(completion))
     }
 
-    /// An instance gives claims up; `false` where it has not told yet what it has.
+    /// Releases `claims` of an instance. Returns `false` if the instance is not registered yet.
     pub fn release(&mut self, of: Incarnation, number: u64, claims: &[u64]) -> bool {
         let Some(known) = self.instances.get_mut(&of.instance) else { return false };
         if known.incarnation == of.number {
@@ -204,14 +208,15 @@ impl AdvisoryTable {
         true
     }
 
-    /// The instances that were not heard for so long have ended the sessions that had locks.
+    /// Releases the locks of instances that have not been heard from for `lease`. Those instances
+    /// have already terminated their lock-holding sessions.
     pub fn expire(&mut self, now: Mono, lease: Duration) {
         let late = |(id, known): (&InstanceId, &Known)| {
             (!known.claims.is_empty() && known.heard + lease <= now).then_some(*id)
         };
         let late: Vec<InstanceId> = self.instances.iter().filter_map(late).collect();
         for instance in late {
-            basalt_runtime::sometimes!("advisory locks: those of a silent instance are free again");
+            basalt_runtime::sometimes!("advisory locks: expired lease released");
             self.forget(instance);
         }
     }
@@ -237,7 +242,8 @@ impl AdvisoryTable {
         }
     }
 
-    /// What `pg_locks` shows.
+    /// Returns all held and waiting claims with their blockers, for `pg_locks` and deadlock
+    /// detection.
     pub fn shown(&self) -> Vec<AdvisoryClaim> {
         let mut shown = Vec::new();
         for lock in self.locks.values() {
@@ -257,7 +263,7 @@ impl AdvisoryTable {
 }
 
 impl Claim {
-    /// Whether another session has to wait for the end of this claim. Nobody waits for himself.
+    /// Returns whether this claim blocks `other`. Claims of the same session never conflict.
     fn excludes(self, other: Claim) -> bool {
         self.pid != other.pid && self.lock.excludes(other.lock)
     }
@@ -268,13 +274,15 @@ impl Lock {
         self.held.is_empty() && self.waiting.is_empty()
     }
 
-    /// Whether a claim has to wait for somebody who has the lock, or who is before it in the queue.
+    /// Returns whether `claim` conflicts with a holder, or with a waiter ahead of the queue
+    /// position `at`.
     fn is_excluded(&self, claim: Claim, at: Option<usize>) -> bool {
         let before = self.waiting.iter().take(at.unwrap_or(0)).map(|waiting| waiting.claim);
         self.held.iter().map(|(_, held)| *held).chain(before).any(|other| other.excludes(claim))
     }
 
-    /// Where in the queue a claim stands: at its end, or before the first one that waits for its own session.
+    /// Returns the queue position for a new claim: the end, or ahead of the first waiter that the
+    /// claim's own session blocks, which would otherwise deadlock.
     fn place_of(&self, claim: Claim) -> usize {
         let own = self.held.iter().map(|(_, held)| *held).filter(|held| held.pid == claim.pid);
         let own: Vec<Claim> = own.collect();
@@ -282,7 +290,8 @@ impl Lock {
         self.waiting.iter().position(waits_for_it).unwrap_or(self.waiting.len())
     }
 
-    /// Gives it to those that wait, in their order, as far as they do not exclude each other.
+    /// Grants the lock, in queue order, to every waiter that conflicts with no holder or earlier
+    /// waiter.
     fn hand_over(&mut self) {
         let mut at = 0;
         while let Some(next) = self.waiting.get(at) {
@@ -310,7 +319,7 @@ mod tests {
         Claim { number, pid, lock }
     }
 
-    /// One instance, 9, whose sessions are called by their pids.
+    /// A lock table with one registered instance.
     struct Table {
         table: AdvisoryTable,
         spawner: Spawner,
@@ -345,7 +354,7 @@ mod tests {
             assert_eq!(lost, []);
         }
 
-        /// `pid` of each that has the lock 1, then `<pid` of each that waits.
+        /// Formats the holders as `pid` and then the waiters as `<pid`.
         fn shown(&self) -> String {
             let shown = self.table.shown().into_iter();
             let shown = shown.map(|claim| match claim.waits_since {
@@ -362,8 +371,8 @@ mod tests {
         assert_eq!(table.take(claim(1, 10, 1, true)), "granted");
         assert_eq!(table.take(claim(2, 20, 1, true)), "granted");
         assert_eq!(table.take(claim(3, 30, 1, false)), "later");
-        assert_eq!(table.take(claim(4, 40, 1, true)), "later", "behind 30");
-        assert_eq!(table.take(claim(5, 20, 1, false)), "later", "before 30, who waits for it");
+        assert_eq!(table.take(claim(4, 40, 1, true)), "later", "queued after 30");
+        assert_eq!(table.take(claim(5, 20, 1, false)), "later", "ahead of 30, which 20 blocks");
         assert_eq!(table.shown(), "10 20 <20 <30 <40");
         table.table.release(OF, 6, &[1]);
         assert_eq!(table.shown(), "20 20 <30 <40");
@@ -378,17 +387,17 @@ mod tests {
         let mut table = Table::new();
         let (first, second) = (claim(1, 10, 1, false), claim(3, 20, 1, false));
         assert_eq!(table.take(first), "granted");
-        assert_eq!(table.take(first), "granted", "the same once more");
+        assert_eq!(table.take(first), "granted", "duplicate request");
         assert_eq!(table.take(second), "later");
         assert_eq!(table.take(second), "later");
         assert_eq!(table.shown(), "10 <20");
         table.table.release(OF, 5, &[1]);
-        // It was sent before the release.
+        // A delayed renewal, sent before the release.
         table.renew(4, &[first], &[3]);
         assert_eq!(table.shown(), "20");
         table.table.release(OF, 5, &[8]);
-        assert_eq!(table.take(claim(8, 40, 1, false)), "unknown", "it was given up already");
-        // What a report does not name is over; what was asked for behind it is not.
+        assert_eq!(table.take(claim(8, 40, 1, false)), "unknown", "already released");
+        // A report releases the earlier claims that it omits, but not later ones.
         assert_eq!(table.take(claim(7, 30, 1, false)), "later");
         table.renew(6, &[], &[]);
         assert_eq!(table.shown(), "30");
@@ -396,7 +405,7 @@ mod tests {
         table.table.meet(next_incarnation, table.now);
         assert_eq!((table.shown().as_str(), table.take(first)), ("", "unknown"));
         table.renew(9, &[first], &[]);
-        assert_eq!(table.shown(), "", "of an incarnation that is over");
+        assert_eq!(table.shown(), "", "report of a superseded incarnation");
     }
 
     #[test]

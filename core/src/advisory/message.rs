@@ -1,42 +1,43 @@
-//! What instances say to each other about advisory locks ([`advisory_locks`](crate::instance::advisory_locks)).
+//! The messages of the advisory lock protocol.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{InstanceId, Wire, wire_struct, wire_tags};
 use basalt_types::lock_tag::AdvisoryLock;
 
-/// One run of an instance, from its start to its end.
+/// One process lifetime of an instance, from startup to exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Incarnation {
     pub instance: InstanceId,
-    /// Drawn at random.
+    /// A random number that distinguishes the incarnations of one instance.
     pub number: u64,
 }
 
-/// Under which the ring's leader knows the locks of an instance. A new leader begins new ones, and so does an instance that
-/// was silent for too long: it may have lost what it had under an older one.
+/// The epoch under which the ring leader tracks an instance's advisory locks. It changes with the
+/// leader, and when the instance's lease expires. Locks held under an older registration may have
+/// been lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Registration {
     pub term: u64,
     pub number: u64,
 }
 
-/// A lock that a session has or wants.
+/// A session's request for, or hold on, an advisory lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// Counts the claims and reports of one [`Incarnation`].
+    /// A sequence number, shared by the claims and reports of one [`Incarnation`].
     pub number: u64,
     pub pid: i32,
     pub lock: AdvisoryLock,
 }
 
-/// All claims of an instance's sessions.
+/// A complete list of the advisory locks that an instance's sessions hold or are waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claims {
     pub of: Incarnation,
-    /// Its number among claims and reports: of those with higher ones it says nothing.
+    /// The report's sequence number. Claims with higher numbers are newer and are not covered.
     pub number: u64,
     pub held: Vec<Claim>,
-    /// Numbers of those that were asked for and not answered yet.
+    /// The sequence numbers of the claims that were requested but not yet granted or refused.
     pub wanted: Vec<u64>,
 }
 
@@ -45,20 +46,20 @@ wire_struct!(Registration { term, number });
 wire_struct!(Claim { number, pid, lock });
 wire_struct!(Claims { of, number, held, wanted });
 
-/// Until when a lock is held: the end of its session, or of its transaction.
+/// The lifetime of an advisory lock: until the end of the session or of the transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LockScope {
     Session,
     Transaction,
 }
 
-/// What an SQL function asks of the instance that has the session.
+/// An advisory lock function call, to be executed on the session's home instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LockCall {
     Take {
         lock: AdvisoryLock,
         scope: LockScope,
-        /// `false`: it is had at once or not at all.
+        /// Whether to wait for the lock. `false` for the `pg_try_advisory_*` functions.
         waits: bool,
     },
     Release(AdvisoryLock),
@@ -67,17 +68,18 @@ pub enum LockCall {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdvisoryRequest {
-    /// To the instance that has the session `pid`, which waits for at most so many milliseconds.
+    /// To the home instance of session `pid`: executes a lock function, waiting at most
+    /// `timeout_ms`.
     Call { pid: i32, call: LockCall, timeout_ms: Option<u64> },
-    /// To the same: the statement has not needed this lock in the end.
+    /// To the home instance: undoes an acquisition that the statement's final attempt did not need.
     TakeBack { pid: i32, lock: AdvisoryLock, scope: LockScope },
-    /// To the ring's leader, as the others: a session wants a lock.
+    /// To the ring leader: requests a lock for a session.
     Take { of: Incarnation, claim: Claim, waits: bool },
-    /// These claims are given up.
+    /// To the ring leader: releases the claims with these sequence numbers.
     Release { of: Incarnation, number: u64, claims: Vec<u64> },
-    /// These go on.
+    /// To the ring leader: renews the lease on the listed claims, and releases any earlier claims.
     Renew(Claims),
-    /// From the ring's leader in a term to every instance: what its sessions have.
+    /// From the ring leader of `term` to every instance: requests a report of all its claims.
     Recall { term: u64 },
 }
 
@@ -177,7 +179,7 @@ impl Wire for AdvisoryRequest {
     }
 }
 
-/// One of each, for tests.
+/// Returns an example of every request variant.
 #[cfg(test)]
 pub fn examples() -> Vec<AdvisoryRequest> {
     let Claims { of, held, .. } = claims();

@@ -1,26 +1,28 @@
-//! Advisory locks: `pg_advisory_lock` and its like, over the whole cluster.
+//! Cluster-wide advisory locks (`pg_advisory_lock` and related functions).
 //!
-//! The leader of the ring gives them, one session after the other, out of its memory ([`advisory_table`]). The instance that
-//! has a session counts what it has ([`advisory_claims`]) and tells the leader every [`RENEWAL`]:
+//! The ring leader is the lock server: it grants locks in queue order from an in-memory
+//! [`AdvisoryTable`]. The instance that hosts a session (its home instance) counts the session's
+//! locks in `AdvisoryClaims` and renews a lease on them every [`RENEWAL_INTERVAL`]:
 //!
 //! ```text
-//!   SELECT pg_advisory_lock(1)      where it runs ──Call──► the session's instance ──Take──► the ring's leader
-//!   COMMIT, unlock, disconnect                              the session's instance ──Release──► the ring's leader
-//!   as long as it has any                                   the session's instance ──Renew──► the ring's leader
+//!   SELECT pg_advisory_lock(1)   executing instance ──Call──► home instance ──Acquire──► ring leader
+//!   COMMIT, unlock, disconnect                                home instance ──Release──► ring leader
+//!   while any lock is held                                    home instance ──Renew────► ring leader
 //! ```
-//! So a lock is never two sessions', whatever breaks:
-//! - An instance whose renewals are not answered for [`HOLDER_LEASE`] ends its sessions that have locks. The leader gives them to
-//!   others after [`LEASE`], counted from a later moment.
-//! - A new leader begins with an empty memory. It asks every instance for its locks before it gives any, and does not wait
-//!   for those that are silent longer than for the end of their lease. The former leader has not answered renewals since
-//!   its own lease ended ([`Group::may_serve`](crate::group::Group::may_serve)), which was before the new one was elected.
+//! Two sessions never hold conflicting locks, even after failures:
+//! - An instance whose renewals go unacknowledged for [`HOLDER_LEASE`] terminates its sessions that
+//!   hold locks. The leader grants those locks to other sessions only after [`LEASE`], which is
+//!   longer and starts later.
+//! - A new leader starts with an empty table. It collects every instance's locks before it grants
+//!   any, and waits for an unresponsive instance only until that instance's lease has expired. The
+//!   previous leader stopped acknowledging renewals when its own leader lease (`Group::may_serve`)
+//!   expired, which was before the new leader was elected.
 //!
-//! Messages that are lost, late or doubled do no harm: claims have numbers, and what a renewal does not name is over.
+//! Lost, delayed and duplicated messages are harmless, because claims are numbered and a renewal
+//! implicitly releases every earlier claim that it omits.
 //!
-//! Deadlocks are looked for by the leader, where somebody has waited for [`DEADLOCK_AFTER`]: the wait may also be for a row.
-//!
-//! [`advisory_table`]: super::state::advisory_table
-//! [`advisory_claims`]: super::state::advisory_claims
+//! The leader runs deadlock detection once a session has waited for [`DEADLOCK_TIMEOUT`]. A cycle
+//! may include waits for row locks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -45,25 +47,30 @@ use crate::rpc::pending::Answer;
 use crate::state::{Shared, State};
 use crate::wait::{self, LOCK_LOOK};
 
-/// The leader keeps the locks of an instance for so long after it has heard of it.
+/// How long the leader keeps an instance's locks after it last heard from that instance.
 const LEASE: Duration = Duration::from_secs(3);
-/// An instance trusts in them for so long after it has sent what the leader has answered. The rest is for clocks that
-/// run at different speeds, and for what a session that is ended still does.
+/// How long an instance may rely on its locks, measured from when it sent the last acknowledged
+/// renewal. The margin to [`LEASE`] covers clock drift and the time that a terminated session takes
+/// to stop.
 const HOLDER_LEASE: Duration = Duration::from_millis(2_400);
+/// The interval between lease renewals.
 const RENEWAL: Duration = Duration::from_millis(500);
 const _: () =
-    assert!(4 * RENEWAL.as_millis() < HOLDER_LEASE.as_millis(), "one renewal may be lost");
-const _: () = assert!(HOLDER_LEASE.as_millis() * 5 <= LEASE.as_millis() * 4, "clocks differ");
+    assert!(4 * RENEWAL.as_millis() < HOLDER_LEASE.as_millis(), "must survive a lost renewal");
+const _: () =
+    assert!(HOLDER_LEASE.as_millis() * 5 <= LEASE.as_millis() * 4, "needs a drift margin");
 
-/// As PostgreSQL's `deadlock_timeout`; a search that has found nothing is followed by a later one.
+/// The wait before the first deadlock check, like PostgreSQL's `deadlock_timeout`. Unlike in
+/// PostgreSQL, the check is repeated, with exponential backoff.
 const DEADLOCK_AFTER: Duration = Duration::from_secs(1);
 const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(15);
-/// How long an instance may take to tell a new leader what it has, before it is asked again.
+/// How long a new leader waits for an instance to report its locks before it retries.
 const RECALL_PATIENCE: Duration = Duration::from_millis(250);
-/// Whoever has been offline for so long has ended its sessions, by any clock.
+/// Time offline, in microseconds, after which an instance has certainly terminated its lock-holding
+/// sessions, allowing for clock skew.
 const LONG_OFFLINE_US: i64 = 60_000_000;
 
-/// Carries out a request of another instance, or of this one.
+/// Handles an advisory lock request from another instance or from this one.
 pub async fn answer(me: &Shared, what: AdvisoryRequest, interrupt: &Interrupt) -> ResponseKind {
     match what {
         AdvisoryRequest::Call { pid, call, timeout_ms } => {
@@ -80,7 +87,8 @@ pub async fn answer(me: &Shared, what: AdvisoryRequest, interrupt: &Interrupt) -
         }
         AdvisoryRequest::Recall { term } => {
             let state = &mut *me.borrow_mut();
-            // What a leader before that one has given and is not held yet, the new one may give to others.
+            // Ignore grants from earlier leaders that are still in flight, because the new leader
+            // does not know of them and may grant the same locks to other sessions.
             let known = &mut state.advisory.registration;
             *known = (*known).max(Registration { term, number: 0 });
             ResponseKind::Claims(state.own_claims())
@@ -96,7 +104,7 @@ pub async fn answer(me: &Shared, what: AdvisoryRequest, interrupt: &Interrupt) -
             let state = &mut *me.borrow_mut();
             match state.leads_locks().map(|table| table.release(of, number, &claims)) {
                 Ok(true) => ResponseKind::Done,
-                // It is asked again, once the instance has told what it has.
+                // The sender retries until the new leader has collected its locks.
                 Ok(false) => ResponseKind::NotLeader(Some(state.me())),
                 Err(declined) => declined.into(),
             }
@@ -119,7 +127,7 @@ pub async fn answer(me: &Shared, what: AdvisoryRequest, interrupt: &Interrupt) -
     }
 }
 
-// --- where the session is -----------------------------------------------------------------------
+// --- on the session's home instance --------------------------------------------------------------
 
 async fn carry_out(
     me: &Shared,
@@ -140,7 +148,8 @@ async fn carry_out(
     Ok(had)
 }
 
-/// Takes a lock for `LOCK TABLE`, until the transaction ends.
+/// Acquires a transaction-level lock for `LOCK TABLE`. Returns `false` if the lock is not available
+/// and `wait` is `NoWait`.
 pub async fn take_for_transaction(
     me: &Shared,
     (pid, lock): (i32, AdvisoryLock),
@@ -154,7 +163,8 @@ pub async fn take_for_transaction(
     take(me, (pid, lock, LockScope::Transaction), waits, timeout, interrupt).await
 }
 
-/// Something of a session has ended, and its advisory locks with it.
+/// Releases the advisory locks of session `pid` whose scope ends with the event `end`: the end of a
+/// transaction or savepoint, `DISCARD`, or the end of the session.
 pub async fn end(me: &Shared, pid: i32, end: LocksEnd) {
     let over = {
         let advisory = &mut me.borrow_mut().advisory;
@@ -198,7 +208,7 @@ async fn take(
     interrupt.check()?;
     match answer.flatten() {
         Some(Ok(true)) => {
-            // It may have ended while its statement ran elsewhere.
+            // The session may have ended while its statement was running on another instance.
             let is_there = me.borrow().clients.session(pid.cast_unsigned()).is_some();
             if is_there {
                 wanted.keep(scope);
@@ -213,8 +223,9 @@ async fn take(
     }
 }
 
-/// Asks the leaders of the ring, one after the other, until one has decided and the lock can be kept: an answer may come so
-/// late that the lock is another session's by then. The number of the claim tells that it is the same.
+/// Sends an acquire request to the ring leader, retrying across leader changes, until it is refused
+/// or granted with a lease that is still valid. A grant can arrive so late that another session
+/// holds the lock by then. Retries are idempotent because they carry the same claim number.
 async fn ask_until_answered(me: &Shared, request: &RequestKind) -> SqlResult<bool> {
     loop {
         let (sent, deadline) = (me.borrow().now.mono, me.borrow().patience_ends());
@@ -226,7 +237,7 @@ async fn ask_until_answered(me: &Shared, request: &RequestKind) -> SqlResult<boo
                 if is_current && state.now.mono < state.advisory.confirmed + HOLDER_LEASE {
                     return Ok(true);
                 }
-                basalt_runtime::sometimes!("advisory locks: one was given too long ago");
+                basalt_runtime::sometimes!("advisory locks: grant arrived after its lease expired");
             }
             Answer::Response(ResponseKind::Failed(error)) => return Err(error),
             Answer::NotDone if me.borrow().leader_of(GroupId::RING).is_none() => {
@@ -238,7 +249,8 @@ async fn ask_until_answered(me: &Shared, request: &RequestKind) -> SqlResult<boo
     }
 }
 
-/// A claim on its way. Dropped before it is had, it is given up.
+/// A guard for a claim that has been requested but not granted. Dropping it before
+/// [`PendingClaim::confirm`] withdraws the claim.
 struct Wanted<'a> {
     me: &'a Shared,
     claim: Option<Claim>,
@@ -257,7 +269,8 @@ impl Wanted<'_> {
 impl Drop for Wanted<'_> {
     fn drop(&mut self) {
         let Some(claim) = self.claim else { return };
-        // Where the instance ends as a whole, nobody waits any more.
+        // The borrow fails only while the whole instance is being dropped, when there is nothing to
+        // release.
         let Ok(mut state) = self.me.try_borrow_mut() else { return };
         state.advisory.answered(claim, None);
         state.waits.end(claim.pid);
@@ -266,7 +279,8 @@ impl Drop for Wanted<'_> {
     }
 }
 
-/// Tells the leader of claims that are over. It hears of them later in any case, if it does not now.
+/// Notifies the ring leader that `claims` are released. This is best effort, because the next
+/// renewal also releases them.
 async fn release(me: &Shared, claims: Vec<u64>) {
     if claims.is_empty() {
         return;
@@ -286,6 +300,7 @@ fn renew_while_any(me: &Shared) {
     }
 }
 
+/// Renews the lease on this instance's locks until none are held or requested.
 async fn renew(me: Shared) {
     loop {
         let pause = {
@@ -314,7 +329,8 @@ async fn renew(me: Shared) {
         let state = &mut *me.borrow_mut();
         match answer {
             Answer::Response(ResponseKind::Registered(registration)) => {
-                // It was told of all that is held.
+                // The renewal listed every held lock, so it extends the lease even under a new
+                // registration.
                 if registration >= state.advisory.registration {
                     state.advisory.registration = registration;
                     state.advisory.confirmed = state.advisory.confirmed.max(sent);
@@ -345,10 +361,10 @@ impl State {
         }
     }
 
-    /// Ends the sessions that have locks.
+    /// Terminates every local session that holds advisory locks, because the lease on them is lost.
     fn lose_locks(&mut self) {
         for pid in self.advisory.holders() {
-            basalt_runtime::sometimes!("advisory locks: a session ends that cannot keep its locks");
+            basalt_runtime::sometimes!("advisory locks: session terminated after losing its lease");
             if let Some(session) = self.clients.session(pid.cast_unsigned()) {
                 session.lose_locks();
             }
@@ -358,14 +374,14 @@ impl State {
 }
 
 fn lost_locks() -> SqlError {
-    SqlError::new(SqlState::LockNotAvailable, "somebody else has these advisory locks")
+    SqlError::new(SqlState::LockNotAvailable, "advisory locks are now held by another session")
 }
 
-// --- at the leader of the ring ------------------------------------------------------------------
+// --- on the ring leader --------------------------------------------------------------------------
 
-/// Why a lock is neither given nor refused here.
+/// The reason that a lock request was neither granted nor refused.
 enum Declined {
-    /// Another instance may lead.
+    /// This instance cannot act as the ring leader. Carries the presumed leader, if one is known.
     NotLeader(Option<InstanceId>),
     Deadlock,
 }
@@ -380,7 +396,8 @@ impl From<Declined> for ResponseKind {
 }
 
 impl State {
-    /// The table of all locks, if this instance may give them.
+    /// Returns the cluster-wide lock table, after expiring leases, if this instance holds the
+    /// ring's leader lease.
     fn leads_locks(&mut self) -> Result<&mut AdvisoryTable, Declined> {
         let (now, own) = (self.now.mono, self.me());
         let leader = self.leader_of(GroupId::RING).filter(|id| *id != own);
@@ -391,7 +408,7 @@ impl State {
         Ok(&mut self.advisory_table)
     }
 
-    /// The instances that may have locks which the table lacks.
+    /// Returns the instances that may hold locks that are not yet in the lock table.
     fn unheard(&mut self) -> Result<BTreeSet<InstanceId>, Declined> {
         self.leads_locks()?;
         let now = self.now;
@@ -412,7 +429,8 @@ impl State {
     }
 }
 
-/// Waits until the table has all locks that anybody has.
+/// Waits until the lock table contains every lock held in the cluster. After a leader change, this
+/// collects the claims of the other instances.
 async fn learn(me: &Shared) -> Result<(), Declined> {
     loop {
         let unheard = {
@@ -433,7 +451,8 @@ async fn learn(me: &Shared) -> Result<(), Declined> {
             let recall = RequestKind::Advisory(AdvisoryRequest::Recall { term });
             let answers = ask_each(me, &unheard, &recall, deadline).await;
             let state = &mut *me.borrow_mut();
-            // Another leader may have given locks since these answers.
+            // The responses are stale after a term change, because another leader may have granted
+            // locks.
             if state.ring.as_ref().is_none_or(|ring| ring.group.term().0 != term) {
                 return Err(Declined::NotLeader(None));
             }
@@ -453,7 +472,8 @@ async fn learn(me: &Shared) -> Result<(), Declined> {
     }
 }
 
-/// Gives a lock to a session, if need be after others; `None`: it is refused.
+/// Grants a lock to a session, queueing behind conflicting claims if `waits` is set. Returns `None`
+/// if the lock is not available and `waits` is not set.
 async fn give(
     me: &Shared,
     claim: (Incarnation, Claim),
@@ -494,7 +514,8 @@ async fn give(
             Some(Some(())) => {
                 let state = &mut *me.borrow_mut();
                 let registration = state.leads_locks()?.registration(claim.0.instance);
-                // A leader in between has not known of the grant.
+                // A grant from an earlier term is void, because an intervening leader did not know
+                // of it.
                 let is_valid = registration.term == term;
                 return is_valid.then_some(Some(registration)).ok_or(Declined::NotLeader(None));
             }
@@ -512,11 +533,13 @@ async fn give(
     }
 }
 
-/// Whom each session waits for.
+/// The waits-for graph: the blocking sessions of each waiting session, by process ID.
 type WaitsFor = BTreeMap<i32, Vec<i32>>;
 
-/// Whether a session waits for itself, over others, and is the one of them that gives in. The instances do not answer at
-/// one moment, so they are asked twice: what is in both answers was there together between the two.
+/// Returns whether session `pid` is in a deadlock and is the chosen victim.
+///
+/// The instances do not report their waits atomically, so the graph is collected twice. Only the
+/// edges present in both rounds count, because those existed simultaneously between the rounds.
 async fn is_deadlocked(me: &Shared, pid: i32) -> bool {
     let mut seen: Option<WaitsFor> = None;
     for _ in 0..2 {
@@ -525,18 +548,20 @@ async fn is_deadlocked(me: &Shared, pid: i32) -> bool {
         if let Some(before) = seen {
             waits.retain(|who, blockers| before.get(who) == Some(blockers));
         }
-        // Those that wait for rows only are found by others.
+        // The victim must be waiting for an advisory lock. Row lock waiters are aborted by the row
+        // lock deadlock detector.
         let gives_in = |who: &i32| activity.advisory.iter().any(|claim| claim.waits(*who));
         if cycle(&waits, pid).into_iter().filter(gives_in).max() != Some(pid) {
             return false;
         }
         seen = Some(waits);
     }
-    basalt_runtime::sometimes!("advisory locks: a deadlock");
+    basalt_runtime::sometimes!("advisory locks: deadlock detected");
     true
 }
 
-/// The sessions that `pid` waits for and that wait for it, with itself; none if it does not wait for itself.
+/// Returns the strongly connected component of `pid` in the waits-for graph, or an empty set if
+/// `pid` is not on a cycle.
 fn cycle(waits: &WaitsFor, pid: i32) -> BTreeSet<i32> {
     let reached = |from: i32| {
         let (mut next, mut reached) = (vec![from], BTreeSet::new());
@@ -550,7 +575,6 @@ fn cycle(waits: &WaitsFor, pid: i32) -> BTreeSet<i32> {
 }
 
 fn deadlock() -> SqlError {
-    SqlError::new(SqlState::DeadlockDetected, "deadlock detected").with_detail(
-        "Another session waits for a lock of this one, and has the lock that this one wants.",
-    )
+    SqlError::new(SqlState::DeadlockDetected, "deadlock detected")
+        .with_detail("The requested lock is held by a session that is waiting for this session.")
 }

@@ -1,4 +1,5 @@
-//! Client connections and their sessions.
+//! Client connection handling: admission, rejection, and moving bytes between connections and
+//! sessions.
 
 pub mod state;
 
@@ -17,18 +18,23 @@ use crate::monitor::signals;
 use crate::query::engine::InstanceEngine;
 use state::TurnedAway;
 
-/// Others are told at once.
+/// The maximum number of rejected connections that wait for a startup message. Further connections
+/// get their error immediately.
 const TURNED_AWAY_MAX: usize = 100;
 const LOGIN_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Starts a session, or refuses when there are too many. The superuser's own socket answers as soon as
-/// there is a catalog, be it an old one: somebody has to be able to see what is wrong.
+/// Opens a session for a new connection, or rejects the connection if the instance is at its
+/// connection or memory limit, starting up or shutting down.
+///
+/// The admin socket is accepted as soon as any catalog is available, even a stale one, so that an
+/// operator can diagnose an unhealthy cluster.
 pub fn accepted(shared: &Shared, state: &mut State, conn: ConnId, kind: ConnKind, remote: &str) {
     let full = state.clients.open.len() >= state.config.limits.connections;
     if full && kind == ConnKind::Postgres {
         tracing::warn!(remote, "too many clients");
         state.counting.metrics.connections_refused += 1;
-        // PostgreSQL answers 53300. Clients with several hosts go on to the next one for this state only.
+        // PostgreSQL reports 53300, but multi-host clients fail over to the next host only on
+        // 57P03.
         let error = SqlError::new(SqlState::CannotConnectNow, "sorry, too many clients already");
         turn_away(shared, state, conn, error);
         return;
@@ -36,7 +42,7 @@ pub fn accepted(shared: &Shared, state: &mut State, conn: ConnId, kind: ConnKind
     if kind == ConnKind::Postgres
         && let Err(error) = state.admit_session()
     {
-        tracing::warn!(remote, "no memory for another client");
+        tracing::warn!(remote, "connection rejected: out of memory");
         state.counting.metrics.connections_refused += 1;
         turn_away(shared, state, conn, error);
         return;
@@ -62,6 +68,7 @@ pub fn accepted(shared: &Shared, state: &mut State, conn: ConnId, kind: ConnKind
     state.clients.open.insert(conn, handle);
 }
 
+/// Rejects a connection with `error`, which is sent after the client's startup message.
 fn turn_away(shared: &Shared, state: &mut State, conn: ConnId, error: SqlError) {
     let clients = &mut state.clients;
     if clients.turned_away.len() >= TURNED_AWAY_MAX {
@@ -76,7 +83,8 @@ fn turn_away(shared: &Shared, state: &mut State, conn: ConnId, error: SqlError) 
     }
 }
 
-/// Refuses those that were turned away and say nothing, until there are none left.
+/// Closes rejected connections that send no startup message in time. Runs until no rejected
+/// connections remain.
 async fn refuse_after_timeout(me: Shared) {
     loop {
         let next = {
@@ -100,7 +108,8 @@ async fn refuse_after_timeout(me: Shared) {
     }
 }
 
-/// A client has sent something.
+/// Passes bytes received from a client to its session. A rejected client gets its error once its
+/// startup message is complete.
 pub fn received(shared: &Shared, state: &mut State, conn: ConnId, bytes: Bytes) {
     if let Some(handle) = state.clients.open.get(&conn) {
         handle.receive(bytes);
@@ -116,7 +125,7 @@ pub fn received(shared: &Shared, state: &mut State, conn: ConnId, bytes: Bytes) 
     if item == Item::Wait {
         return;
     }
-    // Who is there may be cancelled though nobody else comes in.
+    // Cancel requests for existing sessions are honored even while new sessions are rejected.
     if let Item::Cancel(key) = item {
         state.clients.cancel(&key);
         state.spawner.spawn(signals::cancel_elsewhere(shared.clone(), key));
@@ -144,12 +153,13 @@ fn new_sessions(state: &mut State) -> Rc<Sessions> {
 }
 
 impl State {
-    /// Whether this instance has a catalog of its cluster.
+    /// Returns whether this instance has a catalog of its cluster, possibly a stale one.
     fn knows_cluster(&self) -> bool {
         self.ring.as_ref().is_some_and(|ring| ring.state.cluster.is_some())
     }
 
-    /// Hands the shell what the sessions have to say.
+    /// Emits the sessions' pending output, backpressure changes and close requests as effects for
+    /// the host.
     pub fn flush_clients(&mut self) {
         let Some(sessions) = &self.clients.sessions else { return };
         sessions.flush_list().take(&mut self.clients.to_flush);

@@ -9,15 +9,15 @@ use basalt_pgwire::{CancelKey, Connection};
 use basalt_runtime::Mono;
 use basalt_session::{Counters, Handle, Notification, Sessions};
 
-/// The connections of an instance.
+/// The open and rejected client connections of an instance.
 #[derive(Debug, Default)]
 pub struct Clients {
     pub sessions: Option<Rc<Sessions>>,
     pub open: BTreeMap<ConnId, Handle>,
     pub turned_away: BTreeMap<ConnId, TurnedAway>,
-    /// Whether a task refuses those of them that never say who they are.
+    /// Whether the task that times out rejected connections is running.
     pub watches_turned_away: bool,
-    /// Reused from turn to turn.
+    /// A scratch list of connections with pending output, reused across turns.
     pub to_flush: Vec<ConnId>,
 }
 
@@ -28,7 +28,7 @@ impl Clients {
         }
     }
 
-    /// `false` if it was not open.
+    /// Handles a closed connection. Returns `false` if it had no session.
     pub fn closed(&mut self, conn: ConnId) -> bool {
         self.turned_away.remove(&conn);
         let Some(handle) = self.open.remove(&conn) else { return false };
@@ -36,60 +36,60 @@ impl Clients {
         true
     }
 
-    /// What the sessions did so far.
+    /// Returns the cumulative counters of all sessions.
     pub fn counters(&self) -> Counters {
         self.sessions.as_ref().map_or_else(Counters::default, |sessions| sessions.counters())
     }
 
-    /// What others see of the sessions.
+    /// Returns the status of every session, for `pg_stat_activity`.
     pub fn backends(&self) -> Vec<Backend> {
         self.sessions.as_ref().map_or_else(Vec::new, |sessions| sessions.backends())
     }
 
-    /// The session with this process id.
+    /// Returns the session with the process ID `pid`, if it is on this instance.
     pub fn session(&self, pid: u32) -> Option<Handle> {
         self.sessions.as_ref()?.by_pid(pid)
     }
 
-    /// Tells the sessions that listen.
+    /// Delivers notifications to the local sessions that listen on their channels.
     pub fn notify(&self, notifications: &[Notification]) {
         let Some(sessions) = &self.sessions else { return };
         notifications.iter().for_each(|notification| sessions.notify(notification));
     }
 
-    /// Cancels what the session with this key runs; a wrong key does nothing.
+    /// Cancels the current statement of the session identified by `key`. An invalid key is ignored.
     pub fn cancel(&self, key: &CancelKey) {
         if let Some(sessions) = &self.sessions {
             sessions.cancel(key);
         }
     }
 
-    /// A turn begins.
+    /// Resets the sessions' per-turn fairness budget at the start of a turn.
     pub fn begin_turn(&self) {
         if let Some(sessions) = &self.sessions {
             sessions.turns().begin();
         }
     }
 
-    /// Whether a session waits for the next turn, or has more to say.
+    /// Returns whether any session is waiting for the next turn or has unflushed output.
     pub fn want_a_turn(&self) -> bool {
         let wants = |s: &Rc<Sessions>| s.turns().are_wanted() || !s.flush_list().is_empty();
         self.sessions.as_ref().is_some_and(wants)
     }
 
-    /// Connections open now.
+    /// Returns the number of connections that have a session.
     pub fn count(&self) -> usize {
         self.open.len()
     }
 
-    /// Ends every session that has answered what it was asked.
+    /// Closes each session as soon as it has responded to its pending requests.
     pub fn wind_down(&self) {
         for handle in self.open.values() {
             handle.wind_down();
         }
     }
 
-    /// Tells every client that the server stops, in the middle of a statement too.
+    /// Terminates all sessions with a shutdown error, interrupting running statements.
     pub fn shutdown(&self) {
         for handle in self.open.values() {
             handle.shutdown();
@@ -97,12 +97,12 @@ impl Clients {
     }
 }
 
-/// A client that may not come in. It is told at login: an answer to its question for TLS is one that many clients do
-/// not show.
+/// A connection that will be rejected. The error is sent in response to the startup message,
+/// because many clients do not display an error that answers their TLS request.
 #[derive(Debug)]
 pub struct TurnedAway {
     pub connection: Connection,
     pub error: SqlError,
-    /// It is waited for until then.
+    /// The deadline for the startup message.
     pub until: Mono,
 }

@@ -1,18 +1,21 @@
-//! What a schema change asks of the rows that are there: done by their leader before it appends the change.
+//! Table rewrites and constraint validation for schema changes. A replica set's leader does this
+//! work before it appends the schema change to its log.
 //!
 //! ```text
-//!   governor ──push──► leader    make writers of the table wait
-//!                                read some rows, check them, write new ones into the copy     a turn, again and again
-//!                                append the change                    every replica puts the copy in the table's place
-//!                                let writers go on: they are told of the new definition
+//!   governor ──push──► leader   1. block writers of the table
+//!                               2. scan, validate and write rows to a copy, one batch per turn
+//!                               3. append the schema change; every replica swaps in the copy
+//!                               4. unblock writers, which now see the new definition
 //! ```
 //!
-//! Where rows may belong to other replica sets from now on, each leader also asks the others for theirs, keeps what is to
-//! be its own, and leaves the old table as it is: [`ddl`](crate::topology::ddl) tells what comes before and after.
+//! If the change redistributes rows, each leader also scans the other replica sets, keeps the rows
+//! that it will own, and leaves the old table untouched. The catalog's DDL state machine describes
+//! the phases before and after.
 //!
-//! New rows go through the log as all rows do, so replicas need not agree on what an expression gives. Nobody reads the
-//! copy before the change is in force. If the leader is replaced half-way, the next one is asked by the governor, empties
-//! the copy and begins anew. A row that does not fit refuses the change, and nothing has happened.
+//! Rewritten rows are replicated through the log like any other rows, so expressions need not be
+//! deterministic across replicas. The copy is invisible until the change takes effect. After a
+//! failover, the governor pushes the change to the new leader, which empties the copy and starts
+//! over. A row that fails validation aborts the change without visible effects.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,12 +41,13 @@ use crate::txn::coordinator;
 use crate::txn::large_commit::{LargeCommit, LargeEnd};
 use crate::wait;
 
-/// Between two looks whether a transaction over several replica sets is prepared.
+/// The interval for polling whether any distributed transaction is still prepared.
 const PREPARED_PAUSE: Duration = Duration::from_millis(1);
-/// How long a change waits for that with its table locked.
+/// How long a schema change keeps its table locked while waiting for prepared transactions to end.
 const PREPARED_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Begins what a change asks for, unless it is under way. The change is appended at the end.
+/// Starts the backfill for `change` unless it is already running. The task appends the change to
+/// the log when it is done.
 pub fn begin(me: &Shared, state: &mut State, change: SchemaChange) {
     if state.changing_rows == Some(change.version) {
         return;
@@ -57,7 +61,7 @@ async fn carry_out(me: Shared, change: SchemaChange) {
     let ended = try_carry_out(&me, &change, &interrupt).await;
     let state = &mut *me.borrow_mut();
     if let (Err(LargeEnd::Failed(error)), Some(shard)) = (ended, &mut state.shard) {
-        basalt_runtime::sometimes!("schema: the rows do not fit a change");
+        basalt_runtime::sometimes!("schema: existing rows violate the change");
         shard.refused = Some((change.version, error));
     }
     state.changing_rows.take_if(|version| *version == change.version);
@@ -72,7 +76,8 @@ async fn try_carry_out(
     if rows.gathers {
         basalt_runtime::sometimes!("schema: rows are gathered from all replica sets");
     }
-    // Nor may a row go that others are found to refer to.
+    // Lock the referenced tables too, so that a parent row cannot be deleted after it has been
+    // checked.
     let keys = rows.table.constraints.foreign_keys.iter();
     let parents = keys.filter(|key| rows.foreign_keys.contains(&key.id)).map(|key| key.references);
     let tables: BTreeSet<TableId> = parents.chain([rows.table.id]).collect();
@@ -82,9 +87,11 @@ async fn try_carry_out(
         empty(me, copy, &lock).await?;
     }
     let mut rewrite = me.borrow().rewrite(rows).map_err(LargeEnd::Failed)?;
-    // Rows that have arrived and are not served yet may be served here later. Where rows are gathered, their owner has them.
+    // Include rows of incoming buckets, because they may be served here later. Redistribution skips
+    // them, because it reads them from their current owner.
     let coverage = if rows.gathers { Coverage::Owned } else { Coverage::Stored };
-    // Counted before the scan, which may be past a bucket that becomes owned meanwhile.
+    // Count before the scan, because the scan may already have passed a bucket that is acquired
+    // later.
     let (here, all) = me.borrow().buckets_served();
     let mut position = ScanPosition::default();
     while !position.done {
@@ -96,14 +103,14 @@ async fn try_carry_out(
         });
         let writes = writes.map_err(LargeEnd::Failed)?;
         if !rows.gathers && rewrite.redistributes && !state.owns_all_buckets() {
-            // The first buckets left after the change was planned.
+            // The change was planned for a single replica set, but buckets have moved away since.
             return Err(LargeEnd::Failed(SqlError::rows_elsewhere()));
         }
         state.write_rows(&writes)?;
     }
     if rows.gathers {
         let elsewhere = gather(me, rows, &mut rewrite, &lock).await?;
-        // A bucket is served by nobody while it moves.
+        // A migrating bucket is served by no replica set, so its rows were missed.
         if here + elsewhere != all {
             return Err(LargeEnd::Lost);
         }
@@ -120,8 +127,8 @@ async fn try_carry_out(
         }
     }
     lock.next_turn().await?;
-    // What was copied would have to be copied again. But what is prepared may wait for a replica set that does not
-    // answer.
+    // Wait for prepared transactions, because giving up means redoing the backfill. The wait is
+    // bounded, because they may depend on an unreachable replica set.
     let late = me.borrow().now.mono + PREPARED_PATIENCE;
     while me.borrow().shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared()) {
         if me.borrow().now.mono >= late {
@@ -135,7 +142,7 @@ async fn try_carry_out(
         let state = &mut *me.borrow_mut();
         let counted = state.counted(&rewrite).map_err(LargeEnd::Failed)?;
         if !state.owns_all_of(&counted) {
-            let what = "numbering the rows of a table that lie in several replica sets";
+            let what = "filling a column from a sequence across several replica sets";
             return Err(LargeEnd::Failed(SqlError::unsupported(what)));
         }
         state.write_rows(&counted)?;
@@ -144,7 +151,7 @@ async fn try_carry_out(
         shard.wait_committed(&state.spawner, index)
     };
     appended.await;
-    // Writers may go on once the new definition is in force.
+    // Keep the tables locked until the new definition has been applied.
     while me
         .borrow()
         .shard
@@ -156,8 +163,9 @@ async fn try_carry_out(
     Ok(())
 }
 
-/// Writes what belongs here of the other replica sets' rows, and returns how many buckets it has read in full. Nobody changes
-/// the rows meanwhile, and no bucket leaves.
+/// Scans the other replica sets and writes the rows that belong to this one under the new
+/// distribution. Returns the number of remote buckets that were scanned completely. The rows are
+/// not modified and no bucket moves away during the scan.
 async fn gather(
     me: &Shared,
     rows: &RowChange,
@@ -208,7 +216,8 @@ async fn gather_from(
             });
             let writes = writes.map_err(LargeEnd::Failed)?;
             state.write_rows(&writes)?;
-            // The scan may be past a bucket that has come since.
+            // Count only the buckets owned at the first page, because the scan may already have
+            // passed a bucket that arrived later.
             if is_first_page {
                 buckets += usize::from(found.buckets);
             }
@@ -221,7 +230,8 @@ async fn gather_from(
     Ok(buckets)
 }
 
-/// The answer to one lookup; `None` if there is none: who wants it begins anew.
+/// Sends one lookup to the leader of `group`. Returns `None` on any failure, after which the caller
+/// must restart the backfill.
 async fn read(
     me: &Shared,
     group: GroupId,
@@ -243,26 +253,27 @@ async fn read(
     }
 }
 
-/// Waits until no bucket is about to leave, and those that have arrived say so. From then on none leaves and no rows arrive
-/// before the change has ended ([`buckets`](crate::instance::transfer::buckets)): they would be in the old table only.
+/// Waits until no outbound bucket migration is in progress and all earlier log entries, including
+/// bucket arrivals, are applied. Migrations are then blocked until the schema change ends, because
+/// migrated rows would reach only the old table.
 async fn wait_for_buckets(me: &Shared) -> Result<(), LargeEnd> {
     let begun = me.borrow().shard.as_ref().map(|shard| shard.group.last_index());
     loop {
         {
             let state = me.borrow();
-            // One without buckets hears of the change when it has been made.
+            // A replica set without buckets receives the change only after it has been committed.
             let concerned = state.leads_rows() && state.has_buckets();
             let shard = state.shard.as_ref().filter(|_| concerned).ok_or(LargeEnd::Lost)?;
             if !state.moves_buckets() && Some(shard.applied) >= begun {
                 return Ok(());
             }
         }
-        basalt_runtime::sometimes!("schema: a change of rows waits for buckets that leave");
+        basalt_runtime::sometimes!("schema: backfill waits for an outbound migration");
         wait::pause(me).await;
     }
 }
 
-/// Deletes what another leader has left in the copy.
+/// Deletes the rows that a previous leader's interrupted backfill left in the table `copy`.
 async fn empty(me: &Shared, copy: TableId, lock: &LargeCommit<'_>) -> Result<(), LargeEnd> {
     loop {
         lock.next_turn().await?;
@@ -280,7 +291,7 @@ async fn empty(me: &Shared, copy: TableId, lock: &LargeCommit<'_>) -> Result<(),
         if deletes.is_empty() {
             return Ok(());
         }
-        basalt_runtime::sometimes!("schema: a copy that another leader began");
+        basalt_runtime::sometimes!("schema: partial copy from a previous leader discarded");
         state.write_rows(&deletes)?;
     }
 }
@@ -289,8 +300,7 @@ impl State {
     fn rewrite(&self, change: &RowChange) -> SqlResult<Rewrite> {
         let table = |id: TableId| {
             let known = self.shard.as_ref().and_then(|shard| shard.store.table(id)).cloned();
-            known
-                .ok_or_else(|| SqlError::internal(format!("table {id} is not there to be changed")))
+            known.ok_or_else(|| SqlError::internal(format!("table {id} to rewrite does not exist")))
         };
         let columns = change.columns.iter().map(|column| Expr::from_bytes(column.clone()));
         let columns = columns.collect::<Result<Vec<Expr>, _>>();
@@ -303,19 +313,20 @@ impl State {
         for (column, sequence) in &change.sequences {
             let sequence = table(*sequence)?;
             let begin = sequence.sequence().map(|def| def.begin());
-            let at = begin.ok_or_else(|| SqlError::internal("a column numbered by no sequence"))?;
+            let at =
+                begin.ok_or_else(|| SqlError::internal("column is filled from a non-sequence"))?;
             rewrite.numbered.push(Numbered { column: usize::from(*column), sequence, at });
         }
         Ok(rewrite)
     }
 
-    /// The foreign keys that the rows have to satisfy from now on.
+    /// Returns the checks for the foreign keys that `change` adds.
     fn key_checks(&self, change: &RowChange) -> SqlResult<Vec<KeyCheck>> {
         let table = |id: TableId| {
             let id = change.copy.filter(|_| id == change.table.id).unwrap_or(id);
             let known = self.shard.as_ref().and_then(|shard| shard.store.table(id)).cloned();
             known
-                .ok_or_else(|| SqlError::internal(format!("table {id} is not there to be checked")))
+                .ok_or_else(|| SqlError::internal(format!("table {id} to validate does not exist")))
         };
         let keys = change.table.constraints.foreign_keys.iter();
         let keys = keys.filter(|key| change.foreign_keys.contains(&key.id));
@@ -327,7 +338,7 @@ impl State {
         keys.map(check).collect()
     }
 
-    /// What the log is to say of the sequences that numbered rows.
+    /// Returns the writes that persist the sequences that the rewrite used to fill new columns.
     fn counted(&self, rewrite: &Rewrite) -> SqlResult<Vec<RowWrite>> {
         let Some(ring) = &self.ring else { return Ok(Vec::new()) };
         let called = rewrite.numbered.iter().filter(|numbered| numbered.at.is_called);
@@ -338,7 +349,8 @@ impl State {
         called.map(write).collect()
     }
 
-    /// Appends and applies writes that nobody sees yet.
+    /// Appends and applies backfill writes. They stay invisible until the schema change takes
+    /// effect.
     fn write_rows(&mut self, writes: &[RowWrite]) -> Result<(), LargeEnd> {
         if writes.is_empty() {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Changes of the catalog: proposed to the ring, and carried out on the rows of every replica set.
+//! Catalog changes: proposing them to the ring, and backfilling and validating rows on every
+//! replica set.
 
 pub mod backfill;
 pub mod propose;

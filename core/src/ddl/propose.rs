@@ -1,4 +1,4 @@
-//! Statements that change the catalog: entries of the ring, proposed one after the other.
+//! Execution of statements that change the catalog, by proposing entries to the ring one at a time.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -23,8 +23,12 @@ use crate::rpc::{broadcast, client};
 use crate::state::{Shared, State};
 use crate::wait::{self, unless_interrupted};
 
-/// Proposes an entry to the ring, and waits until this instance has applied it. Errors say whether the
-/// entry may have been made all the same, also when the statement is interrupted.
+/// Proposes `entry` to the ring, waits until this instance has applied it, and returns its log
+/// index.
+///
+/// # Errors
+/// `08007` if the entry may have been committed, including when the statement is interrupted after
+/// the proposal was sent. After any other error the entry had no effect.
 async fn propose(
     me: &Shared,
     interrupt: &Interrupt,
@@ -49,7 +53,7 @@ async fn propose(
             _ => Err(outcome_unknown()),
         }
     };
-    // Who is cut off right now may never hear of it, or get there.
+    // Bound the wait, because a partitioned instance may never get the response or apply the entry.
     let late = me.borrow_mut().deadline(deadline);
     let proposed = wait::in_time(unless_interrupted(interrupt, proposed), late).await;
     if let Some(ring) = &mut me.borrow_mut().ring {
@@ -62,31 +66,32 @@ async fn propose(
     }
 }
 
-/// Changes rehearsed in one turn.
+/// The number of catalog changes that a dry run applies per turn.
 const REHEARSED_AT_ONCE: usize = 50;
 
-/// The error of a statement of several changes, `done` of which were made before it.
+/// Adjusts the error of a multi-change statement that failed after `done` changes had been applied,
+/// so that it reports the partial execution.
 pub fn after_changes(error: SqlError, done: usize) -> SqlError {
     if done == 0 {
         return error;
     }
-    let mut told = format!("Changes of this statement that were made before: {done}.");
+    let mut told = format!("Number of changes applied before the failure: {done}.");
     if let Some(detail) = &error.fields.detail {
         told = format!("{detail}\n{told}");
     }
     let mut error = error.with_detail(told);
-    // These say that nothing was done.
+    // These SQLSTATEs would tell the client that the statement had no effect.
     if let SqlState::CannotConnectNow | SqlState::QueryCanceled | SqlState::AdminShutdown =
         error.state
     {
         error.state = SqlState::StatementCompletionUnknown;
-        error.message = format!("the statement was carried out in part: {}", error.message);
+        error.message = format!("statement was partially executed: {}", error.message);
     }
     error
 }
 
-/// Refuses, before anything is done, what would be refused half-way. What other sessions change meanwhile
-/// can still end a statement half-way.
+/// Applies `entries` to a copy of the ring state, so that a statement that would fail partway fails
+/// before it changes anything. Concurrent catalog changes can still make it fail partway.
 async fn rehearse(me: &Shared, entries: &[RingEntry]) -> SqlResult<()> {
     if entries.len() < 2 {
         return Ok(());
@@ -104,7 +109,7 @@ async fn rehearse(me: &Shared, entries: &[RingEntry]) -> SqlResult<()> {
     Ok(())
 }
 
-/// A change of users, rights or configuration.
+/// Executes a statement that changes roles, privileges or the system configuration.
 pub async fn decision(me: &Shared, call: &Call<'_>) -> Outcome {
     let (entries, deadline) = {
         let state = &mut *me.borrow_mut();
@@ -142,7 +147,8 @@ fn words_of(plan: &Plan) -> &'static str {
     }
 }
 
-/// A schema change: decided by the ring, carried out by every replica set, then finished.
+/// Executes a DDL statement: proposes it to the ring, then waits until the replica sets have
+/// applied it and the ring has recorded its outcome.
 pub async fn schema_change(
     me: &Shared,
     call: &Call<'_>,
@@ -175,7 +181,8 @@ pub async fn schema_change(
 }
 
 impl State {
-    /// What a schema change would come to by the catalog as it is here.
+    /// Resolves a DDL statement against the local catalog without executing it. Returns `None` if
+    /// it would change nothing.
     pub fn rehearse_change(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
         let Plan::Ddl(Ddl { request: Some(request), .. }, _) = &call.prepared.plan else {
             return Ok(None);
@@ -186,8 +193,8 @@ impl State {
         ring.state.resolver(call.context.user).resolve(&request)
     }
 
-    /// Evaluates the defaults of new columns that are the same for all existing rows, like `now()`, so that the rows need
-    /// not be rewritten.
+    /// Folds non-volatile defaults of added columns, such as `now()`, into constants, so that
+    /// existing rows need not be rewritten.
     fn evaluate_stable_defaults(&self, call: &Call<'_>, request: &mut DdlRequest) {
         let DdlRequest::AlterTable(request) = request else { return };
         let Some(ring) = &self.ring else { return };
@@ -204,7 +211,8 @@ impl State {
             let time = (self.now.wall.since_2000(), &slice);
             let (found, _) =
                 self.evaluating(&ring.state, &statement, time, |eval| value.eval(&NoRow, &eval));
-            // Whoever rewrites the rows meets the error, if there are any.
+            // Leave a failing default unevaluated. The table rewrite raises the error if the table
+            // has rows.
             if let Ok(found) = found {
                 added.value = Some(Expr::constant(found, value.ty()).to_bytes());
             }
@@ -212,7 +220,7 @@ impl State {
     }
 }
 
-/// Has the ring make a change; gives notices.
+/// Proposes a schema change to the ring and waits for its outcome. Returns its notices.
 async fn change(
     me: &Shared,
     call: &Call<'_>,
@@ -227,7 +235,7 @@ async fn change(
     }
 }
 
-/// How long a change waits for the other instances to see it.
+/// How long a catalog change waits for the other instances to apply it.
 const EVERYONE_PATIENCE: Duration = Duration::from_secs(1);
 
 fn everyone_by(me: &Shared) -> Mono {
@@ -242,8 +250,8 @@ fn warning(text: String) -> Notice {
     Notice { severity: "WARNING", message: SqlError::new(SqlState::Warning, text) }
 }
 
-/// Waits until the ring says how the schema change with this ticket ended: as long as it takes, while somebody leads the
-/// ring, and otherwise until `deadline`.
+/// Waits for the outcome of the schema change proposed at log index `ticket`. The wait is unbounded
+/// while the ring has a leader, and otherwise ends at `deadline` with SQLSTATE `40003`.
 async fn finished(
     me: &Shared,
     call: &Call<'_>,
@@ -251,21 +259,21 @@ async fn finished(
     mut deadline: Mono,
 ) -> SqlResult<DdlResult> {
     let goes_on = |why: &str| {
-        let message = format!("the schema change goes on, but {why}");
+        let message = format!("schema change is still in progress, but {why}");
         SqlError::new(SqlState::StatementCompletionUnknown, message)
-            .with_hint("Look at _pico_table for its end.")
+            .with_hint("Check _pico_table for the outcome.")
     };
     loop {
         {
             let state = me.borrow();
-            let Some(ring) = &state.ring else { return Err(goes_on("the instance starts anew")) };
+            let Some(ring) = &state.ring else { return Err(goes_on("the instance is restarting")) };
             match ring.state.ddl.status(ticket) {
                 DdlStatus::Finished(result) => return Ok(result),
                 DdlStatus::Decided => return Ok(DdlResult::Done(Vec::new())),
                 DdlStatus::Forgotten => {
-                    let message = "the schema change ended, and nobody remembers how";
+                    let message = "schema change has finished, but its outcome is no longer known";
                     return Err(SqlError::new(SqlState::StatementCompletionUnknown, message)
-                        .with_hint("Look at _pico_table for its end."));
+                        .with_hint("Check _pico_table for the outcome."));
                 }
                 DdlStatus::Waiting | DdlStatus::InProgress => {}
             }
@@ -273,11 +281,11 @@ async fn finished(
                 deadline = state.patience_ends();
             }
             if state.now.mono >= deadline {
-                return Err(goes_on("nobody leads who could tell how it ended"));
+                return Err(goes_on("no leader is available to report its outcome"));
             }
         }
         if let Some(reason) = call.interrupt.reason() {
-            return Err(goes_on(&format!("nobody waits for it: {}", reason.error().message)));
+            return Err(goes_on(&format!("the wait was interrupted: {}", reason.error().message)));
         }
         wait::pause(me).await;
     }

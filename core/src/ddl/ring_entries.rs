@@ -1,4 +1,4 @@
-//! Statements that change the catalog: from the binder's words to entries of the ring.
+//! Translation of bound role, privilege and `ALTER SYSTEM` statements into ring entries.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,8 @@ use sqlparser::ast::ObjectName;
 
 use crate::state::State;
 
-/// The entries of a statement about users and rights. Refuses what the user may not do.
+/// Returns the ring entries for a statement that manages roles or privileges. Fails if the
+/// session's user lacks the privileges to run it.
 pub fn of_access(
     state: &mut State,
     context: &SessionContext,
@@ -113,7 +114,8 @@ fn denied(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::InsufficientPrivilege, message)
 }
 
-/// The entry for a new user or role, with what it gets besides.
+/// Returns the entry that creates a user or role, together with its initial attributes and role
+/// memberships.
 fn created(ring: &RingState, create: CreateUser, options: &UserOptions) -> SqlResult<RingEntry> {
     let by = create.owner;
     let superuser = options.superuser == Some(true);
@@ -136,7 +138,7 @@ fn created(ring: &RingState, create: CreateUser, options: &UserOptions) -> SqlRe
     Ok(RingEntry::CreateUserWith { create, superuser, rights })
 }
 
-/// What `CREATEROLE` stands for.
+/// The privileges that make up the `CREATEROLE` attribute.
 const CREATOR_RIGHTS: [(Object, Privilege); 6] = [
     (Object::User(None), Privilege::Create),
     (Object::User(None), Privilege::Alter),
@@ -146,14 +148,15 @@ const CREATOR_RIGHTS: [(Object, Privilege); 6] = [
     (Object::Role(None), Privilege::Drop),
 ];
 
-/// Whoever has these rights may pass them on.
+/// Checks that `by` may grant or revoke `CREATEROLE`, which requires holding it.
 fn may_make_creator(ring: &RingState, by: UserId) -> SqlResult<()> {
     let users = &ring.catalog.users;
     let has_all = CREATOR_RIGHTS.iter().all(|(object, right)| users.holds(by, *right, *object));
     if has_all { Ok(()) } else { Err(denied("permission denied")) }
 }
 
-/// `ALTER ROLE … CREATEROLE`, or `NOCREATEROLE`: only what changes something.
+/// Returns the entries for `ALTER ROLE … CREATEROLE` or `NOCREATEROLE`, omitting privileges that
+/// are already in the requested state.
 fn role_rights(
     ring: &RingState,
     by: UserId,
@@ -181,7 +184,8 @@ fn ring_of(state: &State) -> SqlResult<&RingState> {
     }
 }
 
-/// Whether users may make this change to themselves without further rights: the password and the settings of new sessions.
+/// Returns whether users may apply `change` to their own role without further privileges. This is
+/// true for the password and for session defaults.
 fn is_allowed_on_self(change: &Change) -> bool {
     match change {
         Change::Rename(_) => false,
@@ -200,7 +204,8 @@ fn verifier(
     iterations: u32,
     rng: &mut Rng,
 ) -> SqlResult<Verifier> {
-    // As a dump of another server has it: what the password is cannot be told from it.
+    // Accept a precomputed SCRAM verifier, as found in dumps. The password policy cannot be
+    // checked, because the password is not recoverable.
     if let Some(given) = scram::Verifier::parse(password) {
         return Ok(Verifier(given.stored_form()));
     }
@@ -247,7 +252,8 @@ fn changes_of(
     Ok(changes)
 }
 
-/// `ALTER ROLE … SET`, if a session of the role could be told so.
+/// Validates `ALTER ROLE … SET` by applying it to a scratch session of the role, and returns the
+/// change with the value normalized.
 fn setting(user: &User, name: &str, value: &SetValue) -> SqlResult<UserChange> {
     let mut session = Settings::new(&Fixed { user: &user.name, superuser: user.superuser });
     let name = name.to_owned();
@@ -295,7 +301,7 @@ fn rights(
     entries_of(ring, context, grant, &pairs, revoke)
 }
 
-/// An entry for each right and each who gets it.
+/// Returns one grant or revoke entry for each combination of grantee and privilege.
 fn entries_of(
     ring: &RingState,
     context: &SessionContext,
@@ -317,7 +323,7 @@ fn entries_of(
     Ok(entries)
 }
 
-/// The role of this name, or the user's own.
+/// Resolves a role name. `current_user` and `current_role` resolve to the session's user.
 fn named(users: &Users, context: &SessionContext, name: &str) -> SqlResult<UserId> {
     match name {
         "current_user" | "current_role" => Ok(context.user),
@@ -325,7 +331,7 @@ fn named(users: &Users, context: &SessionContext, name: &str) -> SqlResult<UserI
     }
 }
 
-/// Who gives the rights: the user, or who is named behind `GRANTED BY`.
+/// Returns the grantor: the role named in `GRANTED BY`, or else the session's user.
 fn grantor(ring: &RingState, context: &SessionContext, grant: &Grant) -> SqlResult<UserId> {
     let Some(name) = &grant.by else { return Ok(context.user) };
     let grantor = named(&ring.catalog.users, context, name)?;
@@ -341,7 +347,8 @@ fn grantor(ring: &RingState, context: &SessionContext, grant: &Grant) -> SqlResu
     Ok(grantor)
 }
 
-/// Owners give rights on what they own; superusers on everything.
+/// Checks that `by` may grant privileges on `object`, which requires owning it or being a
+/// superuser.
 fn may_grant_on(ring: &RingState, by: UserId, object: Object) -> SqlResult<()> {
     let own = match object {
         Object::Table(Some(id)) => ring.catalog.by_id(id).is_some_and(|t| t.owner == by),
@@ -353,7 +360,8 @@ fn may_grant_on(ring: &RingState, by: UserId, object: Object) -> SqlResult<()> {
     if own { Ok(()) } else { ring.catalog.check(by, Access::Administer) }
 }
 
-/// Whether functions and types of these names are there, and have such rights.
+/// Checks that the functions or types named in a `GRANT` or `REVOKE` exist, and that the privileges
+/// apply to them.
 fn check_common(
     ring: &RingState,
     context: &SessionContext,
@@ -402,7 +410,8 @@ fn check_common(
     Ok(())
 }
 
-/// Everyone may use functions and types: to give that right changes nothing, and nobody can be kept from it.
+/// Checks the grantees of a privilege on functions or types. These are always usable by `PUBLIC`,
+/// so a grant is a no-op and revoking from `PUBLIC` is unsupported.
 fn check_common_grant(
     users: &Users,
     context: &SessionContext,
@@ -411,13 +420,16 @@ fn check_common_grant(
 ) -> SqlResult<()> {
     for name in &grant.grantees {
         if named(users, context, name)? == PUBLIC && revoke {
-            return Err(SqlError::unsupported("keeping others from functions and types"));
+            return Err(SqlError::unsupported(
+                "revoking privileges on functions or types from PUBLIC",
+            ));
         }
     }
     Ok(())
 }
 
-/// `ALTER DEFAULT PRIVILEGES`: rights on what will be made.
+/// Returns the entries for `ALTER DEFAULT PRIVILEGES`, which sets the privileges on objects created
+/// in the future.
 fn default_rights(
     ring: &RingState,
     context: &SessionContext,
@@ -464,7 +476,7 @@ fn default_rights(
             check_common(ring, context, common, privileges)?;
             check_common_grant(&catalog.users, context, &stmt.grant, stmt.revoke)?;
         }
-        _ => return Err(SqlError::internal("default privileges on what is there")),
+        _ => return Err(SqlError::internal("default privileges on an existing object")),
     }
     entries_of(ring, context, &stmt.grant, &pairs, stmt.revoke)
 }
@@ -474,16 +486,17 @@ fn is_sequence(ring: &RingState, object: Object) -> bool {
     ring.catalog.by_id(id).is_some_and(|relation| relation.sequence().is_some())
 }
 
-/// 54000 for more changes than a statement may make.
+/// Fails with SQLSTATE `54000` if `changes` exceeds the number of catalog changes allowed per
+/// statement.
 fn bounded(changes: usize) -> SqlResult<()> {
     if changes <= CATALOG_CHANGES_MAX {
         return Ok(());
     }
     let message =
-        format!("a statement can make at most {CATALOG_CHANGES_MAX} changes of users and rights");
+        format!("a statement can make at most {CATALOG_CHANGES_MAX} role or privilege changes");
     Err(SqlError::new(SqlState::ProgramLimitExceeded, message)
-        .with_detail(format!("This one would make {changes}."))
-        .with_hint("Write it as several statements."))
+        .with_detail(format!("The statement would make {changes}."))
+        .with_hint("Split it into several statements."))
 }
 
 fn objects(ring: &RingState, on: &Objects, path: &[String]) -> SqlResult<Vec<Object>> {
@@ -499,7 +512,7 @@ fn objects(ring: &RingState, on: &Objects, path: &[String]) -> SqlResult<Vec<Obj
             let schema = |name: &String| ring.catalog.namespaces.require(name);
             names.iter().map(|name| Ok(Object::Schema(Some(schema(name)?.id)))).collect()
         }
-        // To create something in a database is to create a schema.
+        // `CREATE` on a database is the privilege to create schemas.
         Objects::Database => Ok(vec![Object::Schema(None)]),
         Objects::Users(names) => {
             names.iter().map(|n| Ok(Object::User(Some(users.require(n)?.id)))).collect()
@@ -511,7 +524,7 @@ fn objects(ring: &RingState, on: &Objects, path: &[String]) -> SqlResult<Vec<Obj
     }
 }
 
-/// The tables of some schemas, or their sequences.
+/// Returns all tables in `schemas`, or all sequences if `sequences` is set.
 fn relations_in(ring: &RingState, schemas: &[String], sequences: bool) -> SqlResult<Vec<Object>> {
     let mut found = Vec::new();
     for schema in schemas {
@@ -523,7 +536,7 @@ fn relations_in(ring: &RingState, schemas: &[String], sequences: bool) -> SqlRes
     Ok(found)
 }
 
-/// The table of this name, or the first one that the search path leads to.
+/// Resolves a table name, using the search path `path` if the name is unqualified.
 fn table(ring: &RingState, name: &ObjectName, path: &[String]) -> SqlResult<Object> {
     let name = object_name(name)?;
     let catalog = &ring.catalog;
@@ -537,6 +550,7 @@ fn table(ring: &RingState, name: &ObjectName, path: &[String]) -> SqlResult<Obje
     Ok(Object::Table(Some(found.id)))
 }
 
+/// Expands a privilege keyword, including `ALL`, into the privileges that it means for `object`.
 fn words(word: Word, object: Object) -> SqlResult<Vec<Privilege>> {
     use Privilege::{Alter, Create, Drop, Execute, Read, Usage, Write};
     Ok(match word {
@@ -566,7 +580,7 @@ fn words(word: Word, object: Object) -> SqlResult<Vec<Privilege>> {
     })
 }
 
-/// The entries of `ALTER SYSTEM`.
+/// Returns the ring entries for `ALTER SYSTEM`, after checking that `by` may run it.
 pub fn of_alter_system(
     ring: &RingState,
     by: UserId,

@@ -1,7 +1,8 @@
-//! Looks whether the rows of all replica sets satisfy constraints that no replica set can judge alone, by a query over all
-//! of them: [`row_check`](crate::topology::ddl::RowCheck) tells when.
+//! Cluster-wide validation of new constraints that no replica set can check alone. A [`RowCheck`]
+//! lists the constraints, and each is validated by a distributed query.
 //!
-//! The ring's leader does, and nothing is remembered: if it dies, the next one begins anew.
+//! Validation runs on the ring leader and keeps no durable state. After a failover, the new leader
+//! starts over.
 
 use std::time::Duration;
 
@@ -18,10 +19,12 @@ use crate::rpc::message::Forwarded;
 use crate::state::{Shared, State};
 use crate::wait;
 
-/// Between two attempts to look.
+/// The delay before retrying a validation that failed with a transient error.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What the ring is to decide about the pending change of this version. `None`: that is not for this instance to say.
+/// Validates the constraints of the pending schema change `version`, and returns the ring entry
+/// that commits or aborts the change. Returns `None` if the change is no longer pending or this
+/// instance is no longer the ring leader.
 pub async fn decide(me: &Shared, version: CatalogVersion, check: &RowCheck) -> Option<RingEntry> {
     loop {
         let constraints = me.borrow().constraints_of(version, check)?;
@@ -37,11 +40,11 @@ pub async fn decide(me: &Shared, version: CatalogVersion, check: &RowCheck) -> O
             Err(error) if may_pass(&error) => wait::pause_for(me, PAUSE).await,
             Err(error) => return Some(RingEntry::DdlAbort { version, error }),
         }
-        basalt_runtime::sometimes!("schema: the rows of all replica sets are looked at again");
+        basalt_runtime::sometimes!("schema: cluster-wide validation retried");
     }
 }
 
-/// Whether an error tells nothing of the rows, and may be gone the next time.
+/// Returns whether `error` is transient, as opposed to being caused by the data.
 fn may_pass(error: &SqlError) -> bool {
     matches!(
         error.state,
@@ -55,7 +58,8 @@ fn may_pass(error: &SqlError) -> bool {
 }
 
 impl State {
-    /// What is to be looked at, if the change is pending and this instance leads the ring.
+    /// Returns the constraints to validate, or `None` unless this instance is the ring leader and
+    /// the change `version` is pending.
     fn constraints_of(&self, version: CatalogVersion, check: &RowCheck) -> Option<Vec<Constraint>> {
         let ring = self.ring.as_ref().filter(|ring| ring.group.is_leader())?;
         ring.state.ddl.pending.as_ref().filter(|pending| pending.change.version == version)?;
@@ -72,16 +76,16 @@ impl State {
     }
 }
 
-/// Whether all rows satisfy a constraint.
+/// Checks that all rows in the cluster satisfy `constraint`.
 ///
 /// # Errors
-/// `23503`, `23505`; those of the query.
+/// `23503` or `23505` for a violation, or any error of the validation query.
 async fn check_rows(me: &Shared, constraint: &Constraint) -> SqlResult<()> {
     let (sql, columns) = constraint.query();
     first_row(me, sql).await?.map_or(Ok(()), |values| Err(constraint.violation(&columns, values)))
 }
 
-/// Runs a query of nobody's session over all replica sets; gives its first row.
+/// Runs an internal query across all replica sets as the superuser, and returns its first row.
 async fn first_row(me: &Shared, sql: String) -> SqlResult<Option<Vec<Datum>>> {
     let (context, prepared) = {
         let state = &mut *me.borrow_mut();

@@ -1,9 +1,9 @@
-//! The governor's hands: facts in, steps out.
+//! The governor's driver: feeds facts to the planner and executes its steps.
 //!
-//! Every instance reports to the leader of the ring, now and then and when something changed. The
-//! leader of the ring turns reports into a [`GovernorView`], asks the pure
-//! [`governor::plan`](crate::topology::governor::plan), and carries each step out as a task. Nothing
-//! here is remembered that a new leader would miss: it hears the same reports.
+//! Every instance reports its status to the ring leader periodically and on changes. The leader
+//! builds a [`GovernorView`] from the reports, calls the pure function `governor::plan`, and
+//! executes each resulting step as a task. The driver keeps no durable state, because a new leader
+//! receives the same reports.
 
 use basalt_base::{BucketId, GroupId};
 use basalt_cluster::entry::RingEntry;
@@ -21,15 +21,17 @@ use crate::rpc::pending::Answer;
 use crate::state::{Shared, State};
 use crate::wait;
 
-/// A silent instance counts as unreachable after this many report periods.
+/// The number of report intervals without a report after which an instance is considered
+/// unreachable.
 const SILENT_PERIODS: u32 = 4;
 
 impl State {
-    /// Keeps the report timer honest; the rest happens in [`advance`].
+    /// Resets the governor's state when this instance becomes the ring leader. Planning happens in
+    /// [`advance`].
     pub fn governing_advance(&mut self) {
         let leads = self.ring.as_ref().is_some_and(|r| r.group.is_leader());
         if leads && !self.governing.leads_ring {
-            // Who is away has to speak first.
+            // An offline instance is not presumed reachable until it sends a report.
             let is_expected =
                 |i: &&Instance| i.current.presence != Expelled && i.target.presence != Offline;
             let all = self.ring.iter().flat_map(|r| r.state.instances.values());
@@ -39,7 +41,8 @@ impl State {
     }
 }
 
-/// Runs in every housekeeping turn: reports, and on the ring's leader plans steps and begins them.
+/// Runs the governor's housekeeping: sends this instance's report if it is due and, on the ring
+/// leader, plans steps and starts them.
 pub fn advance(me: &Shared) {
     let steps = {
         let state = &mut *me.borrow_mut();
@@ -57,7 +60,7 @@ pub fn advance(me: &Shared) {
     }
 }
 
-/// Steps to begin now; they are in flight from here on.
+/// Returns the governor steps to start now, and marks them as in flight.
 fn plan(state: &mut State) -> Vec<Step> {
     let now = state.now;
     let Some(ring) = &state.ring else { return Vec::new() };
@@ -70,16 +73,17 @@ fn plan(state: &mut State) -> Vec<Step> {
         .is_some_and(|period| now.mono.since(state.governing.balanced_at) >= period);
     let has_news =
         state.governing.dirty || state.governing.planned_at != ring.applied || is_balancing_due;
-    // Who is heard is followed all the same.
+    // A stalled leader plans nothing, but still tracks reachability above.
     if !has_news || ring.group.is_stalled() {
         return Vec::new();
     }
-    if basalt_runtime::buggify!("governor: plans later") {
+    if basalt_runtime::buggify!("governor: planning delayed") {
         return Vec::new();
     }
     state.governing.dirty = false;
     state.governing.planned_at = ring.applied;
-    // One that was Offline when this governor began may be restarting as it is expelled.
+    // An instance that was offline when this governor took over may be restarting while it is being
+    // expelled.
     let is_being_expelled = |i: &&Instance| !i.is_member() && i.current.presence != Expelled;
     for instance in ring.state.instances.values().filter(is_being_expelled) {
         state.governing.presume_unreachable(now.mono, instance.id);
@@ -94,7 +98,7 @@ fn plan(state: &mut State) -> Vec<Step> {
     if is_balancing_due {
         let transfer = governor::balance_leaders(&view, state.governing.last_transfer.as_ref());
         if let Some(transfer) = &transfer {
-            basalt_runtime::sometimes!("governor: a leader moves to a failure domain with fewer");
+            basalt_runtime::sometimes!("governor: leader rebalanced across failure domains");
             steps.push(transfer.clone());
         }
         (state.governing.balanced_at, state.governing.last_transfer) = (now.mono, transfer);
@@ -105,7 +109,8 @@ fn plan(state: &mut State) -> Vec<Step> {
     steps
 }
 
-/// Says so where a step ends a replica set that is not known to have delivered its commit decisions.
+/// Logs a warning if `step` removes a replica set that is not known to have delivered all of its
+/// commit decisions.
 fn warn_of_lost_decisions(view: &GovernorView<'_>, step: &Step) {
     if let Step::ProposeRing(RingEntry::SetReplicasetState { id, state, .. }) = step
         && *state == ReplicasetState::Expelled
@@ -115,12 +120,12 @@ fn warn_of_lost_decisions(view: &GovernorView<'_>, step: &Step) {
     {
         tracing::warn!(
             replicaset = %set.name,
-            "an expelled replica set has not come back: transactions that still wait for its decision are aborted"
+            "expelled replica set is unreachable: in-doubt transactions that depend on it will be aborted"
         );
     }
 }
 
-/// Whether two steps are the same, whenever they were planned: the time in a new state of an instance does not count.
+/// Returns whether two steps are equal, ignoring the timestamp of an instance state change.
 fn same_step(a: &Step, b: &Step) -> bool {
     let new_state = |step: &Step| match step {
         Step::ProposeRing(RingEntry::SetInstanceState { id, current, target, reason, at: _ }) => {
@@ -151,7 +156,7 @@ async fn carry_out(me: Shared, step: Step) {
     state.governing.dirty = true;
 }
 
-/// Asks whoever a step is for.
+/// Sends a governor step to the leader of the Raft group that must execute it.
 async fn ask(me: &Shared, step: Step) {
     let (deadline, late) = {
         let state = &mut *me.borrow_mut();
@@ -176,17 +181,18 @@ async fn ask(me: &Shared, step: Step) {
         Step::CheckRows { .. } => return,
     };
     let answer = async { Some(client::ask_leader(me, request.0, request.1, deadline).await) };
-    // Nor is one waited for that is still at it: its reports tell whether the step is due again.
+    // Time out even if the leader is still working on the step. Its reports show whether the step
+    // must be retried.
     let answer = wait::in_time(answer, late).await;
     if let Some(Answer::Response(ResponseKind::Failed(error))) = answer {
-        tracing::warn!(step = %shown, %error, "step refused");
+        tracing::warn!(step = %shown, %error, "governor step rejected");
     }
 }
 
 fn changes_of(change: &MembershipChange) -> Vec<Change> {
     let learners = change.add_learners.iter().map(|id| Change::AddLearner(*id));
     let voters = change.promote.iter().map(|id| Change::AddVoter(*id));
-    // A voter that is added as a learner loses its vote.
+    // Adding a voter as a learner demotes it.
     let demoted = change.demote.iter().map(|id| Change::AddLearner(*id));
     let gone = change.remove.iter().map(|id| Change::Remove(*id));
     learners.chain(voters).chain(demoted).chain(gone).collect()

@@ -1,4 +1,4 @@
-//! What the leader of the ring has heard of all instances, and what it is doing about it.
+//! The governor's state: the facts gathered from status reports, and the steps in flight.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,46 +10,50 @@ use basalt_runtime::memory::MemoryUse;
 
 use crate::rpc::message::{GroupReport, Report};
 
-/// What the leader of the ring has heard, and what it is doing about it.
+/// The governor's view of the cluster on the ring leader, plus every instance's own reporting
+/// state.
 #[derive(Debug, Default)]
 pub struct Governing {
     heard: BTreeMap<InstanceId, Heard>,
-    /// The newest word of each group's leader, and its term. Once it has said that it leads no more, or is
-    /// stalled, without the leader, and of the schema the newest word of any member.
+    /// The latest facts reported by each group's leader, with its term. After that leader has
+    /// stepped down or stalled, `leader` is `None` and the schema version follows the reports of
+    /// any member.
     groups: BTreeMap<GroupId, (Term, GroupFacts)>,
-    /// Recent commit indexes of each group.
+    /// Recent samples of each group's commit index, for measuring lag.
     commit_samples: BTreeMap<GroupId, CommitSamples>,
     pub in_flight: Vec<Step>,
-    /// Since the last plan a fact changed, a step ended, or this instance began to lead.
+    /// Whether planning is needed, because a fact changed, a step ended or this instance became the
+    /// leader.
     pub dirty: bool,
     pub planned_at: LogIndex,
-    /// When the leaders of failure domains were last compared.
+    /// When leader balance across failure domains was last checked.
     pub balanced_at: Mono,
-    /// The transfer of leadership that was planned then.
+    /// The leadership transfer planned by the last balance check, if any.
     pub last_transfer: Option<Step>,
     pub next_report: Mono,
     pub last_report: Vec<GroupReport>,
-    /// The ring's leader when the last report was sent.
+    /// The ring leader at the time of the last report.
     pub reported_to: Option<InstanceId>,
     pub founding: bool,
     pub updating: bool,
-    /// The ring said at this index where this instance is reached, and was right.
+    /// The ring index at which this instance's registration was last found to be current.
     pub known_at: LogIndex,
     pub leads_ring: bool,
 }
 
-/// Samples of a group's commit index. Lag is measured against the older one: under load, the newest entries are always in
-/// flight to a distant member.
+/// Two samples of a group's commit index. Lag is measured against the older one, because under load
+/// the newest entries are always in flight to a distant member.
 #[derive(Clone, Copy, Debug)]
 struct CommitSamples {
-    /// At least [`LAG_GRACE`] old, except after the first sample.
+    /// A commit index that is at least [`LAG_GRACE`] old, except just after the first sample.
     old: LogIndex,
     new: (Mono, LogIndex),
 }
 
-/// Entries committed within this time do not count as lag.
+/// The age below which committed entries do not count as lag.
 const LAG_GRACE: Duration = Duration::from_millis(250);
-/// After a gap of more than this many periods the older sample is too old to use.
+/// The gap between reports, in multiples of [`LAG_GRACE`], after which the samples are discarded as
+/// too old.
 const SAMPLE_GAP_MAX: u32 = 4;
 
 impl CommitSamples {
@@ -57,7 +61,7 @@ impl CommitSamples {
         CommitSamples { old: committed, new: (now, committed) }
     }
 
-    /// Takes what is committed `now`.
+    /// Records the commit index reported at `now`.
     fn follow(&mut self, now: Mono, committed: LogIndex) {
         let (since, before) = self.new;
         if now.since(since) > LAG_GRACE * SAMPLE_GAP_MAX {
@@ -69,7 +73,8 @@ impl CommitSamples {
 }
 
 impl Governing {
-    /// Begins to lead the ring, with nothing known of any group. Of these instances silence counts from now.
+    /// Resets the state when this instance becomes the ring leader. The `expected` instances are
+    /// presumed reachable as of `now`.
     pub fn begin(&mut self, now: Mono, expected: impl Iterator<Item = InstanceId>) {
         self.groups.clear();
         self.commit_samples.clear();
@@ -78,21 +83,21 @@ impl Governing {
         self.dirty = true;
     }
 
-    /// Counts an instance as away from now on, unless something is known of it already.
+    /// Marks an instance as unreachable since `now`, unless it is already being tracked.
     pub fn presume_unreachable(&mut self, now: Mono, id: InstanceId) {
-        // As after a clean stop: only a report makes it reachable.
+        // As after a graceful shutdown, only a report can make the instance reachable again.
         let (leaving, reachable) = (true, false);
         self.heard.entry(id).or_insert_with(|| Heard::first(now, leaving, reachable));
     }
 
-    /// Takes a report.
+    /// Updates the facts from an instance's status report.
     pub fn reported(&mut self, now: Mono, report: Report) {
         let fresh = || Heard::first(now, report.leaving, false);
         let heard = self.heard.entry(report.from).or_insert_with(fresh);
         heard.last = now;
         self.dirty |= heard.memory.is_nearly_full() != report.memory.is_nearly_full();
         heard.memory = report.memory;
-        // Whom it makes reachable or not is for `watch` to see.
+        // Reachability is recomputed by `update_reachability`.
         heard.leaving = report.leaving;
         for group in report.groups {
             let known = self.groups.get_mut(&group.group);
@@ -107,7 +112,8 @@ impl Governing {
             } else if let Some((_, facts)) = known
                 && is_news
             {
-                // A word of before it led, come late, is put right by its next.
+                // A delayed report from before the sender's election wrongly clears the leader, but
+                // its next report corrects that.
                 self.dirty |= facts.leader.take_if(|leader| *leader == report.from).is_some();
                 self.dirty |= facts.leader.is_none() && follow_schema(facts, &group);
             }
@@ -118,18 +124,19 @@ impl Governing {
         self.next_report
     }
 
-    /// Whether this instance leads the ring, and a fact changed since the last plan.
+    /// Returns whether this instance is the ring leader and planning is needed.
     pub fn wants_to_plan(&self) -> bool {
         self.leads_ring && self.dirty
     }
 
-    /// Steps begun and not ended.
+    /// Returns the number of steps in flight.
     pub fn steps_under_way(&self) -> usize {
         self.in_flight.len()
     }
 
-    /// Follows who is reachable at `now`, and who has been silent for too long. There is something to
-    /// plan in the moment in which either changes, not for as long as it lasts.
+    /// Updates each instance's reachability at `now`. An instance is silent after `timeout` without
+    /// a report, and lost after being unreachable for `tolerated()`. Only transitions trigger
+    /// planning.
     pub fn watch(&mut self, now: Mono, patience: Duration, tolerated: impl Fn() -> Duration) {
         let mut limit = None;
         for heard in self.heard.values_mut() {
@@ -141,7 +148,8 @@ impl Governing {
                 *heard = Heard { reachable, since: now, ..*heard };
                 self.dirty = true;
             }
-            // The limit may change during a silence, so this is worked out anew.
+            // Recompute every time, because the limit is configurable and may change during an
+            // outage.
             let lost = !reachable && now.since(heard.since) > *limit.get_or_insert_with(&tolerated);
             if lost != heard.lost {
                 heard.lost = lost;
@@ -153,12 +161,13 @@ impl Governing {
         }
     }
 
-    /// Whether an instance reported lately.
+    /// Returns whether the instance `id` has reported recently and is not shutting down.
     pub fn hears(&self, id: InstanceId) -> bool {
         self.heard.get(&id).is_some_and(|heard| heard.reachable)
     }
 
-    /// Whether a group, as its leader told of it last, has a majority of voters that are heard without this instance.
+    /// Returns whether `group`, as last reported by its leader, has a quorum of reachable voters
+    /// without the instance `id`. Returns `false` during a membership change.
     pub fn has_majority_without(&self, group: GroupId, id: InstanceId) -> bool {
         let Some((_, facts)) = self.groups.get(&group) else { return false };
         let others = facts.voters.iter().filter(|voter| **voter != id && self.hears(**voter));
@@ -174,8 +183,8 @@ impl Governing {
         self.heard.iter().map(|(id, heard)| (*id, facts(heard))).collect()
     }
 
-    /// What is known of each group. Whether one that is silent still leads is not known: nothing is
-    /// asked of a group in its name.
+    /// Returns the facts about each group. A silent leader is omitted, because it may have been
+    /// deposed.
     pub fn group_facts(&self) -> BTreeMap<GroupId, GroupFacts> {
         let speaks = |id: &InstanceId| self.heard.get(id).is_some_and(|heard| !heard.silent);
         let facts = |facts: &GroupFacts| GroupFacts {
@@ -190,22 +199,22 @@ impl Governing {
 struct Heard {
     last: Mono,
     leaving: bool,
-    /// It was not heard lately.
+    /// Whether the instance has missed its recent reports.
     silent: bool,
-    /// Neither silent nor leaving.
+    /// Whether the instance is neither silent nor shutting down.
     reachable: bool,
-    /// Since when it is reachable, or is not.
+    /// When `reachable` last changed.
     since: Mono,
-    /// Silent for longer than the cluster tolerates.
+    /// Whether the instance has been unreachable for longer than the cluster tolerates.
     lost: bool,
-    /// Reachable, or not, for [`RESTART_GRACE`].
+    /// Whether `reachable` has been unchanged for [`RESTART_GRACE`].
     is_past_grace: bool,
-    /// As it was told last.
+    /// The memory use in the latest report.
     memory: MemoryUse,
 }
 
 impl Heard {
-    /// Heard at `now` for the first time.
+    /// Returns the state of an instance that is first tracked at `now`.
     fn first(now: Mono, leaving: bool, reachable: bool) -> Heard {
         let memory = MemoryUse::default();
         Heard {
@@ -221,8 +230,8 @@ impl Heard {
     }
 }
 
-/// Where a leader has said that it leads no more, what any member has applied tells how far the group's log
-/// is. Whether it is news.
+/// Updates the schema facts of a leaderless group from any member's report. Returns whether they
+/// changed.
 fn follow_schema(facts: &mut GroupFacts, report: &GroupReport) -> bool {
     let is_further = report.schema > facts.schema;
     facts.schema = facts.schema.max(report.schema);
@@ -234,7 +243,7 @@ fn follow_schema(facts: &mut GroupFacts, report: &GroupReport) -> bool {
     is_further || is_refused
 }
 
-/// Lag is measured against `committed`.
+/// Derives a group's facts from its leader's report. Lag is measured against `committed`.
 fn facts_of(leader: InstanceId, report: &GroupReport, committed: LogIndex) -> GroupFacts {
     let membership = report.membership.clone().unwrap_or_default();
     let lag = |matched: &LogIndex| committed.0.saturating_sub(matched.0);
@@ -243,7 +252,7 @@ fn facts_of(leader: InstanceId, report: &GroupReport, committed: LogIndex) -> Gr
         voters: membership.voters.iter().copied().collect(),
         learners: membership.learners.iter().copied().collect(),
         changing: report.changing || membership.is_joint(),
-        // A new leader knows nothing of who has not answered it yet.
+        // A new leader does not know the progress of followers that have not responded yet.
         lag: (report.progress.iter())
             .filter(|(_, matched, _)| matched.0 > 0)
             .map(|(id, matched, _)| (*id, lag(matched)))
@@ -259,7 +268,7 @@ mod tests {
     use super::*;
     use basalt_base::SqlState;
 
-    /// Whether there is something to plan after each turn, one every 10 ms.
+    /// Runs one turn every 10 ms, and returns the turns after which planning is needed.
     fn turns(governing: &mut Governing, turns: std::ops::Range<u64>) -> Vec<u64> {
         let plans = |at: &u64| {
             governing.dirty = false;
@@ -287,7 +296,7 @@ mod tests {
         assert_eq!(turns(&mut governing, 0..4_000).last(), Some(&3_000));
     }
 
-    /// What the leader of group 1 tells of it.
+    /// Returns a report from the instance `from`.
     fn report_of(from: u64, groups: Vec<GroupReport>) -> Report {
         let memory = MemoryUse::default();
         Report { from: InstanceId(from), leaving: false, memory, groups }
@@ -309,7 +318,7 @@ mod tests {
         }
     }
 
-    /// What one that leads group 1, or follows there, tells of it.
+    /// Returns a report about group 1 from its leader or a follower.
     fn word(from: u64, term: u64, leads: bool) -> Report {
         let group = GroupReport { leads, ..group_report(term, 5) };
         report_of(from, vec![group])
@@ -325,9 +334,9 @@ mod tests {
         };
         governing.reported(Mono(0), word(1, 2, true));
         governing.reported(Mono(0), word(2, 3, false));
-        assert_eq!(leader(&mut governing, 0), Some(InstanceId(1)), "another follows, later");
+        assert_eq!(leader(&mut governing, 0), Some(InstanceId(1)), "follower in a later term");
         governing.reported(Mono(0), word(1, 1, false));
-        assert_eq!(leader(&mut governing, 0), Some(InstanceId(1)), "an old word");
+        assert_eq!(leader(&mut governing, 0), Some(InstanceId(1)), "stale report");
         governing.dirty = false;
         governing.reported(Mono(0), word(1, 2, false));
         assert_eq!((governing.dirty, leader(&mut governing, 0)), (true, None));
@@ -339,7 +348,7 @@ mod tests {
         assert_eq!(
             leader(&mut governing, 200),
             Some(InstanceId(2)),
-            "back, and leads until it is gone"
+            "a leader that is shutting down still counts"
         );
         assert_eq!(leader(&mut governing, 310), None, "gone");
     }
@@ -348,7 +357,7 @@ mod tests {
     fn without_a_leader_any_member_tells_how_far_the_schema_is() {
         let mut governing = Governing::default();
         let refused = |version| {
-            let error = SqlError::new(SqlState::UniqueViolation, "two rows are alike");
+            let error = SqlError::new(SqlState::UniqueViolation, "duplicate key");
             Some((CatalogVersion(version), error))
         };
         let mut told = |from, leads, schema, refused| {
@@ -361,10 +370,10 @@ mod tests {
             (facts.schema.0, facts.refused.as_ref().map(|r| r.0.0), governing.dirty)
         };
         assert_eq!(told(1, true, 4, None), (4, None, true));
-        assert_eq!(told(2, false, 5, None), (4, None, false), "the leader has the word");
+        assert_eq!(told(2, false, 5, None), (4, None, false), "only the leader's report counts");
         assert_eq!(told(1, false, 4, None), (4, None, true));
         assert_eq!(told(2, false, 5, refused(6)), (5, Some(6), true));
-        assert_eq!(told(3, false, 4, refused(3)), (5, Some(6), false), "one that is behind");
+        assert_eq!(told(3, false, 4, refused(3)), (5, Some(6), false), "lagging follower");
     }
 
     #[test]
@@ -380,8 +389,8 @@ mod tests {
         };
         assert!(watch(0, 300) && watch(110, 300), "heard, then silent");
         assert!(watch(420, 300), "lost");
-        assert!(watch(430, 900), "not lost any more");
-        assert!(!watch(1_000, 900) && watch(1_020, 900) && !watch(1_030, 900), "lost at last");
+        assert!(watch(430, 900), "no longer lost");
+        assert!(!watch(1_000, 900) && watch(1_020, 900) && !watch(1_030, 900), "lost again");
     }
 
     #[test]
@@ -393,12 +402,12 @@ mod tests {
             governing.reported(Mono(at_ms * 1_000_000), report);
             governing.dirty
         };
-        assert!(plans(0, 1, 2, 5), "the first word of a group");
-        assert!(!plans(250, 1, 2, 6), "everyone as far as before");
-        assert!(!plans(500, 1, 2, 9), "the newest may be on their way");
-        assert!(plans(750, 1, 2, 9), "somebody is behind");
-        assert!(plans(750, 3, 3, 9), "another leads");
-        assert!(!plans(750, 1, 2, 7), "a word of an earlier term");
+        assert!(plans(0, 1, 2, 5), "first report of a group");
+        assert!(!plans(250, 1, 2, 6), "no lag");
+        assert!(!plans(500, 1, 2, 9), "newest entries may be in flight");
+        assert!(plans(750, 1, 2, 9), "a follower lags");
+        assert!(plans(750, 3, 3, 9), "new leader");
+        assert!(!plans(750, 1, 2, 7), "report from an earlier term");
     }
 
     #[test]
@@ -410,14 +419,14 @@ mod tests {
             governing.reported(Mono(at_ms * 1_000_000), report_of(1, vec![report]));
             governing.group_facts()[&GroupId(1)].lag[&InstanceId(2)]
         };
-        // Five commits a millisecond, a tenth of a second away, and a report every 50 ms.
+        // Five commits per millisecond, 100 ms of replication delay, and a report every 50 ms.
         let committed = |at_ms: u64| 10_000 + 5 * at_ms;
         let lags: Vec<u64> =
             (0..20).map(|k| 50 * k).map(|at| lag(at, committed(at), committed(at) - 500)).collect();
         assert_eq!(lags[..5], [500, 250, 0, 0, 0]);
         assert!(lags[5..].iter().all(|lag| *lag == 0), "{lags:?}");
-        // After a silence, nothing tells what was committed a moment ago.
+        // After a gap in the reports there is no recent sample, so the full lag counts.
         assert_eq!(lag(9_000, 50_000, 20_000), 30_000);
-        assert_eq!(lag(9_500, 50_000, 20_000), 30_000, "one that is far behind stays so");
+        assert_eq!(lag(9_500, 50_000, 20_000), 30_000, "real lag persists");
     }
 }

@@ -1,4 +1,4 @@
-//! Takes instances into the cluster, on the leader of the ring.
+//! Admission of joining instances, on the ring leader.
 
 use basalt_base::InstanceId;
 use basalt_cluster::RingState;
@@ -10,14 +10,15 @@ use crate::replication::ring_replica::Proposed;
 use crate::rpc::message::{Body, Join, JoinReply};
 use crate::state::{Shared, State};
 
-/// Answers an instance that wants to join.
+/// Handles a join request and sends the reply, if there is one. The joining instance retries
+/// otherwise.
 pub async fn answer_join(me: Shared, from: PeerAddr, join: Join) {
     if let Some(reply) = join_reply(&me, join).await {
         me.borrow_mut().send(from, Lane::Fast, Body::JoinReply(reply));
     }
 }
 
-/// Lost races with other joins are planned anew this often.
+/// The number of times a join is planned, because it may lose races with concurrent joins.
 const JOIN_TRIES: usize = 8;
 
 async fn join_reply(me: &Shared, join: Join) -> Option<JoinReply> {
@@ -46,7 +47,7 @@ async fn join_reply(me: &Shared, join: Join) -> Option<JoinReply> {
                 && state.governing.hears(old.id)
             {
                 return Some(JoinReply::Later(format!(
-                    "instance {} of that address or data directory still answers",
+                    "instance {} with that address or data directory is still running",
                     old.name
                 )));
             }
@@ -64,7 +65,7 @@ async fn join_reply(me: &Shared, join: Join) -> Option<JoinReply> {
                 Err(error) => return Some(JoinReply::Refused(error.message)),
             }
         };
-        tracing::info!(address = join.address, planned_at = %at, "an instance joins");
+        tracing::info!(address = join.address, planned_at = %at, "admitting instance");
         for entry in entries {
             let proposed = {
                 let state = &mut *me.borrow_mut();
@@ -72,7 +73,7 @@ async fn join_reply(me: &Shared, join: Join) -> Option<JoinReply> {
             };
             match proposed?.await? {
                 Proposed::Applied(_, Ok(_)) => {}
-                // Another join came first, or another leader: plan again.
+                // A concurrent join or a leader change invalidated the plan, so plan again.
                 Proposed::Applied(_, Err(_)) | Proposed::Replaced => break,
             }
         }
@@ -80,14 +81,15 @@ async fn join_reply(me: &Shared, join: Join) -> Option<JoinReply> {
     None
 }
 
-/// Why `old` must not be replaced: without it its replica set would have no majority, and its rows would be lost for good.
-/// Started with its data, it can still come back. `None` if it can be replaced.
+/// Returns the reason that `old` must not be replaced, or `None` if it may be. Replacement is
+/// refused if the replica set would lose its quorum, and therefore its data, permanently. The old
+/// instance can still be restarted with its data directory.
 fn reason_not_to_replace(state: &State, ring: &RingState, old: &Instance) -> Option<String> {
     let set = ring.replicasets.get(&old.replicaset)?;
     if !ring.owns_buckets(set.id) || state.governing.has_majority_without(set.id, old.id) {
         return None;
     }
-    basalt_runtime::sometimes!("join: a replica set cannot spare the instance to replace");
+    basalt_runtime::sometimes!("join: replacement would cost a replica set its quorum");
     Some(format!(
         "replica set {} would have no majority without instance {}; start it with its data directory",
         set.name, old.name

@@ -1,12 +1,12 @@
-//! Files that an instance writes as a whole: `identity`, `members`, `lost`.
+//! Small files that are replaced atomically: `identity`, `members`, `lost` and `joining`.
 //!
-//! Those that are not plain words have a frame:
+//! The structured ones use a common framing:
 //!
 //! ```text
 //! magic   8 bytes
 //! version u8
-//! …       what the file says
-//! crc32   u32      of everything before
+//! …       the payload
+//! crc32   u32      over all preceding bytes
 //! ```
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
@@ -15,9 +15,9 @@ use basalt_storage::disk::{DiskHandle, ROOT_DIR};
 use bytes::Bytes;
 use uuid::Uuid;
 
-/// The frame of one kind of file.
+/// The framing parameters of one kind of file.
 pub struct Frame {
-    /// For errors.
+    /// The name of the file kind, for error messages.
     pub what: &'static str,
     pub magic: [u8; 8],
     pub version: u8,
@@ -34,8 +34,10 @@ impl Frame {
         w.into_bytes()
     }
 
+    /// Verifies the framing of `bytes` and decodes the payload with `read`.
+    ///
     /// # Errors
-    /// The file is of another kind, is damaged, or was written by a newer version.
+    /// The file has the wrong magic number, is corrupt, or was written by a newer version.
     pub fn decode<T>(
         &self,
         bytes: Bytes,
@@ -47,7 +49,7 @@ impl Frame {
         };
         let mut r = Reader::new(bytes.slice(..body), what);
         if r.raw(8)? != self.magic.as_slice() {
-            return r.invalid("it does not begin as one does");
+            return r.invalid("invalid magic number");
         }
         let version = r.u8()?;
         if version != self.version {
@@ -55,7 +57,7 @@ impl Frame {
         }
         let crc = Reader::new(bytes.slice(body..), what).u32()?;
         if crc != crc32fast::hash(&bytes[..body]) {
-            return r.invalid("its checksum is wrong");
+            return r.invalid("checksum mismatch");
         }
         let value = read(&mut r)?;
         r.finish()?;
@@ -63,13 +65,13 @@ impl Frame {
     }
 }
 
-/// Sixteen bytes.
+/// Reads a UUID as 16 raw bytes.
 pub fn read_uuid(r: &mut Reader) -> CodecResult<Uuid> {
     let bytes = r.raw(16)?;
-    Uuid::from_slice(&bytes).or_else(|_| r.invalid("a uuid of other than 16 bytes"))
+    Uuid::from_slice(&bytes).or_else(|_| r.invalid("UUID is not 16 bytes long"))
 }
 
-/// The first `max` bytes of a file; `None` if there is none of this name.
+/// Reads up to `max` bytes of the file `name`. Returns `None` if the file does not exist.
 pub async fn read(disk: &DiskHandle, name: &str, max: u64) -> Result<Option<Bytes>, DiskError> {
     let (file, len) = match disk.open(name, OpenMode::Existing).await {
         Err(error) if error.kind == DiskErrorKind::NotFound => return Ok(None),
@@ -80,7 +82,8 @@ pub async fn read(disk: &DiskHandle, name: &str, max: u64) -> Result<Option<Byte
     Ok(Some(bytes?))
 }
 
-/// Writes a file: the whole of it, or what was there before, is there after a crash.
+/// Replaces the file `name` atomically and durably. After a crash, it has either the old or the new
+/// contents.
 pub async fn write(disk: &DiskHandle, name: &str, data: Bytes) -> Result<(), DiskError> {
     let new = format!("{name}.new");
     let (file, _) = disk.open(&new, OpenMode::Truncate).await?;
@@ -102,9 +105,9 @@ mod tests {
     #[test]
     fn every_flipped_or_missing_byte_is_found() {
         let frame = Frame { what: "a file", magic: *b"BSLTEST\0", version: 1 };
-        let bytes = frame.encode(|w| w.str("what it says"));
+        let bytes = frame.encode(|w| w.str("test payload"));
         let decode = |bytes: Bytes| frame.decode(bytes, Reader::string);
-        assert_eq!(decode(bytes.clone()).unwrap(), "what it says");
+        assert_eq!(decode(bytes.clone()).unwrap(), "test payload");
         for at in 0..bytes.len() {
             let mut damaged = bytes.to_vec();
             damaged[at] ^= 1;

@@ -1,27 +1,29 @@
-//! From a data directory to a running instance.
+//! Instance startup: from a data directory to a running instance.
 //!
 //! ```text
-//!   identity? ── yes ──> recover the log ──> load snapshots ──> run
-//!      │ no                     │ damaged or gone, and peers are given: ask them to take this instance back
-//!      │                        ▼ as a new one; what is left of its data is set aside
-//!      ├─ peers are given ──> ask them to join ──> first log ──> identity ──> run, with empty groups
-//!      └─ none ──> found a cluster ──> first log ──> identity ──> run
+//!   identity? ── yes ──> recover the WAL ──> load snapshots ──> run
+//!      │ no                     │ corrupt or missing, and peers are known: rejoin as a new
+//!      │                        ▼ instance and quarantine the remaining data
+//!      ├─ peers are given ──> join ──> first WAL write ──> identity ──> run, with empty groups
+//!      └─ no peers ──> bootstrap a cluster ──> first WAL write ──> identity ──> run
 //! ```
-//! The identity is the last thing written: a crash before it leaves a directory to start over with,
-//! a crash after it one to recover. Nothing that was ever written is removed: what is in the way goes
-//! to `damaged/`. An instance that lost what it had acknowledged must not vote under its old name
-//! again, so it comes back under a new identity, as a learner first, while the others still have
-//! every row. The only instance of a cluster stops instead. The founder of one, which is told no peer
-//! but itself, has written down who the others are ([`members`](crate::instance::state::members)); where they could not
-//! do without it, it stops too, and its data stays in place.
+//! The identity file is written last. A crash before that leaves a directory that is initialized
+//! again, and a crash after it leaves one that is recovered. Existing data is never deleted, only
+//! moved to `damaged/`.
 //!
-//! Of a damaged snapshot the instance knows what it had: it goes on from the one before
-//! ([`snapshots`](crate::instance::transfer::snapshots)).
+//! An instance that has lost acknowledged entries must never vote under its old identity again. It
+//! rejoins under a new identity, initially as a learner, while the other replicas still have every
+//! row. The only instance of a cluster stops instead. The instance that bootstrapped a cluster has
+//! no configured peers, so it finds them in the `members` file. If the others would have no quorum
+//! without it, it also stops and leaves its data in place.
 //!
-//! A torn end of the log looks like a crash in the middle of a write, and a directory that was copied
-//! back from an earlier day looks sound: only the leader of a group can tell, when it names an entry
-//! that this instance has acknowledged and does not have. The instance then notes that beside its
-//! identity and stops; its next start comes back as a new one.
+//! A corrupt snapshot loses nothing: recovery falls back to the previous snapshot and replays the
+//! WAL.
+//!
+//! A truncated WAL tail is indistinguishable from a crash during a write, and a directory restored
+//! from an old copy looks intact. Only a group's leader can reveal such a loss, by referring to an
+//! entry that this instance acknowledged but no longer has. The instance then records the loss next
+//! to its identity file and stops, and rejoins as a new instance on its next start.
 
 use basalt_base::{GroupId, InstanceId};
 use basalt_consensus::group::Group;
@@ -42,14 +44,14 @@ use super::{atomic_file, readiness};
 use crate::state::Shared;
 use crate::wait::log_is_durable;
 
-/// Why an instance without an identity does not found a cluster.
-const NOBODY_TO_ASK: &str = "there is no identity, and the file `members` shows that there was a cluster with \
-     others, but names nobody to ask: give --peer of another instance, or remove the data directory to found a \
+/// The error for an instance that has lost its identity and must not bootstrap a new cluster.
+const NOBODY_TO_ASK: &str = "the identity file is missing, and the file `members` shows an existing cluster \
+     but lists no peers: pass --peer with another instance, or remove the data directory to bootstrap a \
      new cluster";
-/// Where data goes that is in the way.
+/// The directory to which unusable data is moved.
 const ASIDE_DIR: &str = "damaged";
 
-/// The first task of an instance.
+/// Starts the instance, or stops it if startup fails. This is the instance's first task.
 pub async fn boot(me: Shared) {
     if let Err(failure) = start(&me).await {
         let reason = match failure {
@@ -65,7 +67,10 @@ async fn start(me: &Shared) -> Result<(), Failure> {
     let disk = me.borrow().disk.clone();
     recall_members(me, &disk).await;
     if let Err(error) = spill::sweep(&disk).await {
-        tracing::warn!(error = error.message, "temporary files of an earlier life stay");
+        tracing::warn!(
+            error = error.message,
+            "could not remove temporary files from a previous run"
+        );
     }
     match resume(me, &disk).await {
         Ok(true) => {}
@@ -74,7 +79,7 @@ async fn start(me: &Shared) -> Result<(), Failure> {
                 me.borrow_mut().members.forget();
             }
             let identity = match founds_cluster(me) {
-                // Somebody who lost its identity: the others may live on.
+                // The identity was lost, but the old cluster may still be running.
                 true if me.borrow().members.had_others() => {
                     return Err(Failure::Stop(StopReason::Unusable(NOBODY_TO_ASK.into())));
                 }
@@ -84,8 +89,8 @@ async fn start(me: &Shared) -> Result<(), Failure> {
             begin(me, &disk, identity).await?;
         }
         Err(Failure::Damaged(why)) if !founds_cluster(me) => {
-            tracing::error!(%why, "the data here cannot be used: asking to be taken back as a new instance");
-            basalt_runtime::sometimes!("boot: damaged data set aside");
+            tracing::error!(%why, "local data is unusable: rejoining as a new instance");
+            basalt_runtime::sometimes!("boot: corrupt data quarantined");
             let old = me.borrow_mut().identity.take();
             let identity = match old {
                 Some(old) if basalt_runtime::canary!(KeepIdentity) => old,
@@ -112,7 +117,8 @@ async fn start(me: &Shared) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Goes on where an earlier life ended; `false` if there was none.
+/// Recovers the instance from an existing data directory. Returns `false` if there is no identity
+/// file.
 async fn resume(me: &Shared, disk: &DiskHandle) -> Result<bool, Failure> {
     let Some(identity) = read_identity(disk).await? else { return Ok(false) };
     tracing::info!(name = identity.name, id = %identity.id, "resuming");
@@ -126,11 +132,12 @@ async fn resume(me: &Shared, disk: &DiskHandle) -> Result<bool, Failure> {
     Ok(true)
 }
 
-/// The uuid under which a new instance asks to join: that of an earlier life which died while it asked, or a new one.
+/// Returns the UUID with which to join: the one persisted by a join that a crash interrupted, or
+/// else a newly generated and persisted one.
 async fn joining_uuid(me: &Shared, disk: &DiskHandle) -> Result<Uuid, Failure> {
     let earlier = atomic_file::read(disk, identity::JOINING_FILE, identity::MAX_BYTES).await?;
     if let Some(uuid) = earlier.and_then(|bytes| Uuid::from_slice(&bytes).ok()) {
-        basalt_runtime::sometimes!("boot: a join that was cut short goes on");
+        basalt_runtime::sometimes!("boot: interrupted join resumed");
         return Ok(uuid);
     }
     let uuid = me.borrow_mut().random_uuid();
@@ -138,7 +145,7 @@ async fn joining_uuid(me: &Shared, disk: &DiskHandle) -> Result<Uuid, Failure> {
     Ok(uuid)
 }
 
-/// Removes the uuid of a join for good, once the identity has it.
+/// Durably removes the `joining` file, once the identity file records the UUID.
 async fn end_joining(disk: &DiskHandle) -> Result<(), Failure> {
     match disk.run(DiskOp::Remove { path: identity::JOINING_FILE.into() }).await {
         Err(error) if error.kind != DiskErrorKind::NotFound => Err(error.into()),
@@ -146,8 +153,8 @@ async fn end_joining(disk: &DiskHandle) -> Result<(), Failure> {
     }
 }
 
-/// Finds out whom to ask if the rest of the data cannot be used. A hint that cannot be read keeps no
-/// sound instance down: it is written anew.
+/// Loads the `members` file, which lists the peers to rejoin through if the data is unusable. The
+/// file is only a hint, so an unreadable one does not prevent startup and is rewritten later.
 async fn recall_members(me: &Shared, disk: &DiskHandle) {
     let found = match atomic_file::read(disk, peer_file::FILE, peer_file::MAX_BYTES).await {
         Ok(Some(bytes)) => Members::decode(bytes).map_err(|error| error.to_string()),
@@ -157,14 +164,14 @@ async fn recall_members(me: &Shared, disk: &DiskHandle) {
     match found {
         Ok(members) => me.borrow_mut().members.recall(members),
         Err(error) => {
-            tracing::warn!(%error, "who the other members are cannot be read");
+            tracing::warn!(%error, "could not read the members file");
             me.borrow_mut().members.cannot_recall();
         }
     }
 }
 
-/// Ends an instance that is shown to have lost what it acknowledged. It takes part in nothing from
-/// here on.
+/// Stops the instance if a Raft group has found that it lost acknowledged entries. The instance
+/// stops participating in Raft immediately.
 pub fn end_if_lost(me: &Shared) {
     let why = {
         let state = &mut *me.borrow_mut();
@@ -183,7 +190,7 @@ pub fn end_if_lost(me: &Shared) {
 }
 
 async fn end_as_lost(me: Shared, why: String) {
-    tracing::error!(%why, "what was acknowledged is gone: stopping, to come back as a new instance");
+    tracing::error!(%why, "acknowledged log entries are missing: stopping, will rejoin as a new instance");
     basalt_runtime::sometimes!("boot: acknowledged entries found lost");
     let disk = me.borrow().disk.clone();
     let noted = atomic_file::write(&disk, identity::LOST_FILE, why.clone().into()).await;
@@ -194,7 +201,7 @@ async fn end_as_lost(me: Shared, why: String) {
     me.borrow_mut().stop(reason);
 }
 
-/// Starts as a new instance.
+/// Initializes the data directory for a new identity and starts its Raft groups.
 async fn begin(me: &Shared, disk: &DiskHandle, identity: Identity) -> Result<(), Failure> {
     set_aside(disk, &identity.uuid.simple().to_string()).await?;
     me.borrow_mut().identity = Some(identity.clone());
@@ -206,15 +213,16 @@ async fn begin(me: &Shared, disk: &DiskHandle, identity: Identity) -> Result<(),
     Ok(())
 }
 
-/// Moves whatever is in the directory out of the way, the identity first: without it, nothing of the
-/// rest is ever taken for data again.
+/// Moves all existing data to the quarantine directory, prefixing the file names with `mark`. The
+/// identity file moves first, so that a crash cannot leave a partial directory that looks
+/// recoverable.
 async fn set_aside(disk: &DiskHandle, mark: &str) -> Result<(), Failure> {
     let names = disk.list(ROOT_DIR).await?;
     let own = [identity::FILE, identity::LOST_FILE].map(str::to_owned).into_iter();
     let mut files: Vec<String> = own.filter(|name| names.contains(name)).collect();
     let mut dirs: Vec<String> = vec![ASIDE_DIR.into(), ROOT_DIR.into()];
     let mut holders = vec![WAL_DIR.to_owned()];
-    // A group's snapshots have a directory of their own.
+    // Each group keeps its snapshots in its own subdirectory.
     let groups = disk.list(SNAPSHOT_DIR).await?;
     holders.extend(groups.into_iter().map(|group| format!("{SNAPSHOT_DIR}/{group}")));
     for dir in holders {
@@ -243,7 +251,7 @@ async fn set_aside(disk: &DiskHandle, mark: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The identity of the first instance of a new cluster.
+/// Generates the identity of the first instance of a new cluster.
 fn found_cluster(me: &Shared) -> Identity {
     let state = &mut *me.borrow_mut();
     let first = InstanceId(1);
@@ -273,8 +281,8 @@ async fn read_identity(disk: &DiskHandle) -> Result<Option<Identity>, Failure> {
     }
 }
 
-/// Whether this instance is the first of a cluster: it was told no peer but itself, and has written
-/// down nobody.
+/// Returns whether this instance should bootstrap a cluster, which is the case if neither its
+/// configuration nor the `members` file lists a peer.
 fn founds_cluster(me: &Shared) -> bool {
     me.borrow().peers_to_ask().is_empty()
 }

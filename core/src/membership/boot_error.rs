@@ -1,13 +1,14 @@
-//! Why an instance does not start.
+//! Startup errors.
 
 use basalt_base::GroupId;
 use basalt_runtime::{DiskError, StopReason};
 
-/// Why an instance does not start.
+/// The reason that an instance failed to start.
 pub enum Failure {
     Disk(DiskError),
     Stop(StopReason),
-    /// What is on disk cannot be what was written.
+    /// The data on disk is corrupt or incomplete. The instance may be able to rejoin under a new
+    /// identity.
     Damaged(String),
 }
 

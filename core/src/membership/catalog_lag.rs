@@ -1,14 +1,15 @@
-//! Whether the catalog here has fallen behind the rows.
+//! Tracking of a local catalog that lags behind the replica set's schema.
 
 use basalt_runtime::Mono;
 
-/// Whether the rows led here have a newer schema than the catalog here.
+/// Whether, and since when, the replica set led by this instance has a newer schema than the local
+/// catalog.
 #[derive(Clone, Copy, Default, Debug)]
 pub enum CatalogLag {
-    /// They have not, as far as is known.
+    /// The catalog is not known to lag.
     #[default]
     None,
     Since(Mono),
-    /// A task is finding out what to do about it.
+    /// A task is checking with the ring leader whether to transfer leadership.
     Asking,
 }

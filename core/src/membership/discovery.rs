@@ -1,18 +1,21 @@
-//! How instances find each other when their addresses have changed, and what they say while they have no majority.
+//! Peer discovery after address changes, and diagnostics for groups without a quorum.
 //!
-//! An instance reaches the others where the ring's state says, or from where they spoke last. Once several have been
-//! restarted elsewhere both may be wrong for all of them, and `--peer` is what is left:
+//! An instance reaches a peer at the address recorded in the ring, or at the address from which the
+//! peer last sent a message. If several instances restart at new addresses, both can be wrong for
+//! all of them, and only `--peer` remains:
 //!
 //! ```text
-//!   n2, without a leader          the instance at one of its --peer addresses
-//!        Report ─────────────────────►  knows now where n2 is ([`State::learned`])
-//!        ◄───────────────────── Hello   and tells n2 where it is itself, and where everybody is that it hears
+//!   n2, without a leader            the instance at one of its --peer addresses
+//!        Report ─────────────────────►  learns n2's address (`State::learn_address`)
+//!        ◄───────────────────── Hello   sends its own address and those of the peers it hears
 //! ```
-//! So one address that is right is enough, also for many. Whoever leads then writes the new addresses into the ring.
+//! One correct address is therefore enough to reconnect many instances. Once there is a leader, the
+//! new addresses are written to the ring.
 //!
-//! An address may be right for another cluster, or for nobody yet. Whoever gets a report there answers with
-//! [`Body::Stranger`], and the operator finds that in the log: while a group has no leader, a warning every
-//! [`WARNING_PERIOD`] names the members that are not heard, what the peers answered, and what to do.
+//! An address may belong to another cluster, or to an instance that has not joined one. Such an
+//! instance replies to a report with [`Body::UnknownPeer`]. While a group has no leader, a warning
+//! is logged every [`WARNING_PERIOD`] with the unreachable voters, the peers' replies and the
+//! suggested remedy.
 
 use std::time::Duration;
 
@@ -24,26 +27,28 @@ use super::discovery_state::Stranger;
 use crate::rpc::message::Body;
 use crate::state::State;
 
-/// An election is over by then; a group that still has no leader waits for somebody.
+/// How long a group may be leaderless before a warning is logged. A normal election finishes
+/// sooner.
 const ELECTION_PATIENCE: Duration = Duration::from_secs(5);
-/// How often an operator is told the same.
+/// The minimum interval between repeated warnings.
 pub const WARNING_PERIOD: Duration = Duration::from_secs(10);
-/// Addresses that answered as strangers and are remembered, at most: more than anybody configures.
+/// The maximum number of foreign peer addresses to remember. It exceeds any realistic `--peer`
+/// list.
 const STRANGERS_MAX: usize = 64;
 
-/// A voter of a group without a leader.
+/// A voter of a leaderless group, as shown in diagnostics.
 struct Voter {
-    /// Name and address, as far as they are known.
+    /// The voter's name and address, if known.
     name: String,
     is_heard: bool,
 }
 
-/// Why a group has no leader, as far as one of its members can tell.
+/// A diagnosis of why a Raft group has no leader, from one member's point of view.
 pub struct Waiting {
-    /// `the ring`, or a replica set.
+    /// The group's display name: `the ring` or `replica set N`.
     group: String,
     voters: Vec<Voter>,
-    /// The `--peer` addresses, and what is there.
+    /// Each `--peer` address, with a description of its status.
     peers: Vec<(String, String)>,
 }
 
@@ -73,7 +78,7 @@ impl std::fmt::Display for Waiting {
 }
 
 impl State {
-    /// Warns the operator when a group of this instance has had no leader for long.
+    /// Logs a periodic warning while a local Raft group has been leaderless for too long.
     pub fn warn_without_leader(&mut self) {
         let now = self.now.mono;
         let Some(waiting) = self.waits_for_leader() else {
@@ -84,12 +89,12 @@ impl State {
         let since = *self.discovery.leaderless_since.get_or_insert(now);
         if now.since(since) >= ELECTION_PATIENCE && now >= self.discovery.next_warning {
             self.discovery.next_warning = now + WARNING_PERIOD;
-            basalt_runtime::sometimes!("discovery: an operator is told why there is no leader");
+            basalt_runtime::sometimes!("discovery: leaderless warning logged");
             tracing::warn!("{waiting}");
         }
     }
 
-    /// What this instance waits for, if it knows nobody who leads the ring or its replica set.
+    /// Returns a diagnosis if this instance knows no leader of the ring or of its replica set.
     pub fn waits_for_leader(&self) -> Option<Waiting> {
         let groups = [self.ring.as_ref().map(|r| &r.group), self.shard.as_ref().map(|s| &s.group)];
         let group = groups.into_iter().flatten().find(|group| group.leader().is_none())?;
@@ -126,13 +131,13 @@ impl State {
         }
     }
 
-    /// A member of another cluster, or this instance before it had one, was sent a message that is none of its
-    /// business. Who looks for the members of its own cluster is told.
+    /// Handles a message from a different cluster, or one that arrives before this instance has
+    /// joined a cluster. The sender of a report is told that it has the wrong address.
     pub fn answer_stranger(&mut self, from: PeerAddr, cluster: u64, body: &Body) {
         let is_member = self.identity.is_some();
         if is_member && cluster != 0 && self.now.mono >= self.discovery.next_complaint {
             self.discovery.next_complaint = self.now.mono + WARNING_PERIOD;
-            tracing::warn!(from = %from.0, "messages of another cluster are dropped");
+            tracing::warn!(from = %from.0, "dropping messages from another cluster");
         }
         if cluster == 0 || !matches!(body, Body::Report(_)) {
             return;
@@ -144,7 +149,8 @@ impl State {
         }
     }
 
-    /// What is at an address that this instance sent its report to.
+    /// Records that the peer at `from` belongs to another cluster, or to none if `cluster` is
+    /// `None`.
     pub fn met_stranger(&mut self, from: PeerAddr, cluster: Option<String>) {
         let strangers = &mut self.discovery.strangers;
         if strangers.len() < STRANGERS_MAX || strangers.contains_key(&from) {

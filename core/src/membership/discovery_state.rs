@@ -1,27 +1,27 @@
-//! What an instance knows of those that it looks for.
+//! The state of peer discovery.
 
 use std::collections::BTreeMap;
 
 use basalt_runtime::{Mono, PeerAddr};
 
-/// What this instance knows of those that it looks for.
+/// The state used to warn about leaderless groups and misdirected peers.
 #[derive(Debug, Default)]
 pub struct Discovery {
-    /// Since when a group has had no leader.
+    /// The time since which a local Raft group has had no known leader.
     pub leaderless_since: Option<Mono>,
     pub next_warning: Mono,
-    /// What is at an address that answered, but is no member of this cluster.
+    /// The addresses that replied but do not belong to this cluster.
     pub strangers: BTreeMap<PeerAddr, Stranger>,
-    /// When a message of another cluster is next worth a line in the log.
+    /// The earliest time at which another message from a foreign cluster is logged.
     pub next_complaint: Mono,
 }
 
-/// Somebody who is no member of this cluster.
+/// A peer that is not a member of this cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stranger {
-    /// A member of the cluster of this name.
+    /// A member of the cluster with this name.
     OfCluster(String),
-    /// It waits to be taken into a cluster.
+    /// An instance that has not joined any cluster yet.
     WithoutCluster,
 }
 

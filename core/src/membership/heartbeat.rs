@@ -1,4 +1,4 @@
-//! What every instance tells the leader of the ring, now and then and when something changed.
+//! Status reports, which every instance sends to the ring leader periodically and on changes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,11 +13,12 @@ use super::phase::Phase;
 use crate::rpc::message::{Body, GroupReport, Report};
 use crate::state::State;
 
-/// Period of reports of a leader with learners on their way: they wait for their vote, or to be online.
+/// The report interval of a leader whose learners are catching up. It is short because their
+/// promotion and online state depend on the reports.
 const LEARNER_REPORT: Duration = Duration::from_millis(50);
 
 impl State {
-    /// Reports when it is time, or when something changed that somebody waits for.
+    /// Sends a status report to the ring leader if one is due or the reported state has changed.
     pub fn report_when_due(&mut self) {
         let now = self.now.mono;
         let leader = self.leader_of(GroupId::RING);
@@ -36,7 +37,8 @@ impl State {
             Some(id) => {
                 self.send_to(id, Lane::Fast, Body::Report(report));
             }
-            // A newcomer hears of no leader before the governor knows that it is there.
+            // Broadcast, because a new instance learns the leader only after the governor has heard
+            // from it.
             None => {
                 for to in self.everyone_known() {
                     self.send(to, Lane::Fast, Body::Report(report.clone()));
@@ -49,7 +51,8 @@ impl State {
                 .flatten()
         {
             if group.is_leader() && group.membership().is_joint() {
-                // Refused while the change is still under way; then raft leaves it by itself.
+                // This fails while the change is still pending, in which case Raft leaves the joint
+                // configuration itself.
                 let _ = group.leave_joint();
             }
         }
@@ -84,21 +87,23 @@ impl State {
         }
     }
 
-    /// Whether this instance's replica set has buckets, or transactions that others may ask about. A new leader cannot
-    /// tell before it has applied the entries of earlier terms.
+    /// Returns whether this instance's replica set must not be removed, because it owns buckets or
+    /// has two-phase commit records that others may query. A new leader assumes so until it has
+    /// applied the entries of earlier terms.
     fn is_needed(&self, shard: &ShardMember) -> bool {
         let is_behind = shard.group.is_leader() && shard.applied_term != shard.group.term();
         is_behind || self.has_buckets() || shard.ledger.has_transactions()
     }
 
-    /// The groups here, and how far each is applied.
+    /// Returns the local Raft groups with their applied indexes.
     fn groups_here(&self) -> impl Iterator<Item = (&Group, LogIndex)> {
         let ring = self.ring.as_ref().map(|ring| (&ring.group, ring.applied));
         let shard = self.shard.as_ref().map(|shard| (&shard.group, shard.applied));
         ring.into_iter().chain(shard)
     }
 
-    /// Whether something changed since the last report, but for what moves all the time.
+    /// Returns whether the state has changed since the last report, ignoring values that change
+    /// constantly, such as log indexes.
     fn differs_from_last_report(&self) -> bool {
         let last = &self.governing.last_report;
         let same = |((group, applied), last): ((&Group, LogIndex), &GroupReport)| {
@@ -116,7 +121,8 @@ impl State {
         self.groups_here().count() != last.len() || !self.groups_here().zip(last).all(same)
     }
 
-    /// Whether somebody in a group led here joins or comes back, and is still behind.
+    /// Returns whether a group led by this instance has a joining or returning learner that is
+    /// still catching up.
     fn has_learner_on_its_way(&self, group: &GroupReport) -> bool {
         let Some(membership) = &group.membership else { return false };
         let Some(ring) = &self.ring else { return false };
@@ -129,11 +135,13 @@ impl State {
         behind.any(|id| membership.learners.contains(&id) && !is_away(id))
     }
 
-    /// Every address that may be an instance of the cluster, but this one's.
+    /// Returns every known address that may belong to a cluster member, excluding this instance's
+    /// own.
     fn everyone_known(&self) -> BTreeSet<PeerAddr> {
         let members = self.ring.iter().flat_map(|r| r.state.instances.values());
         let told = members.filter(|i| i.is_member()).map(|i| i.endpoints.peer.as_str());
-        // One that was taken back and stopped before it heard of the ring knows others from the file only.
+        // An instance that rejoined and stopped before it received the ring state knows its peers
+        // only from the `members` file.
         let peers = self.peers_to_ask();
         let peers = peers.iter().map(String::as_str);
         let mut all: BTreeSet<PeerAddr> = told.chain(peers).map(PeerAddr::new).collect();
@@ -143,7 +151,8 @@ impl State {
     }
 }
 
-/// Whether a group is led here and can be asked for something: a stalled leader would be asked for ever.
+/// Returns whether this instance leads `group` and can make progress. A stalled leader does not
+/// report itself as the leader, because the governor would keep sending it requests.
 fn brings_forward(group: &Group) -> bool {
     group.is_leader() && !group.is_stalled()
 }

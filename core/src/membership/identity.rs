@@ -1,26 +1,28 @@
-//! Who this data directory belongs to: the file `identity`, written once.
+//! The `identity` file, which is written once and binds a data directory to an instance.
 //!
 //! ```text
-//! magic      8 bytes  "BSLTID\0\0"
-//! version    u8       1
+//! magic      8 bytes    "BSLTID\0\0"
+//! version    u8         1
 //! cluster    uuid
-//! uuid       uuid     of the instance
-//! id         varint   Raft id
-//! group      varint   the data group
-//! founders   varint ×2  first voter of the ring, first voter of the data group
+//! uuid       uuid       the instance's UUID
+//! id         varint     the Raft ID
+//! group      varint     the replica set
+//! founders   varint ×2  the first voters of the ring and of the replica set
 //! name       bytes
-//! crc32      u32      of everything before
+//! crc32      u32        over all preceding bytes
 //! ```
-//! It is written to `identity.new`, synced, renamed, and the directory synced, before the instance
-//! takes part in anything. A crash before the rename leaves a directory that was never anybody's.
+//! The file is written as `identity.new`, synced and renamed, and the directory is synced, before
+//! the instance participates in Raft. A crash before the rename leaves an uninitialized directory.
 //!
-//! Beside it, the file `members` says where the others are ([`members`](super::members)), and the
-//! file `lost` says, in words, why nobody may go on under this identity: entries that
-//! were acknowledged under it are gone. It counts from the moment its name is durable.
-//!
-//! Before it, the file `joining` has the uuid alone. The cluster may have made the instance the founder of a replica set by
-//! the time it dies, and nobody else can start that. So its next life asks under the same uuid and gets the same answer. The
-//! file is gone for good before the instance takes part in anything: one that loses its data later must be a new one.
+//! Three other files sit next to it:
+//! - `members` lists the addresses of the other instances.
+//! - `lost` explains in plain text that entries acknowledged under this identity are missing, so
+//!   the identity must not be used again. It takes effect once its directory entry is durable.
+//! - `joining` holds only the UUID while a join is in progress. If the instance crashes, the
+//!   cluster may already have made it the first voter of a replica set that no other instance can
+//!   start, so it rejoins with the same UUID and gets the same reply. The file is durably removed
+//!   before the instance participates in Raft, because an instance that loses its data later must
+//!   get a new identity.
 
 use basalt_base::codec::CodecResult;
 use basalt_base::{GroupId, InstanceId};
@@ -30,26 +32,26 @@ use uuid::Uuid;
 use super::atomic_file::{Frame, read_uuid};
 
 const FRAME: Frame = Frame { what: "identity file", magic: *b"BSLTID\0\0", version: 1 };
-/// Name of the file.
+/// The name of the identity file.
 pub const FILE: &str = "identity";
-/// Name of the file that says that entries were lost.
+/// The name of the file that records the loss of acknowledged entries.
 pub const LOST_FILE: &str = "lost";
-/// Name of the file with the 16 bytes of the uuid under which the instance asks to join.
+/// The name of the file that holds the 16-byte UUID of a join in progress.
 pub const JOINING_FILE: &str = "joining";
-/// More than any identity, or the story of its end, takes.
+/// The maximum number of bytes read from any of these files.
 pub const MAX_BYTES: u64 = 4096;
 
-/// An instance's identity.
+/// The persistent identity of an instance within its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: Uuid,
     pub uuid: Uuid,
     pub id: InstanceId,
-    /// The replica set it belongs to.
+    /// The replica set that the instance belongs to.
     pub group: GroupId,
-    /// The first voter of the ring: every log of the ring begins with it as the only member.
+    /// The first voter of the ring. Every replica's ring log starts with it as the only member.
     pub ring_founder: InstanceId,
-    /// The first voter of the data group.
+    /// The first voter of the instance's replica set.
     pub group_founder: InstanceId,
     pub name: String,
 }
@@ -67,8 +69,10 @@ impl Identity {
         })
     }
 
+    /// Decodes the contents of an identity file.
+    ///
     /// # Errors
-    /// The file is not an identity, is damaged, or was written by a newer version.
+    /// The file has the wrong magic number, is corrupt, or was written by a newer version.
     pub fn decode(bytes: Bytes) -> CodecResult<Identity> {
         FRAME.decode(bytes, |r| {
             Ok(Identity {

@@ -1,4 +1,4 @@
-//! Asks to be taken into a cluster.
+//! The client side of joining a cluster.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,12 @@ use crate::config::Config;
 use crate::rpc::message::{Body, Join, JoinReply};
 use crate::state::{Shared, State};
 
-/// Answers to a request to join that wait to be read, at most.
+/// The maximum number of unprocessed join replies to buffer.
 const JOIN_REPLIES_MAX: usize = 16;
 
-/// Asks the peers, in turn, until one of them makes this instance a member under `uuid`, in the place of the one
-/// it was before, if any.
+/// Sends join requests to the peers in round-robin order until the cluster admits this instance as
+/// `uuid`, and returns the assigned identity. `replaces` is the instance's previous UUID, if it
+/// lost its data. Fails only if the cluster refuses permanently.
 pub async fn join(
     me: &Shared,
     uuid: uuid::Uuid,
@@ -26,7 +27,7 @@ pub async fn join(
         let mut state = me.borrow_mut();
         state.phase = Phase::Joining;
         if !state.is_told_of_others() {
-            basalt_runtime::sometimes!("boot: the others are known from the list of members only");
+            basalt_runtime::sometimes!("boot: peers known only from the members file");
         }
         (join_request(&state.config, uuid, replaces), state.peers_to_ask())
     };
@@ -41,7 +42,7 @@ pub async fn join(
         });
         let now = me.borrow().now.mono;
         if next <= peers.len() {
-            tracing::info!(peer = address, "asking to join");
+            tracing::info!(peer = address, "requesting to join");
         } else if now.since(warned) >= WARNING_PERIOD {
             warned = now;
             tracing::warn!("{answers}");
@@ -60,7 +61,7 @@ pub async fn join(
         for reply in replies {
             match reply {
                 JoinReply::Accepted { uuid, .. } if uuid != request.uuid => {
-                    tracing::warn!("a late answer to an earlier request to join was dropped");
+                    tracing::warn!("dropped a stale reply to an earlier join request");
                 }
                 JoinReply::Accepted {
                     cluster,
@@ -87,7 +88,7 @@ pub async fn join(
                 }
                 JoinReply::Elsewhere(leader) => {
                     let why = match &leader {
-                        Some(leader) => format!("says that {leader} decides"),
+                        Some(leader) => format!("redirects to {leader}"),
                         None => "belongs to a cluster without a majority".to_owned(),
                     };
                     answers.0.insert(address.clone(), why);
@@ -102,18 +103,18 @@ pub async fn join(
     }
 }
 
-/// What each of those that were asked to take this instance in said last, by address.
+/// The latest result of a join request to each peer address, for the periodic warning.
 #[derive(Debug, Default)]
 struct Answers(BTreeMap<String, String>);
 
 impl std::fmt::Display for Answers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("no cluster has taken this instance in yet")?;
+        f.write_str("no cluster has accepted this instance yet")?;
         for (address, answer) in &self.0 {
             write!(f, "; {address} {answer}")?;
         }
         f.write_str(
-            "; give --peer HOST:PORT of a running member, or leave --peer out to found a new cluster",
+            "; pass --peer HOST:PORT of a running member, or omit --peer to bootstrap a new cluster",
         )
     }
 }
@@ -135,18 +136,19 @@ fn join_request(config: &Config, uuid: uuid::Uuid, replaces: Option<uuid::Uuid>)
 }
 
 impl State {
-    /// What to answer to who wants to join, while this instance has no identity itself.
+    /// Returns the reason to give a joining instance while this instance has no identity itself.
     pub fn why_nobody_joins_here(&self, join: &Join) -> &'static str {
         if join.address == self.config.address {
-            "you ask yourself"
+            "the peer address is the joining instance's own"
         } else if self.phase == Phase::Joining {
-            "I am waiting to join a cluster, too"
+            "the peer is also waiting to join a cluster"
         } else {
-            "I am starting up"
+            "the peer is starting up"
         }
     }
 
-    /// Takes an answer to this instance's request to join; later ones are of no use.
+    /// Buffers a reply to this instance's join request. Replies that arrive after joining are
+    /// dropped.
     pub fn join_replied(&mut self, reply: JoinReply) {
         if self.phase == Phase::Joining && self.join_replies.len() < JOIN_REPLIES_MAX {
             self.join_replies.push(reply);

@@ -1,4 +1,4 @@
-//! What instances say of themselves: who wants to join, who hears whom, how far each is.
+//! Membership messages: join requests, status reports, reachability gossip and relay envelopes.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Term, Wire};
@@ -8,7 +8,7 @@ use basalt_runtime::memory::MemoryUse;
 use bytes::Bytes;
 use uuid::Uuid;
 
-/// An instance without an identity wants one.
+/// A request from an instance without an identity to join the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
     pub uuid: Uuid,
@@ -18,12 +18,13 @@ pub struct Join {
     pub name: Option<String>,
     pub replicaset: Option<String>,
     pub tier: String,
-    /// Key, value; sorted by key.
+    /// The failure domain labels as key-value pairs, sorted by key.
     pub failure_domain: Vec<(String, String)>,
     pub version: String,
-    /// The cluster name the joiner was told, if any.
+    /// The cluster name that the joining instance expects, if one is configured.
     pub cluster_name: Option<String>,
-    /// The instance whose data was lost or damaged here, if its uuid is still known.
+    /// The previous UUID of an instance that is rejoining after losing its data, if it is still
+    /// known.
     pub replaces: Option<Uuid>,
 }
 
@@ -59,27 +60,29 @@ impl Join {
     }
 }
 
-/// The answer to [`Join`].
+/// The reply to a [`Join`] request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinReply {
     Accepted {
         cluster: Uuid,
-        /// Who is accepted: an answer to an earlier life's request may come late.
+        /// The UUID of the accepted instance, used to detect a delayed reply to an earlier
+        /// incarnation.
         uuid: Uuid,
         id: InstanceId,
         name: String,
-        /// The data group the instance belongs to.
+        /// The replica set that the instance is assigned to.
         group: GroupId,
         ring_founder: InstanceId,
         group_founder: InstanceId,
-        /// Where the instances known so far are reached.
+        /// The peer addresses of the current members.
         addresses: Vec<(InstanceId, String)>,
     },
-    /// Ask this one: it leads the ring. `None`: nobody is known to lead, ask again later.
+    /// A redirect to the address of the ring leader. `None` if no leader is known, so the sender
+    /// should retry later.
     Elsewhere(Option<String>),
-    /// Never ask again; the text says why.
+    /// A permanent rejection, with the reason.
     Refused(String),
-    /// Not now; the text says why.
+    /// A temporary rejection, with the reason. The sender should retry.
     Later(String),
 }
 
@@ -144,11 +147,11 @@ impl JoinReply {
     }
 }
 
-/// What an instance tells the leader of the ring about itself, now and then.
+/// An instance's periodic status report to the ring leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub from: InstanceId,
-    /// A clean stop is under way.
+    /// Whether the instance is shutting down gracefully.
     pub leaving: bool,
     pub memory: MemoryUse,
     pub groups: Vec<GroupReport>,
@@ -207,29 +210,32 @@ impl Report {
     }
 }
 
+/// The status of one Raft group's local replica, as part of a [`Report`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupReport {
     pub group: GroupId,
     pub term: Term,
-    /// It leads the group and is not stalled.
+    /// Whether the sender is the group's leader and is not stalled.
     pub leads: bool,
     pub committed: LogIndex,
     pub applied: LogIndex,
-    /// The schema version the group's log has reached here.
+    /// The schema version that the sender's replica has applied.
     pub schema: CatalogVersion,
-    /// The leader only: the membership in force.
+    /// The current Raft membership. Reported only by the leader.
     pub membership: Option<raft::Membership>,
-    /// The leader only: how far each member is.
+    /// Each member's ID, match index and whether it was recently active. Reported only by the
+    /// leader.
     pub progress: Vec<(InstanceId, LogIndex, bool)>,
-    /// The leader only: a change of the membership is in the log and not done.
+    /// Whether a membership change is in the log but not finished. Reported only by the leader.
     pub changing: bool,
-    /// A replica set that has buckets, or transactions that others may ask about.
+    /// Whether the replica set owns buckets or has two-phase commit records that others may query.
     pub is_needed: bool,
-    /// The schema change this group refused last, and why.
+    /// The version of the last schema change that the replica set rejected, with the error.
     pub refused: Option<(CatalogVersion, SqlError)>,
 }
 
-/// Whom the sender hears, and what it knows that others said of themselves.
+/// Reachability gossip: the peers that the sender hears, plus the latest such lists from other
+/// instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     pub from: InstanceId,
@@ -262,25 +268,25 @@ impl Hello {
     }
 }
 
-/// Whom an instance hears without a detour, and where it is.
+/// One instance's address and the peers from which it receives messages directly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HelloRow {
     pub of: InstanceId,
-    /// How long ago it said so.
+    /// The time since that instance published this entry, in nanoseconds.
     pub age_ns: u64,
-    /// Where it was reached then.
+    /// The instance's peer address at that time.
     pub address: String,
     pub hears: Vec<InstanceId>,
 }
 
-/// A message on a detour: whoever gets it hands it on, or opens it.
+/// A message that is relayed through a third instance because there is no direct link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
-    /// Addresses of the first sender and the last receiver.
+    /// The address of the original sender. `to` is the address of the final recipient.
     pub from: String,
     pub to: String,
     pub lane: Lane,
-    /// A [`Msg`](super::Msg).
+    /// The encoded [`Msg`](super::Msg).
     pub message: Bytes,
 }
 

@@ -1,8 +1,8 @@
-//! Who belongs to the cluster, and where: starting, joining, reporting to the leader of the ring, leaving.
+//! Cluster membership: startup, joining, status reports to the ring leader, and shutdown.
 //!
 //! ```text
-//!   boot ─ recovery │ joining ──> reports ──> the ring's leader governs ──> steps ──> leaving
-//!                     accepting ◄─┘
+//!   boot ─ recover │ join ──> status reports ──> governor on the ring leader ──> steps ──> shutdown
+//!                    admit ◄─┘
 //! ```
 
 pub mod admit;

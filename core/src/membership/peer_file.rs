@@ -1,33 +1,34 @@
-//! Where the others are: the file `members`, beside the identity.
+//! The `members` file, which lists the peers through which an instance can rejoin its cluster.
 //!
 //! ```text
-//! magic      8 bytes  "BSLTMB\0\0"
-//! version    u8       1
+//! magic      8 bytes         "BSLTMB\0\0"
+//! version    u8              1
 //! cluster    uuid
-//! addresses  list of bytes   of the other members, where they are reached by instances
-//! crc32      u32      of everything before
+//! addresses  list of bytes   the peer addresses of the other members
+//! crc32      u32             over all preceding bytes
 //! ```
-//! The founder of a cluster is told no peer but itself. With a damaged log it would not know whom to ask
-//! to be taken back: the file tells. It names the others as long as they could take this instance
-//! back without its vote, and nobody otherwise: then its data is not to be given up. Two groups have to
-//! have a majority without it, the ring and its own replica set:
+//! The instance that bootstraps a cluster has no configured peers, so without this file it could
+//! not rejoin after its WAL is corrupted. The file lists the other members only while the cluster
+//! can survive without this instance. Otherwise it is empty, which prevents the instance from
+//! discarding its data. Both the ring and the instance's replica set must have a quorum without it:
 //!
 //! ```text
-//!   ring voters   its replica set       the file names
-//!   1,2,3         1,2,3                 the others
-//!   1,2           1,2                   nobody: the ring could not decide
-//!   1,2,3         1,2                   nobody: the rows would have no leader ever again
-//!   1,2,3         1, holds rows         nobody: they would be gone
-//!   1,2,3         1, never had buckets  the others: there is nothing to lose
+//!   ring voters   replica set voters    the file lists
+//!   1,2,3         1,2,3                 the other members
+//!   1,2           1,2                   none: the ring would have no quorum
+//!   1,2,3         1,2                   none: the replica set could never elect a leader
+//!   1,2,3         1, owns buckets       none: the rows would be lost
+//!   1,2,3         1, never had buckets  the other members: there is nothing to lose
 //! ```
 //!
-//! It is written whenever the ring says something else than it does, under another name first, synced and
-//! renamed. It is a hint: of a crash between the change and the rename, the older one is left, and
-//! who joins asks everybody it was ever told of in turn. One that cannot be read or is absent names
-//! nobody. It stays where it is when data is set aside, so that an instance that loses its identity in
-//! the middle of that does not found a cluster of its own: none is founded where there is such a file.
-//! Without an identity, an instance that is told of others asks them alone: whoever took the identity
-//! away may want it in another cluster.
+//! The file is atomically replaced whenever it differs from the ring state. It is only a hint: a
+//! crash before the rename leaves the old version, and a joining instance tries every address that
+//! it knows. A missing or unreadable file lists no peers.
+//!
+//! The file stays in place when data is quarantined, and its presence forbids bootstrapping, so
+//! that a crash during quarantine cannot create a second cluster. An instance with configured peers
+//! but no identity contacts only the configured peers, because the operator may have removed the
+//! identity in order to move it to another cluster.
 
 use basalt_base::codec::{CodecResult, Reader};
 use basalt_base::{InstanceId, LogIndex};
@@ -38,63 +39,65 @@ use uuid::Uuid;
 use super::atomic_file::{Frame, read_uuid};
 
 const FRAME: Frame = Frame { what: "members file", magic: *b"BSLTMB\0\0", version: 1 };
-/// Name of the file.
+/// The name of the members file.
 pub const FILE: &str = "members";
-/// More than so many addresses take: a host's name has at most 255 bytes.
+/// The maximum number of bytes read from the file. It fits the maximum number of addresses, given
+/// that a host name has at most 255 bytes.
 pub const MAX_BYTES: u64 = 32 << 10;
-/// Why an instance with damaged data, told of nobody else, does not come back as a new one.
-const NOBODY_DECIDES: &str = "; the file `members` names nobody, as the others cannot do without this \
-     instance: its data stays in place, restore it from a copy";
-const NOBODY_IS_KNOWN: &str = "; the file `members` cannot be read, or is another cluster's: give --peer of \
-     another instance to be taken back as a new one";
+/// The error suffix for an instance with corrupt data that must not rejoin as a new instance.
+const NOBODY_DECIDES: &str = "; the file `members` lists no peers, because the cluster cannot do without this \
+     instance: its data was left in place, restore it from a backup";
+const NOBODY_IS_KNOWN: &str = "; the file `members` is unreadable or belongs to another cluster: pass --peer with \
+     another instance to rejoin as a new instance";
 
-/// What the file says.
+/// The contents of the `members` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members {
     pub cluster: Uuid,
     pub addresses: Vec<String>,
 }
 
-/// What is in the place of the file.
+/// The known state of the `members` file on disk.
 #[derive(Debug, Default, PartialEq, Eq)]
 enum Found {
     #[default]
     Nothing,
-    /// It is damaged, or another cluster's, or the disk does not give it.
+    /// The file is corrupt, belongs to another cluster, or could not be read.
     Unreadable,
     Members(Members),
 }
 
-/// The file as this instance knows it.
+/// The in-memory copy of the `members` file.
 #[derive(Debug, Default)]
 pub struct Remembered {
-    /// The addresses in the file, if they are to be asked.
+    /// The addresses from the file that may be contacted to rejoin.
     pub addresses: Vec<String>,
     file: Found,
-    /// What it was compared with last: a state of the ring, and whether the replica set does without
-    /// this instance.
+    /// The inputs of the last comparison with the ring: its applied index, and whether the replica
+    /// set has a quorum without this instance.
     pub seen: Option<(LogIndex, bool)>,
     pub writing: bool,
 }
 
 impl Remembered {
-    /// What was found in the file.
+    /// Records `members` as the current contents of the file.
     pub fn recall(&mut self, members: Members) {
         self.addresses.clone_from(&members.addresses);
         self.file = Found::Members(members);
     }
 
-    /// There is a file, or may be, and what it says is not known.
+    /// Records that the file may exist but could not be read.
     pub fn cannot_recall(&mut self) {
         self.file = Found::Unreadable;
     }
 
-    /// Whether this instance was a member of a cluster with others, whoever they are.
+    /// Returns whether the file exists, which means that this instance has belonged to a cluster
+    /// with other members.
     pub fn had_others(&self) -> bool {
         self.file != Found::Nothing
     }
 
-    /// This instance belongs to `cluster`: a file that was copied here from another tells nothing.
+    /// Treats the file as unreadable if it belongs to a cluster other than `cluster`.
     pub fn forget_others_than(&mut self, cluster: Uuid) {
         if let Found::Members(members) = &self.file
             && members.cluster != cluster
@@ -104,7 +107,7 @@ impl Remembered {
         }
     }
 
-    /// What to say after why data cannot be used, where nobody is there to be asked.
+    /// Returns a suffix for the corrupt-data error that explains why the instance cannot rejoin.
     pub fn why_nobody_is_asked(&self) -> &'static str {
         match &self.file {
             Found::Nothing => "",
@@ -113,7 +116,7 @@ impl Remembered {
         }
     }
 
-    /// Forgets the addresses that the file had: nobody there is to be asked.
+    /// Clears the addresses, so that none of them is contacted.
     pub fn forget(&mut self) {
         self.addresses.clear();
     }
@@ -131,8 +134,10 @@ impl Members {
         })
     }
 
+    /// Decodes the contents of a members file.
+    ///
     /// # Errors
-    /// The file is not one of members, is damaged, or was written by a newer version.
+    /// The file has the wrong magic number, is corrupt, or was written by a newer version.
     pub fn decode(bytes: Bytes) -> CodecResult<Members> {
         FRAME.decode(bytes, |r| {
             Ok(Members { cluster: read_uuid(r)?, addresses: r.list(Reader::string)? })
@@ -140,8 +145,8 @@ impl Members {
     }
 }
 
-/// Whether a group has a majority without one of its voters; while its voters change, of the old ones
-/// and of the new ones.
+/// Returns whether a group has a quorum without the given voter. In a joint configuration, both the
+/// old and the new voters must have one.
 pub fn decides_without(membership: &Membership, me: InstanceId) -> bool {
     let decide = |voters: &[InstanceId]| {
         let others = voters.iter().filter(|voter| **voter != me).count();
@@ -169,7 +174,7 @@ mod tests {
         assert!(decides(&[1, 2, 3], &[]) && decides(&[2], &[]) && !decides(&[1, 2], &[]));
         assert!(!decides(&[1], &[]) && !decides(&[], &[]));
         assert!(decides(&[2, 3, 4], &[1, 2, 3]));
-        assert!(!decides(&[1, 2, 3], &[1, 2]), "the old ones still decide too");
+        assert!(!decides(&[1, 2, 3], &[1, 2]), "the outgoing voters need a quorum too");
         assert!(!decides(&[1, 2], &[1, 2, 3]));
     }
 

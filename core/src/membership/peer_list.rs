@@ -1,4 +1,5 @@
-//! Writes down where the others are ([`members`](crate::instance::state::members)), and tells whom to ask.
+//! Maintenance of the `members` file, which records the peers through which this instance can
+//! rejoin its cluster.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use super::peer_file::{FILE, Members, decides_without};
 use super::phase::Phase;
 use crate::state::{Shared, State};
 
-/// Runs in every housekeeping turn: writes down the other members when they have changed.
+/// Rewrites the `members` file, as part of housekeeping, if the cluster membership has changed.
 pub fn advance(me: &Shared) {
     let members = {
         let state = &mut *me.borrow_mut();
@@ -36,7 +37,7 @@ async fn remember(me: Shared, members: Members) {
     match atomic_file::write(&disk, FILE, members.encode()).await {
         Ok(()) => me.borrow_mut().members.recall(members),
         Err(error) => {
-            tracing::warn!(error = error.message, "the other members were not written down");
+            tracing::warn!(error = error.message, "could not write the members file");
             let pause = {
                 let state = &mut *me.borrow_mut();
                 state.members.seen = None;
@@ -50,8 +51,8 @@ async fn remember(me: Shared, members: Members) {
 }
 
 impl State {
-    /// What the file is to say; `None` where there is to be none: this instance knows of no cluster that
-    /// it is a member of, or has always been alone in it.
+    /// Returns the desired contents of the `members` file, or `None` if no file is needed because
+    /// this instance is not a cluster member yet or has always been the only one.
     fn members_to_remember(&self) -> Option<Members> {
         let cluster = self.identity.as_ref()?.cluster;
         let ring = self.ring.as_ref().filter(|r| r.state.instances.contains_key(&self.me()))?;
@@ -68,8 +69,9 @@ impl State {
         Some(Members { cluster, addresses })
     }
 
-    /// Whether the others can do without this instance and its data: the ring, which is to take it back,
-    /// and its replica set, which is to be led. One that it has to itself ends with it, rows and all.
+    /// Returns whether the cluster can survive the loss of this instance and its data. Without it,
+    /// the ring needs a quorum to readmit it and its replica set needs a quorum to elect a leader.
+    /// A single-member replica set qualifies only if it owns no buckets.
     fn can_be_given_up(&self) -> bool {
         let Some((ring, shard)) = self.ring.as_ref().zip(self.shard.as_ref()) else { return false };
         let set = shard.group.id();
@@ -78,12 +80,13 @@ impl State {
             && (ends_empty || decides_without(shard.group.membership(), self.me()))
     }
 
-    /// Whether a peer other than this instance is configured.
+    /// Returns whether a peer other than this instance is configured.
     pub fn is_told_of_others(&self) -> bool {
         self.config.peers.iter().any(|peer| *peer != self.config.address)
     }
 
-    /// Everybody this instance was told of who may take it as a member, in the order in which to ask.
+    /// Returns the addresses to send join requests to: the configured peers, then those in the
+    /// `members` file, without duplicates or this instance's own address.
     pub fn peers_to_ask(&self) -> Vec<String> {
         let own = &self.config.address;
         let mut all: Vec<String> = Vec::new();
@@ -96,7 +99,7 @@ impl State {
     }
 }
 
-/// Pause after a write that failed: the disk is full, perhaps.
+/// The delay before retrying a failed write, for example on a full disk.
 const AFTER_FAILURE: Duration = Duration::from_secs(1);
-/// Addresses in it, at most: enough that one of them answers.
+/// The maximum number of addresses in the file. Only one of them needs to respond.
 const ADDRESSES_MAX: usize = 64;

@@ -1,16 +1,16 @@
-//! Where in its life an instance is.
+//! The lifecycle of an instance.
 
-/// Where in its life an instance is.
+/// The lifecycle phase of an instance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
-    /// Reading its disk.
+    /// The instance is recovering its data directory.
     Booting,
-    /// Asking for an identity.
+    /// The instance is asking a cluster for an identity.
     Joining,
     Running,
-    /// Handing leadership over, finishing what was acknowledged.
+    /// The instance is shutting down: transferring leadership and finishing pending work.
     Leaving,
-    /// What it acknowledged is gone from its log: it only notes that, and stops.
+    /// The instance has lost acknowledged log entries. It only records the loss and stops.
     Damaged,
     Stopped,
 }

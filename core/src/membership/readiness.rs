@@ -1,13 +1,16 @@
-//! Whether the catalog here is new enough to answer by, and the rows to take another's place.
+//! Readiness: whether the local catalog is fresh enough to serve clients, and whether the local
+//! replica has caught up.
 //!
-//! An instance that starts takes no clients before its ring member is where the ring's leader was. Later the
-//! member may stay behind for good, on a disk without room for a snapshot, say, and the rows here go on in the
-//! same log all the same. Statements are planned by the catalog where the rows are led: where that is too old
-//! for too long, somebody else is to lead them.
+//! A starting instance accepts no clients until its ring replica has reached the ring leader's
+//! commit index. The ring replica can also fall behind permanently later, for example if the disk
+//! has no space for a snapshot, while the data replica keeps advancing. Statements are planned with
+//! the catalog of the replica set's leader, so a leader whose catalog stays stale transfers
+//! leadership.
 //!
-//! Nor is an instance ready before it has the rows of its replica set: whoever restarts one after the other waits for
-//! that, and would stop the last that has them. What it had once it is taken to have: where the ring is lost later,
-//! no instance is less ready for it.
+//! An instance also reports ready only after it has caught up with its replica set. A rolling
+//! restart waits for readiness, and could otherwise stop the last replica that has the data.
+//! Readiness is latched: an instance that has caught up once still counts as caught up if the ring
+//! is lost later.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,19 +26,23 @@ use crate::rpc::{broadcast, client};
 use crate::state::{Shared, State};
 use crate::wait;
 
-/// An attempt to catch up with the ring takes this part of what a statement is given.
+/// One catch-up attempt may take the leader wait timeout divided by this number.
 const CATCH_UP_PART: u32 = 4;
-/// How often an instance without all of its rows looks whether it has them.
+/// The interval at which a starting instance checks whether it has caught up with its replica set.
 const ROWS_LOOK: Duration = Duration::from_millis(100);
-/// Rows that are ahead of the catalog for so many election timeouts are doubtful: a schema change is finished
-/// soon after they carry it out.
+/// The number of election timeouts for which the replica set's schema may be ahead of the local
+/// catalog before the catalog is suspected to be stale. The ring normally finishes a schema change
+/// soon after the replica sets apply it.
 const DOUBTFUL_TIMEOUTS: u32 = 16;
-/// Whoever could lead the rows has so many election timeouts to say that it has the catalog.
+/// The number of election timeouts within which a candidate for leadership must confirm that its
+/// catalog is current.
 const CANDIDATE_TIMEOUTS: u32 = 2;
 
-/// Asks the ring's leader how far the ring is, and waits until this instance is there. Until then it
-/// takes no clients: what it remembers of the catalog may be long outdated. Nor does it run statements
-/// as the leader of its replica set, so where this takes long, somebody else is to lead it.
+/// Waits until this instance has caught up, first with the ring and then with its replica set.
+///
+/// Until it has caught up with the ring, the instance neither accepts clients nor executes
+/// statements as a leader, because its catalog may be stale. If that takes long, it transfers
+/// leadership of its replica set.
 pub async fn catch_up(me: Shared) {
     loop {
         let deadline = {
@@ -50,14 +57,14 @@ pub async fn catch_up(me: Shared) {
             && reaches(&me, index, deadline).await
         {
             me.borrow_mut().caught_up = true;
-            tracing::info!(ring = %index, "caught up with the ring: taking clients");
+            tracing::info!(ring = %index, "caught up with the ring: accepting clients");
             break;
         }
         give_way(&me, index).await;
         wait::pause(&me).await;
     }
     while !me.borrow().leads_own_group() {
-        // The ring may say so of an earlier life.
+        // The online state in the ring may stem from a previous incarnation, so check the log too.
         if me.borrow().is_called_online() && has_fetched_rows(&me).await {
             break;
         }
@@ -66,7 +73,8 @@ pub async fn catch_up(me: Shared) {
     me.borrow_mut().has_rows = true;
 }
 
-/// Whether this instance has, in a while, applied what the leader of its replica set has committed by now.
+/// Fetches the commit index of this instance's replica set, and returns whether the local replica
+/// applies it within one catch-up attempt.
 async fn has_fetched_rows(me: &Shared) -> bool {
     let (group, deadline) = {
         let state = me.borrow();
@@ -85,25 +93,28 @@ async fn has_fetched_rows(me: &Shared) -> bool {
     has_applied(&me.borrow())
 }
 
-/// Where the ring stood a moment ago, once this instance is there; `None` at `deadline`.
+/// Fetches the ring's commit index and waits until this instance has applied it. Returns the index,
+/// or `None` if `deadline` passes first.
 pub async fn reach_ring(me: &Shared, deadline: Mono) -> Option<LogIndex> {
     let index = ring_index(me, deadline).await?;
     reaches(me, index, deadline).await.then_some(index)
 }
 
-/// Where the ring is now, by its leader; `None` if nobody says so before `deadline`.
+/// Fetches the ring's commit index from its leader. Returns `None` if there is no response by
+/// `deadline`.
 async fn ring_index(me: &Shared, deadline: Mono) -> Option<LogIndex> {
     loop {
         match client::ask_leader(me, GroupId::RING, RequestKind::RingIndex, deadline).await {
             Answer::Response(ResponseKind::Applied { index }) => return Some(index),
-            // An answer was lost, and nothing is changed by asking again.
+            // The response was lost. Retrying is safe because the request is read-only.
             Answer::Unknown if me.borrow().now.mono < deadline => wait::pause(me).await,
             _ => return None,
         }
     }
 }
 
-/// Whether this instance has applied the ring's log up to `index` before `deadline`.
+/// Waits until this instance has applied the ring log up to `index`. Returns `false` if `deadline`
+/// passes or the instance stops first.
 async fn reaches(me: &Shared, index: LogIndex, deadline: Mono) -> bool {
     loop {
         {
@@ -119,7 +130,8 @@ async fn reaches(me: &Shared, index: LogIndex, deadline: Mono) -> bool {
     }
 }
 
-/// Runs in every housekeeping turn: looks whether the catalog here has fallen behind the rows led here, and acts on it.
+/// Checks, as part of housekeeping, whether this leader's catalog lags behind its replica set's
+/// schema, and if so starts a task that may transfer leadership.
 pub fn advance(me: &Shared) {
     if me.borrow_mut().doubts_catalog() {
         let task = give_way_if_behind(me.clone());
@@ -127,21 +139,23 @@ pub fn advance(me: &Shared) {
     }
 }
 
-/// Where nobody leads the ring, nobody can say who has a newer catalog.
+/// Transfers leadership of the replica set if the local ring replica cannot catch up. Does nothing
+/// while the ring has no leader, because no replica is then known to have a newer catalog.
 async fn give_way_if_behind(me: Shared) {
     let deadline = me.borrow().catch_up_deadline();
     if let Some(index) = ring_index(&me, deadline).await {
         let deadline = me.borrow().catch_up_deadline();
         if !reaches(&me, index, deadline).await {
-            basalt_runtime::sometimes!("catch-up: a catalog that stays behind the rows");
+            basalt_runtime::sometimes!("catch-up: catalog lags the replica set's schema");
             give_way(&me, Some(index)).await;
         }
     }
     me.borrow_mut().catalog_lag = CatalogLag::None;
 }
 
-/// Hands the lead of the rows to somebody who has the ring's log up to `index`; where that is not known, to
-/// whoever may have it. Who lacks it as well would only hand the lead back.
+/// Transfers leadership of the replica set to a replica that has applied the ring log up to
+/// `index`, because an equally stale replica would only transfer it back. If `index` is `None`, any
+/// candidate qualifies.
 pub async fn give_way(me: &Shared, index: Option<LogIndex>) {
     let Some((term, candidates)) = me.borrow().transfer_candidates() else { return };
     let late = match index {
@@ -162,7 +176,8 @@ pub async fn give_way(me: &Shared, index: Option<LogIndex>) {
 }
 
 impl State {
-    /// Whether this instance leads its replica set: then it has the rows, whatever the ring says of it.
+    /// Returns whether this instance is the Raft leader of its replica set, which implies that its
+    /// log is complete.
     pub fn leads_own_group(&self) -> bool {
         self.shard.as_ref().is_some_and(|shard| shard.group.is_leader())
     }
@@ -176,7 +191,8 @@ impl State {
         self.now.mono + self.config.times.statement_patience / CATCH_UP_PART
     }
 
-    /// Whether to ask the ring's leader now: rows led here have long had a schema that the catalog lacks.
+    /// Updates the catalog lag state. Returns `true` when the replica set's schema has been ahead
+    /// of the local catalog for so long that the ring leader should be consulted.
     fn doubts_catalog(&mut self) -> bool {
         let is_ahead = match (&self.ring, &self.shard) {
             (Some(ring), Some(shard)) if self.caught_up && shard.group.is_leader() => {
@@ -196,21 +212,23 @@ impl State {
         matches!(self.catalog_lag, CatalogLag::Asking)
     }
 
-    /// Who could lead the rows that this instance leads in the term given.
+    /// Returns the current term and the replicas that could take over leadership, or `None` if this
+    /// instance does not lead its replica set.
     fn transfer_candidates(&self) -> Option<(Term, BTreeSet<InstanceId>)> {
         let group = &self.shard.as_ref().filter(|shard| shard.group.is_leader())?.group;
         Some((group.term(), group.transfer_candidates().map(|member| member.id).collect()))
     }
 
-    /// Unless somebody leads them meanwhile, or this instance anew.
+    /// Transfers leadership of the replica set to one of `to`, provided that this instance is still
+    /// the leader in `term`.
     fn hand_rows_over(&mut self, term: Term, to: &BTreeSet<InstanceId>) {
         let Some(shard) = &mut self.shard else { return };
         if !shard.group.is_leader() || shard.group.term() != term {
             return;
         }
         if let Some(successor) = shard.group.successor_of(|id| to.contains(&id)) {
-            basalt_runtime::sometimes!("catch-up: the lead handed over for want of a catalog");
-            tracing::warn!(to = %successor, "behind the ring: handing the replica set over");
+            basalt_runtime::sometimes!("catch-up: leadership transferred due to a stale catalog");
+            tracing::warn!(to = %successor, "catalog is stale: transferring leadership");
             shard.group.transfer_leader(successor);
         }
     }

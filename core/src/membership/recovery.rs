@@ -1,4 +1,4 @@
-//! Brings the groups of an instance to life as its log and its snapshots have them.
+//! Crash recovery: rebuilds the instance's Raft groups from their snapshots and the WAL.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -25,12 +25,13 @@ use crate::replication::snapshot::file;
 use crate::replication::snapshot::state::Loaded;
 use crate::state::Shared;
 
-/// Where every group's log begins: one voter, nothing in its state.
+/// The index and term of every group's implicit initial snapshot, which has one voter and an empty
+/// state.
 const ORIGIN: (LogIndex, Term) = (LogIndex(1), Term(1));
-/// Entries that recovery brings into memory in one turn.
+/// The number of log entries that recovery loads into memory per turn.
 const ENTRIES_PER_TURN: usize = 4_096;
 
-/// Recovers the log and brings both groups to life.
+/// Recovers the WAL and starts the ring replica and the data replica.
 pub async fn start_groups(
     me: &Shared,
     disk: &DiskHandle,
@@ -48,7 +49,7 @@ pub async fn start_groups(
     let log_file = log.file();
     let started = start_recovered((me, disk), (identity, restarted), log, recovered).await;
     if let (Err(_), Some(file)) = (&started, log_file) {
-        // It may be set aside, and this life go on with another one.
+        // Close the file, because this process may quarantine it and continue with a new WAL.
         disk.close(file).await?;
     }
     started
@@ -58,7 +59,8 @@ fn log_owner(identity: &Identity) -> WalOwner {
     WalOwner { cluster: *identity.cluster.as_bytes(), instance: *identity.uuid.as_bytes() }
 }
 
-/// Brings both groups to life as the log has them.
+/// Loads the snapshots of the ring and the replica set, and starts both groups from the recovered
+/// WAL.
 async fn start_recovered(
     (me, disk): (&Shared, &DiskHandle),
     (identity, restarted): (&Identity, bool),
@@ -66,11 +68,11 @@ async fn start_recovered(
     mut recovered: Recovered,
 ) -> Result<(), Failure> {
     if restarted && recovered.fresh {
-        return Err(unusable("the log is gone: its votes and entries must not be forgotten"));
+        return Err(unusable("the WAL is missing: its votes and entries cannot be recovered"));
     }
     for group in [GroupId::RING, identity.group] {
         if let Err(damage) = snapshot::file::remove_unfinished(disk, group).await {
-            tracing::warn!(%group, %damage, "unfinished snapshots stay until another is taken");
+            tracing::warn!(%group, %damage, "could not remove incomplete snapshot files");
         }
     }
     let mut ring = recovered.groups.remove(&GroupId::RING).unwrap_or_default();
@@ -102,7 +104,8 @@ async fn start_recovered(
         if start.fresh {
             state.durability.mark_snapshot(start.group, &start.meta, start.meta.index);
         } else {
-            // What no snapshot needs was not read into memory: it serves nobody any more.
+            // Release the WAL before the oldest snapshot that recovery could need. Those entries
+            // were not loaded into memory, so they cannot serve followers either.
             let loaded = &start.loaded;
             state.durability.release(start.group, loaded.older.unwrap_or(loaded.index));
             state.snapshots.loaded(start.group, loaded);
@@ -129,7 +132,8 @@ async fn start_recovered(
     Ok(())
 }
 
-/// The log that a group goes on with: the entries behind its snapshot. Those behind the newest one were recovered.
+/// Builds a group's in-memory log from the entries after its loaded snapshot. `recovered` holds the
+/// entries after the newest snapshot, so falling back to an older snapshot rereads the WAL.
 async fn fill_log(
     me: &Shared,
     owner: WalOwner,
@@ -162,7 +166,7 @@ async fn fill_log(
     }
 }
 
-/// Loads the newest snapshot of a group that can be read, of those that the log can go on from.
+/// Loads the newest readable snapshot of a group, among those from which the WAL can be replayed.
 async fn load<T>(
     disk: &DiskHandle,
     group: GroupId,
@@ -186,25 +190,27 @@ async fn load<T>(
         let start = GroupStart::new(group, recovered, founder, Some(mark))?;
         match read(mark.index).await {
             Ok(state) => {
-                basalt_runtime::sometimes!("boot: an older snapshot in the place of a damaged one");
+                basalt_runtime::sometimes!("boot: fell back to an older snapshot");
                 tracing::warn!(%group, %index, %failure, older = %mark.index,
-                    "the newest snapshot cannot be used: going on from an older one");
+                    "newest snapshot is unusable: recovering from an older one");
                 return Ok((start, state));
             }
             Err(damage) => {
-                tracing::warn!(%group, index = %mark.index, %damage, "nor can an older snapshot");
+                tracing::warn!(%group, index = %mark.index, %damage, "fallback snapshot is also unusable");
             }
         }
     }
     Err(failure)
 }
 
-/// The oldest of the older snapshots that is there: behind it the log holds what is behind any other of them.
+/// Returns the index of the oldest of the `older` snapshots that still exists. The WAL after it
+/// covers the WAL after any of the others.
 ///
-/// As a rule there is one, since what no start would need is removed once another snapshot is durable. After
-/// a crash before that, there may be two: the one that the log was kept for, and behind it one that was
-/// replaced, perhaps because it was damaged. The log names that one as well, and only its rows would tell.
-/// So the first it is, which costs some log until the next snapshot.
+/// There is normally only one, because obsolete snapshots are removed once a new one is durable. A
+/// crash before the removal can leave two: the one for which the WAL was retained, and a later one
+/// that was superseded, possibly because it was corrupt. The WAL has marks for both, and only
+/// reading the later one would show whether it is usable. Choosing the oldest is safe, at the cost
+/// of retaining some WAL until the next snapshot.
 async fn backed_by(
     disk: &DiskHandle,
     group: GroupId,
@@ -218,10 +224,10 @@ async fn backed_by(
     Ok(oldest_first.find(|index| *index == ORIGIN.0 || there.contains(index)))
 }
 
-/// What a group starts from.
+/// The state from which a Raft group starts after recovery.
 struct GroupStart {
     group: GroupId,
-    /// The log knows nothing of the group yet.
+    /// Whether the WAL has no snapshot mark for the group yet.
     fresh: bool,
     meta: SnapshotMeta,
     hard_state: HardState,
@@ -229,7 +235,8 @@ struct GroupStart {
 }
 
 impl GroupStart {
-    /// Begins behind the newest snapshot, or behind an older one that the log can go on from.
+    /// Returns the start state at the snapshot `older` if given, and otherwise at the newest
+    /// snapshot.
     fn new(
         group: GroupId,
         recovered: &RecoveredGroup,
@@ -244,7 +251,7 @@ impl GroupStart {
             }
         };
         let hs = recovered.hard_state;
-        // What any snapshot covers was committed.
+        // Everything up to the newest snapshot was committed, even if an older snapshot is loaded.
         let (index, term) =
             recovered.mark.as_ref().map_or((meta.index, meta.term), |mark| (mark.index, mark.term));
         let hard_state =
@@ -259,8 +266,9 @@ impl GroupStart {
     }
 }
 
-/// A disk that fails now may be sound after a restart; damage stays. What is sound and not for this
-/// program or this instance is an operator's mistake, and nothing is given up for it.
+/// Classifies a WAL recovery error. An I/O error may go away after a restart, but corruption is
+/// permanent. An intact WAL of a newer version or another instance is an operator error, so the
+/// instance stops without discarding any data.
 fn bad_log(damage: WalDamage) -> Failure {
     match damage {
         WalDamage::Disk(error) => Failure::Disk(error),
@@ -274,7 +282,7 @@ fn bad_log(damage: WalDamage) -> Failure {
 fn bad_snapshot(damage: SnapshotDamage) -> Failure {
     match damage {
         SnapshotDamage::Disk(error) if error.kind == DiskErrorKind::NotFound => {
-            unusable(&format!("the snapshot that the log begins with is gone: {}", error.message))
+            unusable(&format!("the snapshot that the WAL depends on is missing: {}", error.message))
         }
         SnapshotDamage::Disk(error) => Failure::Disk(error),
         newer @ SnapshotDamage::Newer(_) => Failure::Stop(StopReason::Unusable(newer.to_string())),

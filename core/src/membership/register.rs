@@ -1,4 +1,5 @@
-//! What an instance writes of itself into the ring: the first entry of a new cluster, and where it is reached.
+//! Self-registration in the ring: the bootstrap entry of a new cluster, and updates to this
+//! instance's addresses, failure domain and version.
 
 use std::time::Duration;
 
@@ -21,14 +22,15 @@ use crate::rpc::pending::Answer;
 use crate::state::{Shared, State};
 use crate::wait;
 
-/// How long a step may take before it is planned again.
+/// The timeout of a governor step, after which it is planned again.
 pub const STEP_PATIENCE: Duration = Duration::from_secs(5);
 
-/// What the operator of a new cluster is told.
-const FOUNDED: &str = "a new cluster is founded; once it has other instances, start this one with --peer of \
-     another: with an empty data directory it would found one more";
+/// The message logged when a new cluster has been bootstrapped.
+const FOUNDED: &str = "bootstrapped a new cluster; once it has other instances, pass one of them as --peer \
+     to this one, which would otherwise bootstrap again if its data directory were lost";
 
-/// The founder of the ring writes its first entry, once it leads.
+/// Proposes the ring's bootstrap entry if this instance is the ring's first voter, is its leader,
+/// and the entry has not been applied yet.
 pub fn found_when_due(me: &Shared, state: &mut State) {
     let now = state.now;
     let Some(identity) = &state.identity else { return };
@@ -95,7 +97,8 @@ fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
     }
 }
 
-/// An instance that came back elsewhere, or with another build, says so.
+/// Updates this instance's record in the ring if it restarted with different addresses, failure
+/// domain or version. Stops the instance if the cluster's format version is too new for this build.
 pub fn update_when_due(me: &Shared, state: &mut State) {
     let Some(ring) = &state.ring else { return };
     if state.governing.known_at == ring.applied {
@@ -111,7 +114,7 @@ pub fn update_when_due(me: &Shared, state: &mut State) {
         return state.stop(StopReason::Refused(why));
     }
     let version = env!("CARGO_PKG_VERSION");
-    // One that is not told its place is where it was.
+    // Without a configured failure domain, keep the recorded one.
     let failure_domain = match &state.config.failure_domain {
         told if told.is_empty() => own.failure_domain.clone(),
         told => FailureDomain(told.clone()),
@@ -122,7 +125,7 @@ pub fn update_when_due(me: &Shared, state: &mut State) {
     if known {
         state.governing.known_at = ring.applied;
     }
-    // Of one that is to go, the ring takes no news.
+    // The ring rejects updates from an instance that is being expelled.
     if state.governing.updating || known || !own.is_member() {
         return;
     }
@@ -140,8 +143,8 @@ pub fn update_when_due(me: &Shared, state: &mut State) {
         let request = RequestKind::Ring { entry: entry.encode() };
         let answer = client::ask_leader(&me, GroupId::RING, request, deadline).await;
         if let Answer::Response(ResponseKind::Failed(error)) = answer {
-            // Each attempt is an entry of the ring's log.
-            tracing::warn!(%error, "the ring does not take what this instance says of itself");
+            // Back off, because every attempt appends an entry to the ring log.
+            tracing::warn!(%error, "the ring rejected this instance's registration update");
             wait::pause_for(&me, STEP_PATIENCE).await;
         }
         me.borrow_mut().governing.updating = false;

@@ -1,4 +1,5 @@
-//! How an instance leaves: for a while, as it is stopped, or for good, as an operator expels it.
+//! Graceful shutdown of an instance, and permanent removal (expulsion) of instances and replica
+//! sets.
 
 use std::time::Duration;
 
@@ -16,15 +17,16 @@ use crate::rpc::pending::Answer;
 use crate::state::{Shared, State};
 use crate::{errors, wait};
 
-/// How long a stopping instance waits for others to take over, and for statements to end.
+/// How long a stopping instance waits for leadership transfers and running statements.
 const LEAVE_PATIENCE: Duration = Duration::from_secs(3);
-/// Statements that run so long after the stop began are interrupted: what is left is for their last
-/// words.
+/// The time after the start of a shutdown at which running statements are interrupted. The rest of
+/// [`SHUTDOWN_TIMEOUT`] is left for sending their errors.
 const INTERRUPT_AFTER: Duration = Duration::from_millis(2500);
-/// How long an expelled instance waits for its sessions to end.
+/// How long an expelled instance waits for its sessions to close.
 const EXPELLED_PATIENCE: Duration = Duration::from_millis(500);
 
-/// A clean stop: hand leadership over, let statements end and gated replies go, then end.
+/// Shuts down gracefully: transfers leadership, lets statements finish and pending responses go
+/// out, and then stops the instance.
 pub async fn leave(me: Shared) {
     let (began, followers_known) = {
         let state = &mut *me.borrow_mut();
@@ -33,8 +35,9 @@ pub async fn leave(me: Shared) {
             return;
         }
         state.phase = Phase::Leaving;
-        tracing::info!("leaving: handing leadership over");
-        // A leader forgets once an election timeout whom it has heard; their next answers tell.
+        tracing::info!("shutting down: transferring leadership");
+        // A leader resets its followers' activity flags once per election timeout, so allow time
+        // for their next responses before treating them as unreachable.
         let times = &state.config.times.group;
         let ticks = u32::try_from(times.election_ticks + times.heartbeat_ticks);
         let began = state.now.mono;
@@ -48,7 +51,8 @@ pub async fn leave(me: Shared) {
             let alone = !state.hand_over(now < followers_known);
             let settled = alone && state.shard.as_ref().is_none_or(|s| s.unsettled().is_none());
             if settled {
-                // Everything acknowledged has left or is about to: the clients are told last.
+                // Close sessions last, when every committed write has been or is about to be
+                // acknowledged.
                 state.clients.wind_down();
             }
             if now >= began + INTERRUPT_AFTER {
@@ -69,7 +73,7 @@ pub async fn leave(me: Shared) {
     }
 }
 
-/// The stop of an instance that has been expelled: its clients are told (`57P01`), then it ends.
+/// Stops an expelled instance, after terminating its sessions with SQLSTATE `57P01`.
 pub async fn leave_for_good(me: Shared) {
     let late = me.borrow().now.mono + EXPELLED_PATIENCE;
     while me.borrow().clients.count() > 0 && me.borrow().now.mono < late {
@@ -79,14 +83,15 @@ pub async fn leave_for_good(me: Shared) {
     me.borrow_mut().stop(StopReason::Expelled);
 }
 
-/// Takes an instance out of the cluster for an operator, and tells what came of it.
+/// Handles an operator's request to expel an instance, and replies with the outcome.
 pub async fn expel(me: Shared, from: PeerAddr, request: u64, uuid: uuid::Uuid, force: bool) {
     let outcome = expelled(&me, uuid, force).await;
     let body = Body::ExpelReply { request, outcome };
     me.borrow_mut().send(from, Lane::Fast, body);
 }
 
-/// Has a replica set drained and then taken out of the cluster, and tells the operator whether that has begun.
+/// Handles an operator's request to drain and expel a replica set, and replies once draining has
+/// started.
 pub async fn expel_replicaset(me: Shared, from: PeerAddr, request: u64, name: String) {
     let outcome = drain(&me, &name).await;
     me.borrow_mut().send(from, Lane::Fast, Body::ExpelReply { request, outcome });
@@ -99,7 +104,7 @@ async fn drain(me: &Shared, name: &str) -> SqlResult<String> {
         let Some(set) = sets.find(|set| set.name == name) else {
             let message = format!("no replica set has the name \"{name}\"");
             return Err(SqlError::new(SqlState::UndefinedObject, message)
-                .with_hint("`basalt status` shows them all."));
+                .with_hint("Run `basalt status` to list the replica sets."));
         };
         (set.id, set.state == ReplicasetState::Expelled)
     };
@@ -108,7 +113,7 @@ async fn drain(me: &Shared, name: &str) -> SqlResult<String> {
     }
     apply_in_ring(me, RingEntry::ExpelReplicaset { id }).await?;
     Ok(format!(
-        "replica set {name} gives its buckets to others; some 20 s later its instances stop"
+        "replica set {name} is being drained; its instances stop about 20 s after its buckets have moved"
     ))
 }
 
@@ -119,7 +124,7 @@ async fn expelled(me: &Shared, uuid: uuid::Uuid, force: bool) -> SqlResult<Strin
         let Some(instance) = known.into_iter().find(|i| i.uuid == uuid) else {
             let message = format!("no instance has the uuid {uuid}");
             return Err(SqlError::new(SqlState::UndefinedObject, message)
-                .with_hint("SELECT name, uuid FROM _pico_instance shows them all."));
+                .with_hint("Query _pico_instance to list the instances."));
         };
         let entry = RingEntry::Expel { id: instance.id, force, at: state.now.wall };
         (entry, instance.name.clone())
@@ -128,7 +133,7 @@ async fn expelled(me: &Shared, uuid: uuid::Uuid, force: bool) -> SqlResult<Strin
     Ok(me.borrow().tell_expelled(uuid, &name))
 }
 
-/// Proposes an entry to the ring, and waits until this instance has applied it.
+/// Proposes `entry` to the ring and waits until this instance has applied it.
 async fn apply_in_ring(me: &Shared, entry: RingEntry) -> SqlResult<()> {
     let (entry, deadline) = (entry.encode(), me.borrow().patience_ends());
     match client::ask_leader(me, GroupId::RING, RequestKind::Ring { entry }, deadline).await {
@@ -146,13 +151,13 @@ async fn apply_in_ring(me: &Shared, entry: RingEntry) -> SqlResult<()> {
         Answer::Response(_) | Answer::Unknown => Err(errors::outcome_unknown()),
         Answer::NotDone => Err(SqlError::new(
             SqlState::CannotConnectNow,
-            "nobody leads the ring now: a majority of its voters does not answer",
+            "the ring has no leader: a majority of its voters is unreachable",
         )),
     }
 }
 
 impl State {
-    /// What became of an instance that was to be expelled.
+    /// Describes the expulsion status of an instance for the operator.
     fn tell_expelled(&self, uuid: uuid::Uuid, name: &str) -> String {
         let known = self.ring.as_ref().and_then(|ring| {
             Some((&ring.state, ring.state.instances.values().find(|i| i.uuid == uuid)?))
@@ -169,8 +174,9 @@ impl State {
         format!("instance {name} {fate}")
     }
 
-    /// Asks the follower that is furthest to take over each group led here; `false` when no group
-    /// with another voter is led here any more. A voter that is silent counts only while it `may_answer`.
+    /// Starts transferring leadership of each group led by this instance to its most up-to-date
+    /// follower. Returns whether any such group still has a possible successor. An inactive voter
+    /// counts as one only if `may_respond` is set.
     fn hand_over(&mut self, may_answer: bool) -> bool {
         let me = self.me();
         let mut leads = false;

@@ -1,4 +1,5 @@
-//! What this instance tells of its sessions and locks, and what all instances tell together.
+//! Collection of sessions, locks and counters from all instances, for `pg_stat_activity` and
+//! related views.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,30 +15,32 @@ use crate::rpc::pending::Answer;
 use crate::state::{Shared, State};
 use crate::wait::unless_interrupted;
 
-/// How long other instances may take to tell.
+/// The timeout for another instance to report its activity.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// What all instances that are online tell. A warning names those that did not answer in time.
+/// Returns the combined activity of all online instances, and a warning that names any that did not
+/// respond in time.
 ///
 /// # Errors
-/// That of `interrupt`.
+/// The error of `interrupt`.
 pub async fn gather(me: &Shared, interrupt: &Interrupt) -> SqlResult<(Activity, Option<SqlError>)> {
     let Some((all, silent)) = unless_interrupted(interrupt, ask_all(me)).await else {
         interrupt.check()?;
-        return Err(SqlError::internal("interrupted for no reason"));
+        return Err(SqlError::internal("interrupted without a reason"));
     };
     if silent.is_empty() {
         return Ok((all, None));
     }
-    basalt_runtime::sometimes!("activity: an instance does not tell");
+    basalt_runtime::sometimes!("activity: an instance did not respond");
     let names = broadcast::names(me, &silent).join(", ");
     let message = format!("some instances did not answer in time: {names}");
     let warning = SqlError::new(SqlState::Warning, message)
-        .with_detail("Their sessions and the locks of the rows they lead are not shown.");
+        .with_detail("Their sessions and the row locks that they manage are not shown.");
     Ok((all, Some(warning)))
 }
 
-/// What those instances tell that answer in time, and the others that are online.
+/// Returns the combined activity of the instances that respond in time, and the online instances
+/// that did not.
 pub async fn ask_all(me: &Shared) -> (Activity, BTreeSet<InstanceId>) {
     let deadline = me.borrow().now.mono + PATIENCE;
     let mut silent = broadcast::others_online(me);
@@ -53,7 +56,7 @@ pub async fn ask_all(me: &Shared) -> (Activity, BTreeSet<InstanceId>) {
 }
 
 impl State {
-    /// What this instance tells.
+    /// Returns this instance's sessions, waits, locks and counters.
     pub fn activity(&self) -> Activity {
         let mut wanted = self.transactions.locks.wanted();
         let wait = |(pid, waiting): (&i32, &Waiting)| Wait {

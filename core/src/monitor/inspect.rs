@@ -1,7 +1,8 @@
-//! What the shell and `basalt status` may ask.
+//! Introspection for the host and `basalt status`: metrics, health and cluster status.
 //!
-//! Who is what in which group only the ring's leader hears of all instances. So it is asked for the pages
-//! that show this; without an answer this instance shows what it knows itself of its own groups.
+//! Only the ring leader receives reports from all instances, so cluster descriptions are requested
+//! from it. If it does not respond, this instance falls back to its local view of its own Raft
+//! groups.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,18 +22,19 @@ use crate::rpc::message::{Body, Page, RequestKind, ResponseKind};
 use crate::rpc::pending::Answer;
 use crate::state::{Shared, State};
 
-/// How long the ring's leader may take to describe the cluster.
+/// The timeout for fetching a cluster description from the ring leader.
 const LEADER_PATIENCE: Duration = Duration::from_millis(500);
-/// From this format of the cluster on all instances understand the question.
+/// The first cluster format version in which all instances support `RequestKind::Describe`.
 const DESCRIBED_SINCE: u32 = 2;
 
-/// Answers `basalt status`.
+/// Responds to a `basalt status` request.
 pub async fn tell_status(me: Shared, from: PeerAddr, request: u64) {
     let text = described(&me, Page::Status).await;
     me.borrow_mut().send(from, Lane::Fast, Body::StatusReply { request, text });
 }
 
-/// Answers the shell's question for the cluster page: the cluster, and what its sessions do.
+/// Responds to the host's request for the cluster page with JSON that describes the topology and
+/// the session activity.
 pub async fn show_cluster(me: Shared, request: u64) {
     let mut body = described(&me, Page::Cluster).await;
     let is_member = me.borrow().ring.is_some();
@@ -45,7 +47,8 @@ pub async fn show_cluster(me: Shared, request: u64) {
     me.borrow_mut().effects.push(Effect::Inspected { request, body });
 }
 
-/// The page as the ring's leader has it, or as this instance has.
+/// Returns the ring leader's description of the cluster, falling back to this instance's local
+/// view.
 async fn described(me: &Shared, page: Page) -> String {
     let (understood, deadline) = {
         let state = me.borrow();
@@ -63,7 +66,7 @@ async fn described(me: &Shared, page: Page) -> String {
     me.borrow().page(page)
 }
 
-/// What any member knows of its group. Of a leader's followers only the leader knows how far they are.
+/// Returns the local replica's view of a Raft group. Follower lag is available only on the leader.
 fn own_facts(group: &Group, schema: CatalogVersion) -> GroupFacts {
     let membership = group.membership();
     let committed = group.committed().0;
@@ -72,7 +75,7 @@ fn own_facts(group: &Group, schema: CatalogVersion) -> GroupFacts {
         leader: group.leader(),
         voters: membership.voters.iter().copied().collect(),
         learners: membership.learners.iter().copied().collect(),
-        // A new leader knows nothing of who has not answered it yet.
+        // A new leader does not know the progress of followers that have not responded yet.
         lag: (group.progress().into_iter())
             .filter(|p| p.matched.0 > 0)
             .map(|p| (p.id, lag(p.matched)))
@@ -83,7 +86,7 @@ fn own_facts(group: &Group, schema: CatalogVersion) -> GroupFacts {
 }
 
 impl State {
-    /// The answer to a question of the shell.
+    /// Renders the metrics, cluster or health page for the host.
     pub fn inspect(&self, what: Inspect) -> String {
         match what {
             Inspect::Metrics => render(&self.metrics()),
@@ -101,7 +104,7 @@ impl State {
         }
     }
 
-    /// A page with what this instance knows.
+    /// Renders a description of the cluster from this instance's local state.
     pub fn page(&self, page: Page) -> String {
         match page {
             Page::Status => self.with_view(status_text),
@@ -109,7 +112,8 @@ impl State {
         }
     }
 
-    /// Whether it serves clients and has its rows, as far as it knows.
+    /// Returns whether this instance is ready for clients: it is running, has caught up with the
+    /// ring and its replica set, and knows the leaders of the ring and of the data.
     pub fn is_ready(&self) -> bool {
         self.phase == Phase::Running
             && self.caught_up
@@ -119,14 +123,15 @@ impl State {
             && self.ring.as_ref().is_some_and(|r| r.state.cluster.is_some())
     }
 
-    /// What this instance waits for until it serves clients, in words; `None` while it does.
+    /// Returns a description of the condition that this instance is waiting for, or `None` if it is
+    /// ready.
     pub fn why_not_ready(&self) -> Option<String> {
         if self.is_ready() {
             return None;
         }
         let why = match self.phase {
             Phase::Booting => "reading the data directory",
-            Phase::Joining => "a cluster that takes this instance in",
+            Phase::Joining => "a cluster to accept this instance",
             Phase::Leaving | Phase::Damaged | Phase::Stopped => {
                 "nothing: this instance is stopping"
             }
@@ -135,7 +140,7 @@ impl State {
                 None if self.leader_of(self.data_group()).is_none() => {
                     "a leader of the replica set that holds the rows"
                 }
-                None if !self.caught_up => "the newest catalog of the cluster",
+                None if !self.caught_up => "the current catalog of the cluster",
                 None => "the rows of its replica set",
             },
         };

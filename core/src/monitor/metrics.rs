@@ -1,7 +1,8 @@
-//! What `/metrics` counts, where it happens.
+//! Collection of the metrics served at `/metrics`.
 //!
-//! Times are differences of turn times: a statement that is answered in the turn it arrived in took
-//! none. What waits for a commit is timed until the turn that lets its reply go.
+//! Durations are differences between turn times, so a statement that completes in the turn in which
+//! it arrived has zero latency. A statement that waits for a commit is timed until the turn that
+//! releases its response.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,30 +13,31 @@ use basalt_cluster::admin::metrics::Metrics;
 use basalt_consensus::group::Group;
 use basalt_runtime::{Mono, Now};
 
-/// Counters of this life of the instance.
+/// The metrics collected since this process started.
 #[derive(Debug, Default)]
 pub struct Counting {
-    /// What only grows; gauges are filled in when somebody asks.
+    /// The counters and histograms. Gauges are filled in when the metrics are requested.
     pub metrics: Metrics,
     booted: Mono,
-    /// The same by the calendar, in microseconds since 2000-01-01 UTC.
+    /// The startup time, in microseconds since 2000-01-01 UTC.
     pub started: i64,
-    /// Statements whose replies wait for a position of the log, by position.
+    /// The statements whose responses wait for a commit, ordered by log index.
     waiting: VecDeque<Waiting>,
-    /// The last term in which this member led each group, and how many there were.
+    /// For each group, the last term in which this instance was the leader and the number of terms
+    /// that it has led.
     led: BTreeMap<GroupId, (Term, u64)>,
-    /// The log's batch under way: its number, and since when.
+    /// The sequence number and start time of the WAL batch being written.
     batch: (u64, Mono),
     recent: Recent,
 }
 
-/// What was done in the last periods, for plots.
+/// The statement load of recent sampling periods, for the cluster page's charts.
 #[derive(Debug, Default)]
 struct Recent {
     loads: VecDeque<Load>,
-    /// End of the period under way.
+    /// The end of the current period.
     pub until: Mono,
-    /// When it began.
+    /// The cumulative statement count at the start of the current period.
     statements: u64,
     times: Histogram,
 }
@@ -61,7 +63,8 @@ impl Counting {
         self.led.get(&group).map_or(0, |(_, times)| *times)
     }
 
-    /// A statement that began at `began` was answered, or will be once `position` is committed.
+    /// Records the latency of a statement that started at `began`. If `position` is given, the
+    /// measurement ends when that log index commits.
     pub fn statement(&mut self, now: Mono, began: Mono, position: Option<LogIndex>, writes: bool) {
         let Some(position) = position else {
             self.metrics.statement_time.observe(now.since(began));
@@ -72,8 +75,9 @@ impl Counting {
         self.waiting.insert(at, Waiting { position, began, writes });
     }
 
-    /// The rows' group has committed up to `committed`; `None`: this member does not lead it, and
-    /// whoever still waits is told that its outcome is unknown.
+    /// Records the latencies of the statements that waited for indexes up to `committed`. `None`
+    /// means that this instance is not the leader, so the waiting statements are dropped
+    /// unmeasured.
     pub fn committed(&mut self, now: Mono, committed: Option<LogIndex>) {
         let Some(committed) = committed else {
             self.waiting.clear();
@@ -89,7 +93,7 @@ impl Counting {
         }
     }
 
-    /// The last one last.
+    /// Returns the load of the recent periods, oldest first.
     pub fn loads(&self) -> Vec<Load> {
         self.recent.loads.iter().copied().collect()
     }
@@ -98,7 +102,7 @@ impl Counting {
         now >= self.recent.until
     }
 
-    /// A period is over; so far there were so many `statements`.
+    /// Closes the current sampling period. `statements` is the cumulative statement count.
     pub fn end_period(&mut self, now: Mono, statements: u64) {
         let recent = &mut self.recent;
         let times = self.metrics.statement_time.since(&recent.times);
@@ -109,7 +113,7 @@ impl Counting {
         };
         recent.statements = statements;
         recent.times = self.metrics.statement_time.clone();
-        // In periods without a turn nothing was done.
+        // Record zero load for periods in which no turn ran.
         while recent.until <= now {
             recent.until = recent.until + LOAD_PERIOD;
             recent.loads.push_back(std::mem::take(&mut load));
@@ -119,6 +123,7 @@ impl Counting {
         }
     }
 
+    /// Counts a won election if this instance leads `group` in a term that it has not led before.
     pub fn look_at(&mut self, group: &Group) {
         if !group.is_leader() {
             return;
@@ -130,14 +135,15 @@ impl Counting {
         }
     }
 
-    /// The log has begun `batches` batches.
+    /// Notes the start time of a WAL batch if `batches`, the number of batches started, has
+    /// changed.
     pub fn log_written(&mut self, now: Mono, batches: u64) {
         if self.batch.0 != batches {
             self.batch = (batches, now);
         }
     }
 
-    /// The log's batch under way is durable.
+    /// Records the sync latency of the WAL batch that has just become durable.
     pub fn log_durable(&mut self, now: Mono) {
         self.metrics.wal_sync_time.observe(now.since(self.batch.1));
     }
@@ -181,6 +187,6 @@ mod tests {
         );
         counting.committed(Mono(9 * MS), None);
         counting.committed(Mono(9 * MS), Some(LogIndex(9)));
-        assert_eq!(counting.metrics.statement_time.count, 2, "a lost reply is not timed");
+        assert_eq!(counting.metrics.statement_time.count, 2, "a lost response is not measured");
     }
 }

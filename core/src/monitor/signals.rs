@@ -1,7 +1,7 @@
-//! Ending the statement or the session of somebody else, wherever in the cluster that is.
+//! Canceling statements and terminating sessions anywhere in the cluster.
 //!
-//! A process id names the instance that has the session ([`pid`]). The request goes there, and that instance
-//! decides whether whoever asks may do it: it alone knows whose session it is now.
+//! A process ID encodes the session's home instance ([`pid`]). The signal is sent there, and that
+//! instance checks the caller's privileges, because only it knows the session's current user.
 
 use std::time::Duration;
 
@@ -17,13 +17,14 @@ use crate::rpc::{broadcast, client};
 use crate::state::{Shared, State};
 use crate::wait;
 
-/// How long the instance that has the session may take to answer.
+/// The timeout for a response from a session's home instance.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Tells the session `pid` of any instance. Gives what the SQL function returns, and why if that is `false`.
+/// Sends `signal` to the session `pid` on any instance. Returns the SQL function's result and, if
+/// that is `false`, a warning.
 ///
 /// # Errors
-/// 42501.
+/// `42501` if the user may not signal the session.
 pub async fn send(
     me: &Shared,
     pid: i32,
@@ -54,7 +55,7 @@ pub async fn send(
         }
         Answer::Response(ResponseKind::Failed(error)) => Err(error),
         _ => {
-            basalt_runtime::sometimes!("signal: the instance of the session does not answer");
+            basalt_runtime::sometimes!("signal: home instance did not respond");
             let name = broadcast::names(me, &[home].into()).join("");
             refused(format!(
                 "could not send signal to process {pid}: instance \"{name}\" does not answer"
@@ -63,20 +64,21 @@ pub async fn send(
     }
 }
 
-/// Passes the request of a client on to the instance that has the session.
+/// Forwards a client's `CancelRequest` to the session's home instance, if that is another instance.
 pub async fn cancel_elsewhere(me: Shared, key: CancelKey) {
     let (home, deadline) = {
         let state = me.borrow();
         (state.home_of(key.pid).filter(|home| *home != state.me()), state.now.mono + PATIENCE)
     };
     let Some(home) = home else { return };
-    basalt_runtime::sometimes!("signal: a cancel request for a session of another instance");
+    basalt_runtime::sometimes!("signal: cancel request forwarded");
     let signal = Signal::CancelByKey { secret: key.secret };
     let what = RequestKind::Signal { pid: key.pid, signal };
     client::ask(&me, (home, GroupId::RING), what, deadline).await;
 }
 
-/// Tells a session of this instance.
+/// Delivers `signal` to a local session, and waits for the session to end if the signal requests
+/// that.
 pub async fn receive(
     me: &Shared,
     pid: u32,
@@ -109,7 +111,8 @@ async fn ended(me: &Shared, pid: u32, deadline: Mono, interrupt: &Interrupt) -> 
 }
 
 impl State {
-    /// The instance that has the session with this process id, if there is one.
+    /// Returns the instance that hosts the session `pid`, or `None` if the process ID matches no
+    /// member.
     pub fn home_of(&self, pid: u32) -> Option<InstanceId> {
         if pid::is_of(pid, self.me()) {
             return Some(self.me());
@@ -119,8 +122,10 @@ impl State {
         members.map(|instance| instance.id).rfind(|id| pid::is_of(pid, *id))
     }
 
+    /// Applies `signal` to the local session `pid`.
+    ///
     /// # Errors
-    /// 42501.
+    /// `42501` if the user may not signal the session.
     fn tell_session(&self, pid: u32, signal: &Signal) -> SqlResult<Signalled> {
         let Some(session) = self.clients.session(pid) else {
             return Ok(Signalled::NoSuchSession);
@@ -142,7 +147,8 @@ impl State {
         Ok(Signalled::Sent)
     }
 
-    /// `words`: what is done, to what, and that it is done.
+    /// Checks that the user `by` may signal a session of the user `target`. `words` are the verb,
+    /// object and past participle for the error message.
     fn check_may_signal(&self, by: UserId, of: Option<UserId>, words: [&str; 3]) -> SqlResult<()> {
         let [verb, object, done] = words;
         let Some(catalog) = self.ring.as_ref().map(|ring| &ring.state.catalog) else {

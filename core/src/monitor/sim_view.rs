@@ -1,6 +1,7 @@
-//! What a checker may look at from outside: Raft members, log entries, digests of state.
+//! Read-only views of an instance for the simulator's invariant checkers: Raft state, log entries
+//! and state digests.
 //!
-//! Nothing here changes anything, and production shells never call it.
+//! These have no side effects, and production hosts never call them.
 
 use std::collections::BTreeSet;
 
@@ -17,83 +18,87 @@ use crate::membership::phase::Phase;
 use crate::replication::ring_replica::RingMember;
 use crate::state::State;
 
-/// This instance's member of one group.
+/// The Raft state of this instance's replica of one group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemberView {
     pub group: GroupId,
     pub member: InstanceId,
     pub term: Term,
-    /// Who got its vote in this term.
+    /// The candidate that this replica voted for in the current term.
     pub vote: Option<InstanceId>,
     pub is_leader: bool,
-    /// The last entry of the log.
+    /// The index of the last log entry.
     pub last: LogIndex,
     pub commit: LogIndex,
-    /// How far the state here is.
+    /// The index of the last applied entry.
     pub applied: LogIndex,
-    /// While set, reads may be served without asking anyone, until this time of this instance's clock.
+    /// The end of the leader lease on this instance's clock, if it may currently serve reads
+    /// locally.
     pub lease_until: Option<Mono>,
-    /// How many voters the member knows.
+    /// The number of voters in the replica's current membership.
     pub voters: usize,
-    /// Whether it is one of them itself.
+    /// Whether the replica is itself a voter.
     pub is_voter: bool,
-    /// A change of membership is not finished here: its old voters are still asked.
+    /// Whether the replica is in a joint configuration, in which the outgoing voters still count.
     pub changing: bool,
 }
 
-/// What an instance keeps for others, and must let go once nobody wants anything of it.
+/// Counts of the resources that an instance holds. The simulator checks that they are released once
+/// the cluster is idle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Kept {
-    /// Client connections.
+    /// The number of client connections.
     pub sessions: u64,
-    /// Sessions, answers to other instances, and what the instance does on its own; those that only
-    /// wait for a time not counted.
+    /// The number of tasks, excluding those that are only sleeping.
     pub tasks: u64,
-    /// Replies and schema changes that wait for a commit of the replica set.
+    /// The number of responses and schema changes waiting for a commit in the replica set.
     pub gates: u64,
-    /// Who waits for the ring to apply something.
+    /// The number of tasks waiting for the ring to apply an entry.
     pub ring_waiters: u64,
-    /// Statements and questions sent to other instances that have no answer yet.
+    /// The number of outgoing requests awaiting a response.
     pub requests: u64,
-    /// Statements and questions of other instances that are being worked on.
+    /// The number of incoming requests being executed.
     pub serving: u64,
-    /// Steps of the governor under way.
+    /// The number of governor steps in flight.
     pub steps: u64,
-    /// Statements that make others wait.
+    /// The number of exclusive table locks held by statements.
     pub alone: u64,
-    /// Transactions over several statements whose rows are led here.
+    /// The number of open transactions, both those held as a leader and those begun by local
+    /// sessions.
     pub transactions: u64,
-    /// Transactions that are prepared here and have not ended.
+    /// The number of prepared transactions that are unresolved.
     pub prepared: u64,
-    /// Buckets that are served neither here nor by the replica set they are sent to.
+    /// The number of buckets that are migrating out and are served by neither side.
     pub buckets_leaving: u64,
-    /// Rows that somebody has locked.
+    /// The number of locked rows.
     pub locked_rows: u64,
-    /// Bytes that statements under way are counted with, and results that nobody has read.
+    /// The memory charged to running statements and unread results, in bytes.
     pub statement_bytes: u64,
-    /// Bytes of writes that are not known to be committed.
+    /// The size of the writes that are not known to be committed, in bytes.
     pub uncommitted_bytes: u64,
-    /// What keeps old versions of rows from being freed.
+    /// The number of pins that block MVCC garbage collection.
     pub holds: u64,
-    /// Rows with old versions that are not freed.
+    /// The number of rows with old versions that have not been collected.
     pub superseded: u64,
-    /// Dropped tables, indexes and buckets that are not freed.
+    /// The number of dropped tables, indexes and buckets that have not been freed.
     pub doomed: u64,
-    /// 1 where the rows here do not have the tables of the catalog, or these are about to change.
+    /// 1 if the shard's schema differs from the catalog or a schema change is pending, and
+    /// otherwise 0.
     pub schema_behind: u64,
-    /// Indexes being built.
+    /// The number of index builds in progress.
     pub indexes_under_way: u64,
-    /// Snapshots being taken or fetched.
+    /// The number of snapshots being created or fetched.
     pub snapshots_under_way: u64,
-    /// Snapshots fetched and not taken over.
+    /// The number of snapshots that have been fetched but not installed.
     pub snapshots_staged: u64,
-    /// Snapshots open for followers.
+    /// The number of snapshot files open for followers.
     pub snapshot_readers: u64,
-    /// Bytes of the log on disk.
+    /// The size of the WAL on disk, in bytes.
     pub log_bytes: u64,
 }
 
-/// A replica set that has no leader cannot follow.
+/// Returns whether a schema change is pending or unapplied. A leaderless replica set is exempt,
+/// because it cannot apply one.
 fn schema_is_behind(state: &State) -> bool {
     let (Some(ring), Some(shard)) = (&state.ring, &state.shard) else { return false };
     let is_settled =
@@ -102,7 +107,7 @@ fn schema_is_behind(state: &State) -> bool {
 }
 
 impl Instance {
-    /// What it keeps now.
+    /// Returns the counts of the resources that the instance currently holds.
     pub fn kept(&self) -> Kept {
         let state = self.state.borrow();
         let shard = state.shard.as_ref();
@@ -137,19 +142,21 @@ impl Instance {
         }
     }
 
-    /// What a request has to name to be carried out by this process.
+    /// Returns the boot ID that a request must carry for this process to execute it.
     pub fn boot_id(&self) -> crate::rpc::message::BootId {
         self.state.borrow().arrived.boot
     }
 
-    /// Bytes of its store that are neither newest rows nor their index entries. It looks at all rows.
+    /// Returns the bytes in the store beyond the latest row versions and their index entries. This
+    /// scans all rows.
     pub fn surplus_bytes(&self) -> u64 {
         let state = self.state.borrow();
         let surplus = |store: &Store| store.bytes().saturating_sub(store.needed_bytes());
         state.shard.as_ref().map_or(0, |shard| surplus(&shard.store))
     }
 
-    /// What it is busy with and what it keeps, for whoever looks into [`Instance::kept`].
+    /// Describes the instance's surplus storage and live tasks, for diagnosing a leak found through
+    /// [`Instance::held_resources`].
     pub fn describe_business(&self) -> String {
         let state = self.state.borrow();
         let surplus = state.shard.as_ref().map(|shard| shard.store.describe_surplus());
@@ -158,46 +165,48 @@ impl Instance {
         format!("{}; tasks: {}", surplus.unwrap_or_default(), tasks.join(", "))
     }
 
-    /// Tasks but for the `asleep`.
+    /// Returns the number of tasks minus the `asleep` ones.
     fn tasks_awake(&self, asleep: usize) -> u64 {
         let all = self.executor.len();
         assert!(asleep <= all, "{asleep} of {all} tasks are asleep");
         (all - asleep) as u64
     }
 
-    /// Whether it has an identity and its groups run.
+    /// Returns whether the instance has finished startup and is not shutting down.
     pub fn is_running(&self) -> bool {
         self.state.borrow().phase == Phase::Running
     }
 
-    /// Whether it knows the ring and the rows as far as they were when it came up; until then it goes on asking.
+    /// Returns whether the instance has caught up with both the ring and its replica set since it
+    /// started.
     pub fn is_caught_up(&self) -> bool {
         let state = self.state.borrow();
         state.caught_up && state.has_rows
     }
 
-    /// Whether it answers a probe of its health with *ready*.
+    /// Returns whether the health endpoint reports the instance as ready.
     pub fn is_ready(&self) -> bool {
         self.state.borrow().is_ready()
     }
 
-    /// Whether all that its log was given is on disk. A full disk keeps records waiting in memory.
+    /// Returns whether all appended WAL records are durable. On a full disk, they can stay buffered
+    /// in memory.
     pub fn is_log_durable(&self) -> bool {
         let durability = &self.state.borrow().durability;
         durability.wal().is_none_or(|wal| durability.durable() >= wal.last_lsn().0)
     }
 
-    /// The identity an operator names it by, once it has one.
+    /// Returns the instance's UUID, or `None` before it has an identity.
     pub fn uuid(&self) -> Option<uuid::Uuid> {
         self.state.borrow().identity.as_ref().map(|identity| identity.uuid)
     }
 
-    /// What its members' messages have for a cluster; 0 before it belongs to one.
+    /// Returns the cluster tag in this instance's messages, or 0 before it belongs to a cluster.
     pub fn cluster_tag(&self) -> u64 {
         self.state.borrow().cluster_tag()
     }
 
-    /// Hands each member of a group on this instance to `see`.
+    /// Calls `visit` with the Raft state of each local replica.
     pub fn members(&self, now: Now, see: &mut dyn FnMut(MemberView)) {
         let state = self.state.borrow();
         let ring = state.ring.as_ref().map(|ring| (&ring.group, ring.applied));
@@ -207,8 +216,8 @@ impl Instance {
         }
     }
 
-    /// Hands each group and each set of voters of which it needs a majority, two while its membership
-    /// changes, to `see`.
+    /// Calls `visit` with each local group and its voters. A group in a joint configuration is
+    /// visited twice, once per voter set.
     pub fn electorates(&self, see: &mut dyn FnMut(GroupId, &[InstanceId])) {
         let state = self.state.borrow();
         let ring = state.ring.as_ref().map(|ring| &ring.group);
@@ -222,8 +231,8 @@ impl Instance {
         }
     }
 
-    /// Whether a group is more than instances in waiting: the ring, or a replica set that owns buckets, as
-    /// far as it is known here.
+    /// Returns whether `group` may hold data, as far as this instance knows. Only a known replica
+    /// set without buckets does not.
     pub fn keeps_state(&self, group: GroupId) -> bool {
         let state = self.state.borrow();
         let known = |ring: &&RingMember| ring.state.replicasets.contains_key(&group);
@@ -231,7 +240,7 @@ impl Instance {
         ring.is_none_or(|ring| ring.state.owns_buckets(group))
     }
 
-    /// The name of this instance's replica set, once the ring has told it.
+    /// Returns the name of this instance's replica set, once the local ring replica knows it.
     pub fn replicaset_name(&self) -> Option<String> {
         let state = self.state.borrow();
         let ring = &state.ring.as_ref()?.state;
@@ -239,24 +248,24 @@ impl Instance {
         Some(ring.replicasets.get(&set)?.name.clone())
     }
 
-    /// Term and digest of a log entry; `None` where the log does not reach.
+    /// Returns the term and a hash of a log entry, or `None` if it is not in the in-memory log.
     pub fn entry_digest(&self, group: GroupId, index: LogIndex) -> Option<(Term, u64)> {
         let state = self.state.borrow();
         let entry = state.group(group)?.node().entry(index)?;
         Some((entry.term, xxh3_64(&entry.data) ^ entry.kind as u64))
     }
 
-    /// Hands each member of `group` and how far it acknowledged the log to `see`, where this instance
-    /// leads the group.
+    /// Calls `visit` with each member of `group` and its match index, if this instance is the
+    /// leader.
     pub fn acknowledged(&self, group: GroupId, see: &mut dyn FnMut(InstanceId, LogIndex)) {
         let state = self.state.borrow();
         let members = state.group(group).map(Group::progress).unwrap_or_default();
         members.iter().for_each(|member| see(member.id, member.matched));
     }
 
-    /// Hands group, applied index and a digest of the state at that index to `see`, where `wanted`.
-    /// A leader's rows may show more than is applied, and an index that is being built less; then there is
-    /// nothing to see.
+    /// Calls `visit` with the ID, applied index and state hash of each local group for which
+    /// `wanted` returns `true`. The shard is skipped while its state does not correspond to its
+    /// applied index, because it has applied uncommitted writes or is building an index.
     pub fn state_digests(
         &self,
         wanted: &dyn Fn(GroupId, LogIndex) -> bool,
@@ -277,14 +286,16 @@ impl Instance {
         }
     }
 
-    /// A number that changes whenever a bucket comes or leaves here; `None` while the buckets are not known.
+    /// Returns a counter that changes whenever this replica set gains or loses a bucket, or `None`
+    /// while the bucket count is unknown.
     pub fn ownership_version(&self) -> Option<u64> {
         let state = self.state.borrow();
         state.ring.as_ref().filter(|ring| ring.state.default_bucket_count() > 0)?;
         Some(state.shard.as_ref()?.ledger.changes())
     }
 
-    /// The replica set of this instance, its applied index, and the buckets that it serves as of that index.
+    /// Returns this instance's replica set, its applied index, and the buckets that it owns at that
+    /// index.
     pub fn owned_buckets(&self) -> Option<(GroupId, LogIndex, Vec<BucketId>)> {
         let state = self.state.borrow();
         let (ring, shard) = (state.ring.as_ref()?, state.shard.as_ref()?);
@@ -293,10 +304,11 @@ impl Instance {
         Some((shard.group.id(), shard.applied, owned))
     }
 
-    /// Whether indexes and counts of the rows here are what the rows say. It looks at all of them.
+    /// Verifies that the local indexes and counters are consistent with the rows. This scans all
+    /// rows.
     ///
     /// # Errors
-    /// What is wrong.
+    /// A description of the inconsistency.
     pub fn check_stores(&self) -> Result<(), String> {
         let state = self.state.borrow();
         state.shard.as_ref().map_or(Ok(()), |shard| shard.store.check())

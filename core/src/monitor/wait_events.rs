@@ -1,12 +1,12 @@
-//! Statements that wait for something that others want to know of.
+//! The wait events shown in `pg_stat_activity` and `pg_locks`.
 
 use std::collections::BTreeMap;
 
 use basalt_base::TransactionId;
 use basalt_cluster::activity::WaitEvent;
 
-/// Statements that wait at this instance for something that others want to know of, by the process ids of their
-/// sessions.
+/// The current wait event of each statement that is blocked on this instance, by its session's
+/// process ID.
 #[derive(Debug, Default)]
 pub struct Waits(pub BTreeMap<i32, Waiting>);
 
@@ -19,8 +19,8 @@ impl Waits {
 #[derive(Debug)]
 pub struct Waiting {
     pub event: WaitEvent,
-    /// Microseconds since 2000.
+    /// When the wait began, in microseconds since 2000-01-01 UTC.
     pub since: i64,
-    /// Who waits for a lock.
+    /// The waiting transaction, if the wait is for a row lock.
     pub transaction: Option<TransactionId>,
 }

@@ -1,21 +1,21 @@
-//! What a statement wants of sessions and instances other than its own, and of time: functions that wait.
+//! Async calls: SQL functions that must wait for another session, another instance or a timer.
 //!
-//! Expressions are evaluated in one go and cannot wait. So a call of a function that has to ask somebody ends the
-//! run of its statement; once the answer is there the statement runs again from its beginning, and the same call
-//! finds its answer:
+//! Expression evaluation is synchronous. A call that needs a remote result therefore aborts the
+//! current attempt of its statement. Once the result is available, the statement restarts from the
+//! beginning, and the same call finds the result in a cache:
 //!
 //! ```text
 //!   SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'bob'
-//!   run 1   needs the activity of all instances          ask each of them
-//!   run 2   pg_terminate_backend(262145)                 ask instance 1
-//!   run 3   262145: true, pg_terminate_backend(524290)   ask instance 2
-//!   run 4   262145: true, 524290: true                   the result
+//!   attempt 1   needs the activity of all instances          broadcast a request
+//!   attempt 2   pg_terminate_backend(262145)                 signal instance 1
+//!   attempt 3   262145: true, pg_terminate_backend(524290)   signal instance 2
+//!   attempt 4   262145: true, 524290: true                   return the result
 //! ```
 //!
-//! What the runs have seen of the cluster is the same, so that they make the same calls.
+//! All attempts use the same snapshot of the cluster's activity, so they make the same calls.
 //!
-//! `pg_sleep` needs no answer. Its calls return at once and add up; the statement sleeps before it writes or
-//! replies.
+//! `pg_sleep` needs no result. Its calls return immediately and their durations are summed, and the
+//! statement sleeps before it writes or responds.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ use crate::advisory::functions::{AdvisoryCalls, call_of, value_of};
 use crate::advisory::message::LockCall;
 use crate::rpc::message::{Signal, Waiter};
 
-/// One statement with all it was given.
+/// A planned statement with its parameters, session context and async call state.
 #[derive(Clone, Copy)]
 pub struct Statement<'a> {
     pub prepared: &'a Prepared,
@@ -46,46 +46,48 @@ pub struct Statement<'a> {
     pub access: &'a ClusterAccess,
 }
 
-/// One statement's access to the rest of the cluster.
+/// The state of one statement's async calls, which persists across its attempts.
 #[derive(Debug, Default)]
 pub struct ClusterAccess {
     pub seen: RefCell<Option<Seen>>,
-    /// What became of the signals it has sent.
+    /// The cached result of each signal sent, by target process ID and signal.
     pub answers: RefCell<BTreeMap<(i32, Signal), bool>>,
-    /// What ended the present run.
+    /// The call that suspended the current attempt, if any.
     question: RefCell<Option<Question>>,
     pub warnings: RefCell<Vec<SqlError>>,
-    /// What the calls of `pg_sleep` in this run add up to.
+    /// The total duration of the `pg_sleep` calls in the current attempt.
     sleep: Cell<Duration>,
-    /// How long it has slept, in all runs.
+    /// The time already slept, over all attempts.
     pub slept: Cell<Duration>,
-    /// Values of sequences, for a statement over several replica sets; `None` for others.
+    /// The prefetched sequence values of a distributed statement. `None` for a local statement.
     values: RefCell<Option<Values>>,
-    /// What such a statement has set sequences to.
+    /// The `setval` calls that a distributed statement has already executed.
     pub set_sequences: RefCell<Vec<(TableId, SequenceValue)>>,
     pub advisory: Rc<AdvisoryCalls>,
-    /// For such a statement, what `random()` and the like draw from: the same in each run.
+    /// For a distributed statement, the initial and current state of the generator for `random()`.
+    /// It is reset for each attempt, so that all attempts get the same values.
     rng: Option<(Rng, RefCell<Rng>)>,
-    /// What it calls its transaction, if that is its own.
+    /// The ID that `txid_current()` returned in an autocommit statement.
     transaction: Cell<Option<i64>>,
 }
 
-/// What `nextval` gives in each run, in the order of its calls.
+/// The prefetched `nextval` results for each sequence, which every attempt consumes in the same
+/// order.
 #[derive(Debug, Default)]
 struct Values {
     known: BTreeMap<TableId, Vec<i64>>,
-    /// Calls in this run.
+    /// The number of `nextval` calls per sequence in the current attempt.
     taken: BTreeMap<TableId, usize>,
 }
 
-/// The cluster as all runs of a statement see it.
+/// A snapshot of the cluster's session activity, shared by all attempts of a statement.
 #[derive(Debug)]
 pub struct Seen {
     pub activity: Rc<Activity>,
     pub blocking_pids: BTreeMap<i32, Vec<i32>>,
 }
 
-/// What a run cannot go on without.
+/// An operation that must complete before a suspended statement can be restarted.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Question {
     Activity,
@@ -93,16 +95,16 @@ pub enum Question {
         pid: i32,
         signal: Signal,
     },
-    /// `setval`, whose sequence others count.
+    /// A `setval` call, to be executed by the replica set that owns the sequence.
     SetSequence {
         sequence: TableId,
         at: SequenceValue,
     },
-    /// `pg_advisory_lock` and its like.
+    /// A call of an advisory lock function.
     Lock(LockCall, Waiter),
 }
 
-/// The functions of a statement, with those that wait.
+/// A function resolver that handles the async functions and delegates all others.
 pub struct Functions<'a> {
     pub access: &'a ClusterAccess,
     pub context: &'a SessionContext,
@@ -121,7 +123,8 @@ impl CatalogFunctions for Functions<'_> {
 }
 
 impl ClusterAccess {
-    /// Begins a run. Gives what it cannot begin without.
+    /// Resets the per-attempt state. Returns a call that must be resolved before the attempt can
+    /// start, if there is one.
     pub fn begin_run(&self, prepared: &Prepared) -> Option<Question> {
         self.sleep.set(Duration::ZERO);
         self.advisory.begin_run();
@@ -136,8 +139,8 @@ impl ClusterAccess {
         needs.then_some(Question::Activity)
     }
 
-    /// Access for one attempt at a statement over several replica sets: sequence values are fetched in advance, and
-    /// random functions repeat in each run.
+    /// Returns the async call state for one execution of a distributed statement, in which sequence
+    /// values are prefetched and random functions repeat their results after a restart.
     pub fn spread(&self, rng: Rng) -> ClusterAccess {
         let values = RefCell::new(Some(Values::default()));
         let rng = Some((rng.clone(), RefCell::new(rng)));
@@ -145,7 +148,7 @@ impl ClusterAccess {
         ClusterAccess { values, rng, advisory, ..ClusterAccess::default() }
     }
 
-    /// The statement's own randomness, if it has some.
+    /// Returns the statement's own random number generator, which only distributed statements have.
     pub fn rng(&self) -> Option<&RefCell<Rng>> {
         self.rng.as_ref().map(|(_, rng)| rng)
     }
@@ -154,7 +157,9 @@ impl ClusterAccess {
         self.values.borrow().is_some()
     }
 
-    /// The next value of a sequence, if the statement is spread; any value if it is not known yet.
+    /// Returns the next prefetched value of `sequence`, or `None` if the statement is not
+    /// distributed. If the value has not been fetched yet, returns a placeholder, and the statement
+    /// must be restarted.
     pub fn value_of(&self, sequence: TableId) -> Option<i64> {
         let mut values = self.values.borrow_mut();
         let Values { known, taken } = values.as_mut()?;
@@ -163,10 +168,10 @@ impl ClusterAccess {
         Some(known.get(&sequence).and_then(|known| known.get(*taken - 1)).copied().unwrap_or(0))
     }
 
-    /// Sets a sequence that others count.
+    /// Executes `setval` for a distributed statement.
     ///
     /// # Errors
-    /// The run ends with the first call: whoever counts is asked.
+    /// The first call suspends the attempt, so that the sequence's owner can execute it.
     pub fn set_sequence(&self, sequence: TableId, at: SequenceValue) -> SqlResult<()> {
         if self.set_sequences.borrow().contains(&(sequence, at)) {
             return Ok(());
@@ -174,7 +179,8 @@ impl ClusterAccess {
         Err(self.ends_run(Question::SetSequence { sequence, at }))
     }
 
-    /// How many more values each sequence has to give before the run can count.
+    /// Returns, for each sequence, how many values the current attempt used that have not been
+    /// fetched yet.
     pub fn missing_values(&self) -> Vec<(TableId, usize)> {
         let values = self.values.borrow();
         let Some(Values { known, taken }) = values.as_ref() else { return Vec::new() };
@@ -189,7 +195,7 @@ impl ClusterAccess {
         }
     }
 
-    /// What the run has ended for, if it has.
+    /// Takes the call that suspended the current attempt, if any.
     pub fn take_question(&self) -> Option<Question> {
         self.question.take()
     }
@@ -198,12 +204,13 @@ impl ClusterAccess {
         self.warnings.take()
     }
 
-    /// What is known of the sessions of all instances; `None` if nobody was asked.
+    /// Returns the cluster's session activity, or `None` if the statement has not fetched it.
     pub fn activity(&self) -> Option<Rc<Activity>> {
         self.seen.borrow().as_ref().map(|seen| seen.activity.clone())
     }
 
-    /// `None` for a function that does not wait.
+    /// Evaluates the function `name` if it is an async or cluster-wide function, and returns `None`
+    /// otherwise.
     fn call(&self, name: &str, args: &[Datum], of: &Functions<'_>) -> Option<SqlResult<Datum>> {
         let by = of.context.user;
         if let Some(call) = call_of(name, args) {
@@ -244,7 +251,7 @@ impl ClusterAccess {
         })
     }
 
-    /// A number that the transaction has alone.
+    /// Returns the transaction ID for `txid_current()`. An autocommit statement gets a random one.
     fn transaction(&self, of: &Functions<'_>) -> i64 {
         if let Some(transaction) = &of.context.transaction {
             return transaction.id().number.cast_signed();
@@ -257,7 +264,7 @@ impl ClusterAccess {
 
     fn ends_run(&self, question: Question) -> SqlError {
         *self.question.borrow_mut() = Some(question);
-        SqlError::internal("a function that waits was called where nobody waits")
+        SqlError::internal("async function called in a context that cannot wait")
     }
 
     fn blocking_pids(&self, pid: i32) -> SqlResult<Datum> {
@@ -267,11 +274,12 @@ impl ClusterAccess {
         Ok(Datum::Array(pids.map(|pid| Datum::Int4(*pid)).collect()))
     }
 
-    /// Sleeps later; the calls of `clock_timestamp()` behind it are not told.
+    /// Adds `seconds` to the statement's deferred sleep. Later `clock_timestamp()` calls in the
+    /// statement do not reflect it.
     fn sleep_for(&self, seconds: f64) -> SqlResult<Datum> {
-        /// Some years.
+        /// The longest sleep, in seconds (about 30 years).
         const MOST: f64 = 1e9;
-        // What is no number is not above 0, either.
+        // The comparison also excludes NaN.
         if seconds > 0.0 {
             let time = Duration::from_secs_f64(seconds.min(MOST));
             self.sleep.set(self.sleep.get().saturating_add(time));
@@ -279,24 +287,25 @@ impl ClusterAccess {
         Ok(Datum::text(""))
     }
 
-    /// Whether there is something to wait for before the statement may write or reply.
+    /// Returns whether the statement must sleep or release surplus advisory locks before it writes
+    /// or responds.
     pub fn must_settle(&self) -> bool {
         self.sleep_due().is_some() || self.advisory.has_spare()
     }
 
-    /// Time to sleep before that.
+    /// Returns the part of the requested sleep that is still outstanding, if any.
     pub fn sleep_due(&self) -> Option<Duration> {
         let due = self.sleep.get().saturating_sub(self.slept.get());
         (!due.is_zero()).then_some(due)
     }
 }
 
-/// 22003, as PostgreSQL has it.
+/// Returns PostgreSQL's `22003` error for a negative timeout.
 fn negative_timeout() -> SqlError {
     SqlError::new(SqlState::NumericValueOutOfRange, "\"timeout\" must not be negative")
 }
 
-/// The rows of `pg_settings`, if the statement reads it.
+/// Returns the rows of `pg_settings` if the statement reads that view, and no rows otherwise.
 pub fn settings_for(statement: &Statement<'_>) -> Vec<SettingRow> {
     if statement.prepared.touches.reads.contains(&TableId(PG_SETTINGS)) {
         return statement.context.settings.borrow().rows();

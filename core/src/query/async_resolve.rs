@@ -1,4 +1,4 @@
-//! Finds out what a run of a statement has ended for ([`access`](super::access)).
+//! Resolution of the async calls that suspend a statement.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -22,8 +22,9 @@ use crate::state::{Shared, State};
 use crate::wait::{self, unless_interrupted};
 
 impl ClusterAccess {
-    /// Comes before the statement writes or replies: gives back the advisory locks that it has not needed, and sleeps until
-    /// nothing of [`ClusterAccess::sleep_due`] is left, or `interrupt` is raised.
+    /// Performs the work deferred until just before the statement writes or responds: releases
+    /// surplus advisory locks, and sleeps for [`AsyncCallState::sleep_due`] unless `interrupt` is
+    /// raised.
     pub async fn settle(&self, me: &Shared, context: &SessionContext, interrupt: &Interrupt) {
         let pid = context.values.backend_pid;
         self.advisory.give_back(me, pid).await;
@@ -33,7 +34,7 @@ impl ClusterAccess {
             state.begin_wait(pid, WaitEvent::Sleep, None);
             state.now.mono + due
         };
-        // Nobody wakes a statement of another instance when it is interrupted.
+        // Poll if the statement was forwarded, because an interrupt does not wake its task.
         while interrupt.reason().is_none() && me.borrow().now.mono < end {
             let look = {
                 let state = &mut *me.borrow_mut();
@@ -46,10 +47,12 @@ impl ClusterAccess {
         self.slept.set(self.slept.get() + due);
     }
 
-    /// Finds out what a run ended for.
+    /// Resolves the async call that suspended the statement, and caches its result for the next
+    /// attempt.
     ///
     /// # Errors
-    /// That of `interrupt`; 42501 for a session that the user may not end.
+    /// `42501` if the user may not signal the target session, the error of a lock or sequence call,
+    /// or the error of `interrupt`.
     pub async fn ask(
         &self,
         me: &Shared,
@@ -85,15 +88,16 @@ impl ClusterAccess {
                 self.warnings.borrow_mut().extend(warning);
             }
         }
-        // It may have been about this session.
+        // The statement may have signaled its own session.
         interrupt.check()
     }
 }
 
-/// Runs a query about a sequence, with its name as a literal, where it is counted; gives the only column.
+/// Runs a query on the replica set that owns `sequence`, and returns its single `bigint` column.
+/// `query` builds the SQL from the sequence's name as a quoted literal.
 ///
 /// # Errors
-/// `08007`: nobody knows whether it was carried out; `57P03`: it was not by `deadline`.
+/// `08007` if the outcome is unknown, or `57P03` if no leader executed the query by `deadline`.
 pub async fn ask_sequence(
     me: &Shared,
     (sequence, query): (TableId, &dyn Fn(&str) -> String),
@@ -124,7 +128,8 @@ pub async fn ask_sequence(
 }
 
 impl State {
-    /// A query about a sequence, and where it has to run.
+    /// Builds a query on the sequence `id`, and returns it with the replica set that must execute
+    /// it.
     fn about_sequence(
         &mut self,
         id: TableId,

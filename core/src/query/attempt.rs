@@ -1,4 +1,4 @@
-//! A statement under way: what it was given, the snapshot that it reads, and how far it is.
+//! One attempt at executing a statement locally: its inputs, snapshot and progress.
 
 use std::cell::RefCell;
 use std::task::Poll;
@@ -19,75 +19,80 @@ use super::planning;
 use crate::errors;
 use crate::state::State;
 
-/// What a statement did here: its tag, and the position its reply must wait for.
+/// The result of a local statement, and the log index that must commit before its response is sent.
 pub type Ran = (SqlResult<CommandTag>, Option<LogIndex>);
 
-/// A statement under way on one snapshot.
+/// One attempt at executing a statement against a single MVCC snapshot.
 pub struct Run<'a> {
     pub statement: Statement<'a>,
     pub execution: Execution<'a>,
-    /// How it ended, while it still has to sleep.
+    /// The execution result, held while the statement performs its deferred work, such as sleeping.
     pub ended: Option<SqlResult<ExecOutcome>>,
-    /// Microseconds since 2000, when it began.
+    /// The statement timestamp, in microseconds since 2000-01-01 UTC.
     pub time: i64,
-    /// What it reads is as of here.
+    /// The MVCC timestamp at which the statement reads.
     pub at: Timestamp,
-    /// The term this instance led when it began; `None` if it reads none of its rows.
+    /// The leader term at the start of the attempt, or `None` if the statement reads no user
+    /// tables.
     pub term: Option<Term>,
-    /// See [`Ledger::departures`](crate::txn::Ledger::departures).
+    /// The number of outbound bucket migrations at the start of the attempt. See
+    /// `Ledger::departures`.
     departures: u64,
-    /// From the second slice on.
+    /// The pin on the snapshot, taken when the attempt outlasts its first time slice.
     pub held: Option<Held>,
-    /// The highest log position of anything seen.
+    /// The highest log index of any data that the attempt has observed.
     pub observed: LogIndex,
     pub slice_rows: usize,
-    /// Progress of the transaction over several statements that it is part of, unless it reads none of the rows here.
+    /// The progress of the enclosing explicit transaction. `None` for an autocommit statement, or
+    /// one that reads no user tables.
     pub within: Option<TransactionProgress>,
-    /// What it has read, for its transaction.
+    /// The statement's read set, to be added to its transaction.
     pub reads: RefCell<ReadSet>,
-    /// The rows it has found, if they are to be locked.
+    /// The rows to lock for `FOR UPDATE` or `FOR SHARE`.
     pub locked: RefCell<Vec<Row>>,
-    /// The row that a new one is in conflict with, if it fails for that.
+    /// The existing row that caused a uniqueness violation, if any.
     pub in_conflict: Option<Row>,
-    /// Whose rows it may change though they are locked.
+    /// The owner of the row locks that do not block this statement.
     pub who: Option<TransactionId>,
 }
 
-/// What makes the snapshot of a statement last.
+/// The state that keeps a statement's snapshot valid across time slices.
 pub struct Held {
-    /// Keeps the versions it reads.
+    /// The guard that protects the snapshot's row versions from garbage collection.
     _hold: Hold,
-    /// [Versions](State::table_versions) of its tables when it began.
+    /// The [versions](State::table_versions) of the statement's tables in its first time slice.
     pub table_versions: Vec<Option<u64>>,
 }
 
-/// How a run ended.
+/// The outcome of a statement attempt. Every variant except `Finished` means that nothing was
+/// changed.
 pub enum End {
     Ran(Ran),
-    /// Leadership was lost on the way; nothing was changed.
+    /// Leadership was lost during the attempt.
     Lost,
-    /// Its tables were redefined or truncated, or rows have changed under a change of rows; nothing was
-    /// changed.
+    /// The statement must restart, because a table was redefined or truncated, or because it writes
+    /// and its tables were modified concurrently.
     Outdated,
-    /// An open transaction has changed a row that it wants to change; nothing was changed.
+    /// The statement needs a row that another transaction has locked.
     Blocked(Row),
-    /// It has read what a transaction over several replica sets may have changed, as somebody else decides; nothing
-    /// was changed.
+    /// The statement read rows that this prepared transaction may change, so it must wait for the
+    /// transaction's outcome.
     InDoubt(TransactionId),
-    /// It changes more than one entry of the log should have; nothing was changed yet.
+    /// The statement's writes are too large for one log entry and have yet to be applied.
     Large(ExecOutcome),
-    /// It needs to know this; nothing was changed.
+    /// The statement is suspended on this async call.
     Asks(Question),
-    /// There is no memory for what it writes, but some is being freed; nothing was changed. With the error for who
-    /// does not wait.
+    /// There is no memory for the writes, but some is being reclaimed. Carries the error to report
+    /// if the caller does not wait.
     Full(Wanted, SqlError),
 }
 
 impl<'a> Run<'a> {
-    /// Begins a statement that [`State::runs_here`]; `who` has locked rows for it.
+    /// Starts an attempt. [`State::can_run_locally`] must hold. `lock_owner` owns the row locks
+    /// acquired by earlier attempts of an autocommit statement.
     ///
     /// # Errors
-    /// As [`Execution::new`] and [`State::begin_statement`].
+    /// The errors of [`Execution::new`] and [`State::begin_statement`].
     pub fn begin(
         state: &mut State,
         statement: Statement<'a>,
@@ -129,6 +134,7 @@ impl<'a> Run<'a> {
 }
 
 impl State {
+    /// Executes one time slice of `attempt`, and sends its result rows to `sink`.
     pub fn advance_run(
         &self,
         run: &mut Run<'_>,
@@ -145,7 +151,7 @@ impl State {
         let activity = access.activity();
         let known = activity.as_deref().unwrap_or(&activity::NONE);
         let writes = run.within.and_then(|progress| self.transactions.writes_of(progress.id));
-        // What it reads is compared with what is prepared.
+        // Track the read set even in autocommit mode, to check it against prepared transactions.
         let is_doubtful = shard.is_some_and(|shard| shard.ledger.has_prepared());
         let touches = &run.statement.prepared.touches;
         let needs_own = is_doubtful || touches.skips_locked || touches.fails_if_locked;
@@ -170,15 +176,15 @@ impl State {
         result
     }
 
-    /// Makes what a statement has seen in its first slice last for the next ones.
+    /// Pins the attempt's snapshot so that later time slices can read it.
     pub fn hold(&mut self, run: &Run<'_>) -> Option<Held> {
         let table_versions = self.table_versions(run);
         let shard = self.shard.as_mut()?;
         Some(Held { _hold: shard.store.hold(AsOf::ts(run.at)), table_versions })
     }
 
-    /// A version of each table the statement touches, in the order of `touches`. It changes when the table is
-    /// truncated or gets another definition.
+    /// Returns the version of each table that the statement reads or writes. A version changes when
+    /// the table is truncated or redefined.
     pub fn table_versions(&self, run: &Run<'_>) -> Vec<Option<u64>> {
         let store = self.shard.as_ref().map(|shard| &shard.store);
         let touches = &run.statement.prepared.touches;
@@ -186,16 +192,17 @@ impl State {
         tables.map(|table| store.and_then(|store| store.shape_of(*table))).collect()
     }
 
-    /// Whether a statement reads its transaction's snapshot of all replica sets. That never moves on: run again, the
-    /// statement would find the same rows.
+    /// Returns whether the statement reads its transaction's global snapshot. That snapshot is
+    /// never refreshed, so a restart would read the same rows.
     pub fn reads_fixed_snapshot(&self, run: &Run<'_>) -> bool {
         run.within.is_some_and(|progress| self.transactions.has_fixed_snapshot(progress.id))
     }
 
-    /// Whether the tables of a statement were written to, or redefined, since it began, here or where rows of them have gone
-    /// that it may have read.
+    /// Returns whether the attempt must restart, because since it began its tables were written,
+    /// redefined or closed to writers, or a bucket migrated away.
     ///
-    /// Writes do not count on a [fixed snapshot](State::reads_fixed_snapshot): its commit validates what it has read.
+    /// Concurrent writes are ignored on a [global snapshot](State::reads_fixed_snapshot), because
+    /// the commit validates the reads.
     pub fn is_outdated(&self, run: &Run<'_>) -> bool {
         let Some(shard) = &self.shard else { return true };
         let touches = &run.statement.prepared.touches;
@@ -209,7 +216,7 @@ impl State {
             || touches.writes.iter().any(|table| shard.is_closed_to_writers(*table))
             || shard.ledger.departures() != run.departures;
         if changed {
-            basalt_runtime::sometimes!("statement: its rows changed under it");
+            basalt_runtime::sometimes!("statement: tables changed concurrently");
         }
         changed && !basalt_runtime::canary!(SliceWritesBlindly)
     }

@@ -1,4 +1,4 @@
-//! The ring's state as the planner's catalog.
+//! An adapter that presents the ring's state as the planner's [`Catalog`].
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
 use basalt_types::user_type::TypeDef;
 
-/// One moment of the ring.
+/// The planner's view of the catalog at the ring's current applied index.
 pub struct CatalogView<'a> {
     pub ring: &'a RingState,
-    /// The rows that are here.
+    /// The local store, used for table size estimates.
     pub store: Option<&'a Store>,
     pub is_spread: bool,
 }

@@ -1,8 +1,9 @@
-//! Statements: run here when this instance leads, sent to the leader when another does.
+//! The instance's implementation of the session layer's [`Engine`]: executes a statement locally,
+//! forwards it to a leader, or runs it as a distributed statement.
 //!
-//! A statement that only reads tables computed from the ring runs anywhere. Everything else runs on
-//! the leader of the replica set, as of one moment: see [`running`]. A schema change or a change of
-//! rights is a proposal to the ring.
+//! A statement that reads only system tables derived from the ring can run on any instance. A
+//! statement that touches one replica set runs on its leader, against one snapshot. DDL and
+//! privilege changes are proposed to the ring.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -39,7 +40,7 @@ use crate::state::{Shared, State};
 use crate::txn::{commit, own_ddl};
 use crate::wait::{self, unless_interrupted};
 
-/// What sessions of this instance run statements with.
+/// The [`Engine`] through which this instance's sessions plan and execute statements.
 pub struct InstanceEngine {
     me: Shared,
 }
@@ -89,7 +90,7 @@ impl Engine for InstanceEngine {
     ) -> SqlResult<Arc<Prepared>> {
         let state = &mut *self.me.borrow_mut();
         let prepared = state.prepare(context, sql, types);
-        // An old catalog may lack what the statement is about; no text is right for that.
+        // With a stale catalog, any error other than a syntax error may be spurious.
         prepared.map_err(|error| match error.state {
             SqlState::SyntaxError => error,
             _ if state.caught_up => error,
@@ -252,10 +253,10 @@ impl Engine for InstanceEngine {
 }
 
 impl State {
-    /// What makes the salts of users that do not exist.
+    /// Returns the secret from which mock SCRAM salts for nonexistent users are derived.
     ///
-    /// A cluster without a secret makes them from its uuid: whoever knows that can tell which users
-    /// exist.
+    /// A cluster without a secret falls back to its UUID, in which case anyone who knows the UUID
+    /// can enumerate the users.
     pub fn salt_secret(&self) -> [u8; 32] {
         let known = self.ring.as_ref().and_then(|ring| ring.state.secret.as_ref());
         let of_uuid = || {
@@ -268,11 +269,12 @@ impl State {
         known.map_or_else(of_uuid, |secret| secret.0)
     }
 
-    /// A warning for the superuser, who may come in before anybody leads the ring.
+    /// Returns a login warning if this instance has not caught up with the ring. Only the admin
+    /// socket accepts sessions in that state.
     pub fn greeting(&self) -> Option<Notice> {
-        let message = "nobody has led the ring since this instance started";
+        let message = "the ring has had no leader since this instance started";
         let warning = SqlError::new(SqlState::Warning, message)
-            .with_detail("What it knows of users, tables and instances may be old.");
+            .with_detail("Its information about users, tables and instances may be stale.");
         (!self.caught_up).then(|| Notice::warning(warning))
     }
 
@@ -286,7 +288,8 @@ impl State {
     }
 }
 
-/// Runs a statement that has to wait for somebody.
+/// Executes a statement on the asynchronous path, which may wait for locks, leaders or other
+/// instances.
 async fn execute(me: &Shared, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Outcome {
     let began = me.borrow().now.mono;
     let access = ClusterAccess::default();
@@ -313,14 +316,15 @@ fn as_notices(warnings: Vec<SqlError>) -> Vec<Notice> {
     warnings.into_iter().map(Notice::warning).collect()
 }
 
-/// Where a statement was carried out.
+/// The result of a statement, by where it was executed.
 enum Ended {
     Here(Ran),
     Elsewhere(Outcome),
 }
 
-/// Runs a statement [on the leader](on_leader). Afterwards, an autocommit statement releases its advisory locks, and one inside
-/// a transaction checks that no bucket move has hidden that transaction's writes from it.
+/// Runs a statement [on the leader](execute_on_leader). Afterward, an autocommit statement releases
+/// its transaction-level advisory locks, and a statement in a transaction checks that no bucket
+/// migration has separated the transaction from its buffered writes.
 async fn run_and_finish(
     me: &Shared,
     call: &Call<'_>,
@@ -342,10 +346,12 @@ async fn run_and_finish(
     }
 }
 
-/// How often a statement whose leader was replaced while it ran is given a whole patience for the next one.
+/// The number of leadership losses during a statement after which its leader wait timeout is no
+/// longer reset.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Waits until this instance may run the statement, or sends it to the one that may.
+/// Routes a statement and executes it locally, on a remote leader, or as a distributed statement.
+/// Retries across leader changes and bucket migrations until the leader wait timeout expires.
 async fn on_leader(
     me: &Shared,
     call: &Call<'_>,
@@ -357,9 +363,10 @@ async fn on_leader(
     let mut deadline = me.borrow().now.mono + patience;
     let mut attempts = 0;
     let writes = !call.prepared.touches.writes.is_empty();
-    // It has turned out to need rows of several replica sets.
+    // Set once execution finds that the statement needs rows of several replica sets.
     let mut is_spread = false;
-    // Before its transaction commits, nothing is done that could not be repeated.
+    // Only an autocommit write is unsafe to retry. Writes inside a transaction are buffered until
+    // it commits.
     let commits = writes && call.context.transaction.is_none();
     loop {
         if let Err(error) = call.interrupt.check() {
@@ -375,7 +382,7 @@ async fn on_leader(
             if matches!(&done, Err(error) if error.is_rows_elsewhere())
                 && me.borrow().now.mono < deadline
             {
-                // A bucket is on its way.
+                // A bucket is migrating. Retry after a short delay.
                 rows.restart();
                 wait::pause(me).await;
                 continue;
@@ -392,7 +399,7 @@ async fn on_leader(
             }
             runs_here
         };
-        // A request that was not answered may still arrive somewhere.
+        // Use a new attempt number, because an earlier unanswered request may still be delivered.
         call.context.transaction.iter().for_each(|transaction| transaction.next_attempt());
         if runs_here {
             match local::run(me, statement_of(&call, access), call.interrupt, rows).await {
@@ -402,7 +409,8 @@ async fn on_leader(
                     continue;
                 }
                 Some(ran) => return Ended::Here(ran),
-                // While it ran, it did not wait for a leader.
+                // Leadership was lost during execution. That time does not count toward the leader
+                // wait timeout.
                 None => {
                     rows.restart();
                     attempts += 1;
@@ -423,7 +431,8 @@ async fn on_leader(
             unless_interrupted(call.interrupt, asked).await
         };
         let Some(answer) = answer else {
-            // It was sent: a write may be carried out all the same.
+            // The request was already sent, so a write may have been executed despite the
+            // interrupt.
             let error = if commits { Err(outcome_unknown()) } else { call.interrupt.check() };
             return failed(error.err().unwrap_or_else(outcome_unknown));
         };
@@ -441,7 +450,8 @@ async fn on_leader(
                 {
                     return failed(why);
                 }
-                // It was planned here, so the rows are to blame.
+                // The statement planned successfully here, so the error depends on rows and counts
+                // as a read.
                 if let Some(transaction) = call.context.transaction.as_ref()
                     && error.state.is_about_data()
                 {
@@ -458,11 +468,11 @@ async fn on_leader(
     }
 }
 
-/// Takes over what the leader of `group` answers to a statement: the rows, and what the session and its transaction
-/// have to remember.
+/// Processes the response of `group`'s leader to a forwarded statement: sends the rows to `sink`
+/// and updates the session's sequence state and the transaction's progress.
 ///
 /// # Errors
-/// `08007`: it was carried out, but its rows cannot be read.
+/// `08007` if an autocommit write was executed but its result rows cannot be delivered.
 fn take_answer(
     call: &Call<'_>,
     group: GroupId,
@@ -470,7 +480,7 @@ fn take_answer(
     sink: &mut RowWriter<'_>,
 ) -> SqlResult<Done> {
     let ResponseKind::Rows { tag, count, types, rows, warnings, sequences } = answer else {
-        return Err(SqlError::internal("an answer to another question"));
+        return Err(SqlError::internal("unexpected response type"));
     };
     if let Some(sequences) = sequences {
         *call.context.sequences.borrow_mut() = sequences;
@@ -478,7 +488,7 @@ fn take_answer(
     let taken = forward::take_rows(sink, &types, &rows);
     let done = taken.and_then(|()| match CommandTag::from_wire(tag, count) {
         Some(tag) => Ok(Done { tag: tag.into(), notices: as_notices(warnings) }),
-        None => Err(SqlError::internal("a reply with an unknown tag")),
+        None => Err(SqlError::internal("unknown command tag in response")),
     });
     let writes = !call.prepared.touches.writes.is_empty();
     let Some(transaction) = &call.context.transaction else {

@@ -1,4 +1,4 @@
-//! What the expressions of a statement may look at.
+//! Construction of the expression evaluation context for a statement.
 
 use std::cell::Cell;
 
@@ -15,8 +15,9 @@ use super::sequences::SequenceFunctions;
 use crate::state::State;
 
 impl State {
-    /// Goes on with a statement by `advance`, with what its expressions may look at. Gives the position of the log that
-    /// covers what they were told, too.
+    /// Calls `advance` with the statement's evaluation context, and charges `slice` to the turn.
+    /// Returns the result and the log index that must commit before the sequence values used may be
+    /// shown to the client.
     pub fn evaluating<T>(
         &self,
         ring: &RingState,

@@ -1,5 +1,5 @@
-//! How a run ends: what it has found is locked, what it has written is committed or left with its transaction, if all of that
-//! is still right.
+//! The end of a local statement attempt: validating it, locking the rows that it returned, and
+//! committing or buffering its writes.
 
 use basalt_base::{LogIndex, SqlError, SqlResult, SqlState, TransactionId, TransactionProgress};
 use basalt_exec::ExecOutcome;
@@ -19,18 +19,19 @@ use crate::txn::write_admission::HeldBack;
 use crate::wait::next_turn;
 
 impl State {
-    /// What a write to the rows here keeps from others.
+    /// Returns the lock keys that `write` needs: its row and any unique index keys.
     pub fn locked_by(&self, write: &RowWrite) -> impl Iterator<Item = Row> {
         self.shard.as_ref().into_iter().flat_map(move |shard| rows_of(&shard.store, write))
     }
 
-    /// A prepared transaction that may change what a statement has read so far, or, as it `goes_on`, what it will read
-    /// as of this moment.
+    /// Returns a prepared transaction whose outcome could change the rows that the statement has
+    /// read. If `has_more_slices` is set, also considers the rows that it may still read.
     pub fn in_doubt(&self, run: &Run<'_>, goes_on: bool) -> Option<TransactionId> {
         let shard = self.shard.as_ref().filter(|shard| shard.ledger.has_prepared())?;
         let mut tables = run.statement.prepared.touches.tables();
         if run.held.is_some() {
-            // Nothing was prepared when it began. Who writes needs that to be so still.
+            // No transaction was prepared on these tables in the first slice. A reader's snapshot
+            // is unaffected by later ones, but a writer must wait for them.
             let writes = !run.statement.prepared.touches.writes.is_empty();
             return tables.filter(|_| writes && !goes_on).find_map(|t| shard.ledger.writer_to(t));
         }
@@ -43,12 +44,14 @@ impl State {
         shard.prepared_over(within, earlier.chain([(&*reads, run.at)]))
     }
 
-    /// Locks the rows that a query has found, where it says so. Gives how it ends if it may not.
+    /// Locks the rows returned by a `SELECT … FOR UPDATE` or `FOR SHARE`. Returns `None` on
+    /// success, and otherwise the outcome that ends the attempt.
     pub fn lock_found(&mut self, run: &Run<'_>, wait: Option<LogIndex>) -> Option<End> {
         let touches = &run.statement.prepared.touches;
         let shares = touches.shares_rows();
         if run.within.is_none() && touches.fails_if_locked {
-            // Nothing is to be locked, but others may have done so.
+            // An autocommit statement takes no locks, but `NOWAIT` must still fail on rows that
+            // others have locked.
             let (rows, locks) = (run.locked.take(), &self.transactions.locks);
             return locks.in_the_way_of(rows.into_iter(), None, shares).map(End::Blocked);
         }
@@ -58,9 +61,7 @@ impl State {
         }
         let shard = self.shard.as_ref().filter(|_| run.held.is_some());
         if shard.is_some_and(|shard| !run.reads.borrow().holds_since(&shard.store, run.at)) {
-            basalt_runtime::sometimes!(
-                "transaction: rows changed while they were looked for to be locked"
-            );
+            basalt_runtime::sometimes!("transaction: rows changed before they could be locked");
             return Some(match self.reads_fixed_snapshot(run) {
                 true => End::Ran((Err(read_changed()), wait)),
                 false => End::Outdated,
@@ -75,7 +76,8 @@ impl State {
         None
     }
 
-    /// Leaves what a statement has read and written with its transaction, if it is part of one.
+    /// Records the statement's reads and writes in its explicit transaction, if it has one, and
+    /// passes `result` through.
     pub fn end_within(
         &mut self,
         run: &mut Run<'_>,
@@ -90,7 +92,7 @@ impl State {
         let transaction = run.statement.context.transaction.as_ref();
         let group = self.own_group();
         if result.is_err() {
-            // Its error, too, tells of rows.
+            // A failed statement still counts as a read, because its error may depend on rows.
             transaction.inspect(|transaction| transaction.look(group));
         }
         let outcome = result?;
@@ -104,21 +106,20 @@ impl State {
         Ok(outcome)
     }
 
-    /// Commits what a statement decided, or leaves it with its transaction, if that is still right.
+    /// Validates a statement's writes, and then commits them or buffers them in its transaction.
+    /// Any other outcome tells the caller to wait, restart or take the large-write path.
     pub fn end_with_writes(&mut self, run: &mut Run<'_>, outcome: ExecOutcome) -> End {
         match self.is_held_back(run.statement.prepared) {
             Some(HeldBack::UniqueIndex) => {
-                basalt_runtime::sometimes!("statement: a unique index is being built under it");
+                basalt_runtime::sometimes!("statement: restarted by a unique index build");
                 return End::Outdated;
             }
             Some(HeldBack::LargeTransaction) => {
-                basalt_runtime::sometimes!("statement: a large transaction commits under it");
+                basalt_runtime::sometimes!("statement: restarted by a large commit");
                 return End::Outdated;
             }
             Some(HeldBack::Snapshot) => {
-                basalt_runtime::sometimes!(
-                    "statement: a snapshot of all replica sets is taken under it"
-                );
+                basalt_runtime::sometimes!("statement: restarted by a global snapshot");
                 return End::Outdated;
             }
             _ => {}
@@ -167,7 +168,7 @@ impl State {
     }
 }
 
-/// Leaves what a statement has written with its transaction, some rows a turn.
+/// Buffers a large statement's writes in its transaction, one batch per turn.
 pub async fn keep_large(
     me: &Shared,
     mut run: Run<'_>,
@@ -175,7 +176,7 @@ pub async fn keep_large(
     outcome: ExecOutcome,
     interrupt: &Interrupt,
 ) -> End {
-    basalt_runtime::sometimes!("transaction: takes over many rows in several turns");
+    basalt_runtime::sometimes!("transaction: large write buffered over several turns");
     let ExecOutcome { tag, writes } = outcome;
     let mut writes = writes.into_iter();
     let mut part = 0;
@@ -213,7 +214,7 @@ pub async fn keep_large(
     End::Ran((kept.map(|()| tag), wait))
 }
 
-/// Commits what a statement has written, in several entries of the log.
+/// Commits the writes of a large autocommit statement in several log entries.
 pub async fn commit_large(
     me: &Shared,
     run: Run<'_>,
@@ -224,13 +225,13 @@ pub async fn commit_large(
     let tables = touches.reads.iter().chain(&touches.writes).copied().collect();
     let ended = match LargeCommit::begin(me, tables, interrupt).await {
         Ok(_) if me.borrow().is_outdated(&run) => return End::Outdated,
-        // No bucket leaves while tables are locked.
+        // One check suffices, because no bucket migrates while the tables are locked.
         Ok(_) if !me.borrow().owns_all_of(&outcome.writes) => {
             return End::Ran((Err(SqlError::rows_elsewhere()), None));
         }
         Ok(commit) => {
             let (who, observed) = (run.who, run.observed);
-            // What it has read need not be kept any longer.
+            // Release the statement's snapshot and memory, which are no longer needed.
             drop(run);
             let ended = match commit.check_locks(&outcome.writes, who).await {
                 Ok(()) => commit.commit(outcome.writes).await,

@@ -1,4 +1,4 @@
-//! Statements that travel: from the instance a client is connected to, to the leader of the rows, and their
+//! Forwarding of statements from a session's instance to a replica set's leader, and of their
 //! results back.
 
 use std::sync::Arc;
@@ -23,14 +23,16 @@ use crate::rpc::message::{Forwarded, RequestKind, ResponseKind};
 use crate::rpc::row_codec::{ResultRows, ResultWriter};
 use crate::state::Shared;
 
-/// The request that a statement travels in.
+/// Builds the request that forwards a statement to the leader of `group`.
 ///
 /// # Errors
-/// `54000`: it is too long; `0A000`: it looks at what only the session has.
+/// `54000` if the statement is too large, or `0A000` if it reads a session-local system view.
 pub fn request_of(group: GroupId, call: &Call<'_>) -> SqlResult<RequestKind> {
     if call.prepared.touches.reads.iter().any(|table| SHOWS_SESSION.contains(&table.0)) {
-        let what = "what the session has prepared, in a statement that runs on another instance";
-        return Err(SqlError::unsupported(what).with_hint("Read it in a statement of its own."));
+        let what = "reading the session's prepared statements or cursors in a forwarded statement";
+        return Err(
+            SqlError::unsupported(what).with_hint("Query the view in a separate statement.")
+        );
     }
     let mut parameters = Vec::with_capacity(call.params.len());
     for (ty, value) in call.prepared.params.iter().zip(call.params) {
@@ -73,12 +75,13 @@ pub fn request_of(group: GroupId, call: &Call<'_>) -> SqlResult<RequestKind> {
     Ok(RequestKind::Statement { group, statement })
 }
 
-/// Gives the rows of a response to a client.
+/// Decodes the rows of a response and writes them to the client's output.
 pub fn take_rows(sink: &mut RowWriter<'_>, types: &[SqlType], rows: &ResultRows) -> SqlResult<()> {
     rows.each(types, |row| sink.row(row))
 }
 
-/// Runs a statement that another instance sent here, and waits until its reply may leave.
+/// Executes a statement forwarded by another instance, and returns the response once everything
+/// that it reflects is committed.
 pub async fn run_forwarded(me: &Shared, asked: &Forwarded, interrupt: &Interrupt) -> ResponseKind {
     let Answered { response, wait, commits, _kept } = match run_request(me, asked, interrupt).await
     {
@@ -94,7 +97,8 @@ pub async fn run_forwarded(me: &Shared, asked: &Forwarded, interrupt: &Interrupt
     match wait {
         Some(wait) => match wait.await {
             Some(Release::Committed) => response,
-            // Nothing was done, and the next leader is asked.
+            // The entry was overwritten, so the statement had no effect and is retried on the next
+            // leader.
             Some(Release::Undone) => ResponseKind::NotLeader(None),
             _ if !commits => ResponseKind::NotLeader(None),
             _ => ResponseKind::Failed(outcome_unknown()),
@@ -103,14 +107,14 @@ pub async fn run_forwarded(me: &Shared, asked: &Forwarded, interrupt: &Interrupt
     }
 }
 
-/// A response that may have to wait.
+/// A response that may have to wait for a log entry to commit.
 struct Answered {
     response: ResponseKind,
-    /// What it shows is committed with this position.
+    /// The log index that must commit before the response is sent.
     wait: Option<LogIndex>,
-    /// Something is done if that position is committed.
+    /// Whether the statement's own writes commit at that index.
     commits: bool,
-    /// Counts its rows while it waits.
+    /// The memory reservation for the rows, held while the response waits.
     _kept: Option<Memory>,
 }
 
@@ -130,7 +134,8 @@ impl Answered {
     }
 }
 
-/// `None`: this instance does not lead, and nothing was done.
+/// Plans and executes a forwarded statement. Returns `None`, without side effects, if this instance
+/// is not the leader.
 async fn run_request(
     me: &Shared,
     asked: &Forwarded,
@@ -164,8 +169,9 @@ async fn run_request(
     }))
 }
 
-/// The plan of a forwarded statement. Error: `40001` where it is not that of the instance that sent the statement,
-/// whose client counts on it.
+/// Plans a forwarded statement, first catching up with the ring if the sender's catalog is newer.
+/// Fails with SQLSTATE `40001` if the plan uses other definitions than the sender's, because the
+/// client relies on the sender's column descriptions.
 async fn plan_as_asked(
     me: &Shared,
     asked: &Forwarded,
@@ -174,17 +180,18 @@ async fn plan_as_asked(
 ) -> SqlResult<Arc<Prepared>> {
     let newest = asked.definitions.iter().max();
     if newest.is_some_and(|version| *version > me.borrow().catalog_version()) {
-        basalt_runtime::sometimes!("statement: whoever sent it has a newer catalog");
+        basalt_runtime::sometimes!("statement: sender has a newer catalog");
         let renewed = renew_catalog(me, &SqlError::table_changed(), interrupt).await;
         interrupt.check()?;
-        // Soon another instance may lead.
+        // Report a retryable error, because a leader with a stale catalog will soon transfer
+        // leadership.
         renewed.map_err(|_| SqlError::table_changed())?;
     }
     match me.borrow_mut().prepare(context, &asked.sql, types) {
         Ok(prepared) if prepared.touches.definitions == asked.definitions => Ok(prepared),
         Err(error) if !depends_on_schema(&error) => Err(error),
         _ => {
-            basalt_runtime::sometimes!("statement: whoever sent it has another catalog");
+            basalt_runtime::sometimes!("statement: sender has a different catalog");
             Err(SqlError::table_changed())
         }
     }
@@ -205,13 +212,14 @@ fn decode_parameters(parameters: &[(SqlType, Option<Bytes>)]) -> SqlResult<Param
     Ok((types, params))
 }
 
-/// What travels between two instances for one statement has a bound.
+/// Fails with SQLSTATE `54000` if a statement of `bytes` bytes, including its parameters, is too
+/// large to forward.
 fn check_length(bytes: usize) -> SqlResult<()> {
     if bytes <= limits::FORWARDED_BYTES_MAX {
         return Ok(());
     }
     let limit = limits::FORWARDED_BYTES_MAX;
-    let message = format!("a statement of {bytes} bytes, maximum {limit} through another instance");
+    let message = format!("statement of {bytes} bytes exceeds the forwarding maximum of {limit}");
     Err(SqlError::new(SqlState::ProgramLimitExceeded, message)
-        .with_hint("Connect to the instance that leads the replica set."))
+        .with_hint("Connect to the leader of the replica set."))
 }

@@ -1,23 +1,23 @@
-//! Statements of any length, on one snapshot, in slices between which the instance does its other work.
+//! Local execution of statements of any length, in time slices against one MVCC snapshot.
 //!
-//! A statement whose first slice is enough runs in one turn, on the newest rows. A longer one goes on as
-//! of its first slice: the versions it needs are held, and it queues for a slice, one statement a turn.
+//! A statement that fits in one slice runs in a single turn against the latest rows. A longer one
+//! pins the snapshot of its first slice and queues for more, and one queued statement runs per
+//! turn:
 //!
 //! ```text
 //!   turn 1      turn 2      turn 3      turn 4
-//!   A: slice    A: slice    B: slice    A: slice, end        B came in turn 2
+//!   A: slice    A: slice    B: slice    A: slice, end        B arrived in turn 2
 //! ```
 //!
-//! What it reads is the state of one moment between its arrival and its reply; a table that is truncated
-//! or redefined on the way has no such state any more, and the statement starts over. What it *writes* must
-//! have been decided on the rows as they are when it writes: if another statement has changed one of its
-//! tables by then, it starts over too. After [`ATTEMPTS`] of these it holds the other writers of its tables
-//! back until it is done, so that a long change comes to its end under any load; they wait, readers do
-//! not.
+//! A statement reads the state at one instant between its arrival and its response. If one of its
+//! tables is truncated or redefined, that state is gone and the statement restarts. Writes are
+//! optimistic: they must be based on the latest rows, so the statement also restarts if another
+//! statement has modified its tables. After [`OPTIMISTIC_ATTEMPTS`] restarts it locks its tables
+//! against other writers, which guarantees progress under any load. Readers are not blocked.
 //!
-//! A statement of a transaction over several reads as of the transaction's snapshot, and leaves what it wrote with the
-//! [transaction](crate::shard::transactions). Whoever wants to change a row that an open transaction has changed waits for
-//! its end, and then decides anew.
+//! A statement in an explicit transaction reads at the transaction's snapshot and buffers its
+//! writes in the transaction. A statement that needs a row locked by another transaction waits for
+//! the lock and then restarts.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -41,20 +41,21 @@ use crate::txn::lock_wait::wait_for_row;
 use crate::txn::write_admission::{self, HeldBack};
 use crate::{memory, wait};
 
-/// A change of rows starts over so often before it makes others wait.
+/// The number of restarts after which a statement locks its tables against other writers.
 const ATTEMPTS: u32 = 2;
-/// Rows of a statement that has failed that are freed in one turn.
+/// The number of an ended attempt's buffered rows that are freed per turn.
 const FREED_A_TURN: usize = 5_000;
-/// A statement of its own gives up the rows that it was handed so often, where it waits for itself.
+/// The maximum number of times that an autocommit statement releases its locks and restarts after a
+/// deadlock.
 const DEADLOCKS_MAX: u32 = 20;
 
-/// Runs a statement as far as this turn goes. `Pending`: it needs more than a slice, and is to be run by
-/// [`run`] from its beginning.
+/// Tries to execute a statement within the current turn. Returns `Pending` if it needs more than
+/// one time slice or must wait, in which case [`run`] must execute it from the start.
 pub fn try_run(state: &mut State, statement: Statement<'_>, sink: &mut dyn RowSink) -> Poll<Ran> {
     if statement.access.begin_run(statement.prepared).is_some() {
         return Poll::Pending;
     }
-    // It would take values of sequences that nobody gets.
+    // Skip the attempt if it may be abandoned, because it would waste sequence values.
     let is_long = |source| !is_of_literals(source);
     if statement.prepared.touches.uses_sequences
         && statement.prepared.plan.source().is_some_and(is_long)
@@ -76,7 +77,7 @@ pub fn try_run(state: &mut State, statement: Statement<'_>, sink: &mut dyn RowSi
     }
 }
 
-/// Whether a plan gives the rows that the statement lists, and no others.
+/// Returns whether `plan` produces only a literal `VALUES` list that fits in one time slice.
 fn is_of_literals(plan: &Physical) -> bool {
     match plan {
         Physical::Values { rows } => rows.len() <= SLICE_ROWS,
@@ -85,8 +86,8 @@ fn is_of_literals(plan: &Physical) -> bool {
     }
 }
 
-/// Runs a statement that [`State::runs_here`] to its end. `None`: leadership was lost before, and
-/// nothing was done.
+/// Executes a statement locally to completion, waiting and restarting as necessary. Returns `None`,
+/// without side effects, if this instance is not the leader or loses leadership.
 pub async fn run(
     me: &Shared,
     statement: Statement<'_>,
@@ -102,11 +103,11 @@ pub async fn run(
         if !me.borrow().runs_here(statement.prepared) {
             return None;
         }
-        // What has to wait for others waits here.
+        // Wait for write admission.
         loop {
             let why = me.borrow().is_held_back(statement.prepared);
-            // A statement that makes others wait does not wait for those that did so before. Nor does one that has
-            // rows, or whose transaction has some, for which they may wait.
+            // A statement that holds table or row locks, or whose transaction does, bypasses other
+            // statements' exclusive locks, because those statements may be waiting for it.
             let goes_first = || {
                 exclusive.is_some() || locks.is_some() || me.borrow().has_locks(statement.context)
             };
@@ -134,7 +135,8 @@ pub async fn run(
             End::Ran(ran) => return Some(ran),
             End::Lost | End::Large(_) => return None,
             End::Outdated => outdated += 1,
-            // It may be what the statement itself holds that does not fit beside its rows: that does not go away.
+            // Stop retrying, because the statement's own memory may be the reason that its writes
+            // do not fit.
             End::Full(_, error) if full >= ATTEMPTS => return Some((Err(error), None)),
             End::Full(wanted, _) => {
                 full += 1;
@@ -157,7 +159,7 @@ pub async fn run(
             End::Blocked(row) if statement.prepared.touches.fails_if_locked => {
                 return Some((Err(me.borrow().is_taken(row.0)), None));
             }
-            // It was taken between two slices: there may be others.
+            // The row was locked between two slices. Restart to skip it and find other rows.
             End::Blocked(_) if statement.prepared.touches.skips_locked && !writes => {
                 wait::pause(me).await;
             }
@@ -171,7 +173,7 @@ pub async fn run(
                     if !is_deadlock || !held.end_with_statement || deadlocks >= DEADLOCKS_MAX {
                         return Some((Err(error), None));
                     }
-                    basalt_runtime::sometimes!("statement: it gives up its rows in a deadlock");
+                    basalt_runtime::sometimes!("statement: locks released after a deadlock");
                     deadlocks += 1;
                     locks = None;
                 }
@@ -188,7 +190,8 @@ pub async fn run(
     }
 }
 
-/// The locks that were handed to a statement. They are its transaction's, or end with it.
+/// The owner of the row locks granted to a statement. The locks belong to its transaction, or are
+/// released on drop for an autocommit statement.
 struct Locks<'a> {
     me: &'a Shared,
     who: Locker,
@@ -215,7 +218,8 @@ impl<'a> Locks<'a> {
 
 impl Drop for Locks<'_> {
     fn drop(&mut self) {
-        // Where the instance ends as a whole, nobody waits any more.
+        // The borrow fails only while the whole instance is being dropped, when there is nothing to
+        // release.
         if self.end_with_statement
             && let Ok(mut state) = self.me.try_borrow_mut()
         {
@@ -224,14 +228,14 @@ impl Drop for Locks<'_> {
     }
 }
 
-/// What a statement does behind a slice that was not the last.
+/// The next action of an attempt after a time slice that did not finish it.
 enum Next {
     Slice,
-    /// Waits for what it writes to a temporary file, or reads from one.
+    /// Waits for spill I/O.
     Disk,
-    /// Waits for what its functions have asked for.
+    /// Performs the deferred work of async functions.
     Settle,
-    /// Commits in parts.
+    /// Commits or buffers large writes in batches.
     Commit(ExecOutcome),
 }
 
@@ -268,7 +272,7 @@ async fn run_once(
         match next {
             Next::Slice => {}
             Next::Disk => {
-                basalt_runtime::sometimes!("statement: it waits for a temporary file");
+                basalt_runtime::sometimes!("statement: waits for spill I/O");
                 wait::woken().await;
             }
             Next::Settle => {
@@ -289,7 +293,7 @@ async fn run_once(
         if turn.await.is_none() {
             break End::Lost;
         }
-        // A small slice stands for a long one.
+        // With a reduced slice size, let time pass to simulate a full slice.
         if run.slice_rows < SLICE_ROWS {
             wait::pause(me).await;
         }
@@ -301,7 +305,7 @@ async fn run_once(
 }
 
 impl State {
-    /// Goes on with a statement until its end or the end of its slice.
+    /// Runs one time slice of an attempt, and finishes the attempt if execution is complete.
     fn slice(&mut self, run: &mut Run<'_>, sink: &mut dyn RowSink) -> Poll<End> {
         if run.term.is_some() && self.shard.as_ref().and_then(|s| s.leading()) != run.term {
             basalt_runtime::sometimes!("statement: leadership lost between two slices");
@@ -310,15 +314,13 @@ impl State {
         if let Some(progress) = run.within
             && !self.transactions.is_within(progress)
         {
-            // Where its transaction was given up, the statement would not get further the next time.
+            // If the transaction was aborted, fail, because a retry could not succeed.
             let is_given_up = !self.transactions.is_kept(progress.id);
             let given_up = || End::Ran((Err(transactions::lost()), None));
             return Poll::Ready(if is_given_up { given_up() } else { End::Lost });
         }
         if run.held.as_ref().is_some_and(|held| held.table_versions != self.table_versions(run)) {
-            basalt_runtime::sometimes!(
-                "statement: its tables changed their shape between two slices"
-            );
+            basalt_runtime::sometimes!("statement: table redefined between two slices");
             return Poll::Ready(End::Outdated);
         }
         let access = run.statement.access;
@@ -327,7 +329,7 @@ impl State {
             None => self.advance_run(run, sink),
         };
         if let Some(transaction) = self.in_doubt(run, advanced.is_pending()) {
-            basalt_runtime::sometimes!("statement: it has read what is prepared");
+            basalt_runtime::sometimes!("statement: read conflicts with a prepared transaction");
             return Poll::Ready(End::InDoubt(transaction));
         }
         match self.log_sequences() {
@@ -356,7 +358,8 @@ impl State {
                 Poll::Ready(self.end_with_writes(run, outcome))
             }
             Poll::Ready(result) => {
-                // Whoever has locked the row that is in the way may take it away.
+                // The holder of the lock on the conflicting row may still delete it, so wait before
+                // reporting the error.
                 let in_conflict = run.in_conflict.take().filter(|_| result.is_err());
                 let locked = self.transactions.locks.in_the_way(in_conflict.into_iter(), run.who);
                 if let Some(row) = locked {
@@ -372,7 +375,7 @@ impl State {
         }
     }
 
-    /// `55P03` for a row that another transaction has locked.
+    /// Returns the `55P03` error for a `NOWAIT` statement that found a locked row in `table`.
     pub fn is_taken(&self, table: TableId) -> SqlError {
         let table = self.ring.as_ref().and_then(|ring| ring.state.catalog.by_id(table));
         let name = table.map_or("", |table| &table.name);
@@ -380,18 +383,19 @@ impl State {
         SqlError::new(SqlState::LockNotAvailable, message)
     }
 
-    /// Whether others may wait for the transaction of a statement.
+    /// Returns whether the statement's transaction may hold row locks that block others.
     fn has_locks(&self, context: &SessionContext) -> bool {
         context.transaction.as_ref().is_some_and(|transaction| {
-            // It may have some at other leaders, and whoever is to end first may wait for one of those.
+            // It may hold locks on other replica sets, which the blocking statement could be
+            // waiting for indirectly.
             transaction.progress(self.own_group()).is_elsewhere
                 || self.transactions.locks.held_by(transaction.id()) > 0
         })
     }
 
-    /// Makes other writers of a statement's tables wait, for as long as what this gives lives.
+    /// Locks the statement's tables against other writers until the returned guard is dropped.
     fn lock_exclusively(&mut self, prepared: &Prepared) -> Rc<BTreeSet<TableId>> {
-        basalt_runtime::sometimes!("statement: it makes others wait");
+        basalt_runtime::sometimes!("statement: takes an exclusive table lock");
         self.slices.lock_tables(prepared.touches.tables().collect())
     }
 }

@@ -1,4 +1,5 @@
-//! Statements: planned, routed to the replica set that has their rows, run there in slices, or over several sets from here.
+//! Statement execution: planning, routing, and running in time slices on one replica set's leader
+//! or distributed over several.
 
 pub mod async_calls;
 pub mod async_resolve;

@@ -1,4 +1,5 @@
-//! Plans statements, by a catalog that is new enough, and says whether they may run, and here.
+//! Statement planning on an instance: the plan cache, privilege checks, and refreshing a stale
+//! catalog.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -24,14 +25,15 @@ use crate::rpc::message::Forwarded;
 use crate::state::{Shared, State};
 use crate::wait::{self, unless_interrupted};
 
-/// Among the settings of a statement from another instance: who logged in, where that is not the current user.
+/// The setting in a forwarded statement that carries the session user, if it differs from the
+/// current user.
 pub const SESSION_USER: &str = "session_authorization";
-/// The part of a statement's patience after which it is no use to ask for the newest catalog.
+/// A catalog refresh may take the leader wait timeout divided by this number.
 const RENEWAL_PART: u32 = 4;
 
 impl State {
-    /// Plans a statement, or finds its plan; then checks that the user may run it. Rights change the
-    /// catalog version, so a plan is checked again whenever they did.
+    /// Plans a statement, or fetches its cached plan, and checks the user's privileges. Privilege
+    /// changes bump the catalog version, so prepared statements are checked again after one.
     pub fn prepare(
         &mut self,
         context: &SessionContext,
@@ -58,7 +60,7 @@ impl State {
             None => {
                 self.counting.metrics.plan_cache_misses += 1;
                 let Some(parsed) = basalt_parser::parse_once(sql)? else {
-                    return Err(SqlError::internal("a statement without a token"));
+                    return Err(SqlError::internal("cannot plan an empty statement"));
                 };
                 let bind = BindContext {
                     catalog: &catalog,
@@ -70,7 +72,8 @@ impl State {
                 let mut plan = prepare(&parsed.stmt, &source, bind, types.to_vec())?;
                 plan.text = key.text.clone();
                 let plan = Arc::new(plan);
-                // Who sends a definition owns what it makes, and it is sent once.
+                // Do not cache DDL plans, because they embed the creating user as the owner and are
+                // rarely repeated.
                 if !matches!(plan.plan, Plan::Ddl(..)) {
                     self.workbench.plans.insert(key, plan.clone());
                 }
@@ -118,7 +121,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether a statement runs on this instance.
+    /// Returns whether this instance can execute the statement against its local state: it reads
+    /// only system tables, or this instance is its replica set's leader.
     pub fn runs_here(&self, prepared: &Prepared) -> bool {
         match &prepared.plan {
             Plan::Ddl(..) | Plan::Access(_) | Plan::AlterSystem(_) => false,
@@ -129,27 +133,34 @@ impl State {
     }
 }
 
+/// Returns whether the statement accesses only system tables derived from the ring, so that any
+/// instance can execute it.
 pub fn reads_ring_only(prepared: &Prepared) -> bool {
     let touches = &prepared.touches;
-    // Somebody keeps what its transaction has to satisfy in the end.
+    // `SET CONSTRAINTS` must run where the transaction's deferred checks are stored.
     !is_about_constraints(prepared)
         && touches.writes.is_empty()
         && !touches.uses_sequences
         && touches.reads.iter().all(is_virtual)
 }
 
-/// `SET CONSTRAINTS`.
+/// Returns whether the statement is `SET CONSTRAINTS`.
 pub fn is_about_constraints(prepared: &Prepared) -> bool {
     matches!(prepared.plan, Plan::Session(SessionStmt::SetConstraints { .. }))
 }
 
-/// A table computed from the ring; PostgreSQL reserves the ids below.
+/// Returns whether `table` is a system table derived from the ring. As in PostgreSQL, these have
+/// IDs below the first user ID.
 fn is_virtual(table: &TableId) -> bool {
     *table < TableId::FIRST_USER
 }
 
-/// Waits until this instance has the catalog as the ring's leader has it now. Errors: `57P03`, with
-/// `doubt` in its detail, or that of `interrupt`.
+/// Waits until the local catalog is as new as the ring leader's, after `cause` suggested that it is
+/// stale.
+///
+/// # Errors
+/// `57P03`, with `cause` in its detail, if the ring leader is unreachable, or the error of
+/// `interrupt`.
 pub async fn renew_catalog(me: &Shared, doubt: &SqlError, interrupt: &Interrupt) -> SqlResult<()> {
     let (version, deadline) = {
         let state = me.borrow();
@@ -165,13 +176,14 @@ pub async fn renew_catalog(me: &Shared, doubt: &SqlError, interrupt: &Interrupt)
     match unless_interrupted(interrupt, reached).await {
         Some(true) if me.borrow().catalog_version() == version => {
             if doubt.is_table_changed() {
-                // The change is under way to the leader of the rows.
+                // The local catalog is current, so the replica set has yet to apply the change.
+                // Wait briefly before the retry.
                 unless_interrupted(interrupt, wait::pause(me)).await;
             }
             interrupt.check()
         }
         Some(true) => {
-            basalt_runtime::sometimes!("statement: an error by an old catalog is not told");
+            basalt_runtime::sometimes!("statement: error from a stale catalog suppressed");
             Ok(())
         }
         Some(false) => Err(catalog_may_be_old(doubt)),
@@ -179,14 +191,15 @@ pub async fn renew_catalog(me: &Shared, doubt: &SqlError, interrupt: &Interrupt)
     }
 }
 
-/// `57P03`: what an instance says of its catalog before it has heard of the ring's leader.
+/// Wraps a planning error that may be due to a stale catalog in a `57P03` error.
 pub fn catalog_may_be_old(error: &SqlError) -> SqlError {
-    SqlError::new(SqlState::CannotConnectNow, "the instance does not know the present catalog yet")
-        .with_detail(format!("By the one it has: {}.", error.message))
+    SqlError::new(SqlState::CannotConnectNow, "the instance's catalog is not up to date yet")
+        .with_detail(format!("Error with the local catalog: {}.", error.message))
         .with_hint("Retry when a majority of the instances is up.")
 }
 
 impl State {
+    /// Reconstructs the session context of a forwarded statement.
     pub fn forwarded_context(&self, asked: &Forwarded) -> SqlResult<SessionContext> {
         let Some(ring) = &self.ring else { return Err(starting()) };
         let Some(known) = ring.state.catalog.users.get(asked.user) else {
@@ -199,7 +212,8 @@ impl State {
             match name.as_str() {
                 SESSION_USER => session_user = value.as_str().into(),
                 name => {
-                    // Its rights come from the user that is named.
+                    // Skip the membership check, because privileges are determined by the forwarded
+                    // user ID.
                     if name == "role" {
                         settings.allow_role(value);
                     }

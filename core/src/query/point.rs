@@ -1,7 +1,9 @@
-//! The point path: a `SELECT` of one row by its primary key, without operators and without a copy of the row.
+//! The fast path for primary key lookups, which bypasses the operator tree and does not copy the
+//! row.
 //!
-//! Pipelined statements before one `Sync` are a transaction, so the path also serves transactions. It takes the steps of
-//! [`running`](super::running) that such a statement needs: refresh the snapshot, read, add the key to the read set.
+//! Pipelined statements before a `Sync` form an implicit transaction, so the fast path also
+//! supports transactions. It performs only the steps of the general path that such a statement
+//! needs: refresh the snapshot, read the row, and add the key to the read set.
 
 use std::cell::RefCell;
 
@@ -17,7 +19,8 @@ use crate::errors::starting;
 use crate::state::State;
 
 impl State {
-    /// Runs a statement that [`State::runs_here`] on the point path. `None`: it needs the general path, and nothing was done.
+    /// Executes a statement on the fast path. [`State::can_run_locally`] must hold. Returns `None`,
+    /// without side effects, if the statement needs the general path.
     pub fn try_point(&mut self, call: &Call<'_>, sink: &mut dyn RowSink) -> Option<Ran> {
         let Plan::Point(plan) = &call.prepared.plan else { return None };
         if self.shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared()) {
@@ -41,7 +44,7 @@ impl State {
         (sent.map(CommandTag::Select), self.unsettled(observed))
     }
 
-    /// Reads the transaction's snapshot, with its own writes on top.
+    /// Executes a point lookup at the transaction's snapshot, overlaid with its own writes.
     fn point_within(
         &mut self,
         transaction: &Transaction,
@@ -69,7 +72,7 @@ impl State {
         match (&sent, &kept) {
             (Ok(_), Ok(())) => transaction.advance(group, false),
             (Ok(_), Err(_)) => {}
-            // Its error, too, tells of rows.
+            // A failed statement still counts as a read, because its error may depend on rows.
             (Err(_), _) => transaction.look(group),
         }
         let tag = sent.and_then(|rows| kept.map(|()| CommandTag::Select(rows)));

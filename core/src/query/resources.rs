@@ -1,4 +1,4 @@
-//! What the statements of an instance share, and what is known of its memory.
+//! The resources shared by an instance's statements, and its latest memory measurement.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -9,25 +9,28 @@ use basalt_planner::cache::{CacheLimits, PlanCache};
 use basalt_runtime::{Mono, Rng};
 use basalt_session::Gate;
 
-/// What statements share: plans, memory, room for keys, the stream of `random()`.
+/// The resources shared by all statements: the plan cache, memory pools, a key buffer and the
+/// generator for `random()`.
 #[derive(Debug)]
 pub struct Workbench {
     pub plans: PlanCache,
     pub memory: Rc<Pool>,
-    /// Memory of results that nobody has read yet.
+    /// The memory pool for results that clients have not read yet.
     pub results: Rc<Pool>,
     pub key: point::KeyBuffer,
     pub rng: Rc<RefCell<Rng>>,
-    /// The gate of the highest position waited for, and what waits: replies of one turn share it.
+    /// The most recently created commit barrier, with its log index and reason, cached so that
+    /// responses that wait for the same index share it.
     pub gate: Option<(LogIndex, Behind, Gate)>,
 }
 
 impl Workbench {
-    /// `memory`: bytes that the statements under way may keep together, and their results once more.
+    /// Creates the resources. `memory` is the limit, in bytes, of both the statement pool and the
+    /// result pool.
     pub fn new(rng: Rng, memory: usize) -> Workbench {
         Workbench {
             plans: PlanCache::new(CacheLimits::default()),
-            memory: Pool::new(memory, "The statements under way"),
+            memory: Pool::new(memory, "Running statements"),
             results: Pool::new(memory, "Results that clients have not read yet"),
             key: point::KeyBuffer::default(),
             rng: Rc::new(RefCell::new(rng)),
@@ -36,23 +39,25 @@ impl Workbench {
     }
 }
 
-/// What a reply tells that waits for an entry of the log.
+/// The reason that a response waits for a log entry to commit. It determines the error if the
+/// entry's fate cannot be learned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Behind {
-    /// That the entry's transaction is committed. If nobody can tell, its outcome is unknown.
+    /// The response acknowledges the entry's transaction. If the entry's fate is unknown, so is the
+    /// transaction's outcome.
     Commit,
-    /// What the entry shows, to a query or to a transaction that goes on. If nobody can tell, it is as if nothing had
-    /// been asked.
+    /// The response only reflects data written by the entry. If the entry's fate is unknown, the
+    /// statement fails as having had no effect.
     Sight,
 }
 
-/// What was measured last.
+/// The latest memory measurement from the host.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Measured {
-    /// Bytes allocated beyond what was counted then.
+    /// The bytes that were allocated but not accounted at the time of the measurement.
     pub uncounted: u64,
-    /// Bytes in physical memory.
+    /// The resident set size, in bytes.
     pub resident: u64,
-    /// Until then, somebody wants more than there is.
+    /// The end of the current period of memory pressure, which a refused allocation starts.
     pub wanted_until: Mono,
 }

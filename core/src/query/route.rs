@@ -1,10 +1,11 @@
-//! Which replica sets a statement needs.
+//! Statement routing: predicting which replica sets a statement needs.
 //!
-//! The ring's map tells who owns each bucket. It is a hint, as buckets move: whoever is asked knows which ones it has,
-//! and a statement that comes to the wrong place does nothing there.
+//! The bucket map is only a hint, because buckets migrate. Each replica set knows which buckets it
+//! owns, and a misrouted statement fails there without side effects.
 //!
-//! While one replica set has everything there is nothing to find out. Else a statement is tried on an empty database
-//! that notes which buckets are looked at. That is what it needs at least: a row that it finds may lead it to others.
+//! If one replica set owns all data, routing is trivial. Otherwise the statement is dry-run against
+//! an empty database that records the buckets accessed. The result is a lower bound, because real
+//! rows can lead to further buckets.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -24,16 +25,16 @@ use super::planning::{is_about_constraints, reads_ring_only};
 use crate::errors::starting;
 use crate::state::State;
 
-/// Where a statement has to go.
+/// The destination of a statement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Route {
-    /// All that it looks at is in this replica set, as far as anybody can tell before.
+    /// The statement is predicted to access only this replica set.
     One(GroupId),
     Several,
 }
 
 impl State {
-    /// Where a statement has to go.
+    /// Predicts whether a statement needs one replica set or several.
     pub fn route(&self, statement: &Statement<'_>) -> Route {
         if let Some(only) = self.routes.only() {
             return Route::One(only);
@@ -44,29 +45,31 @@ impl State {
         }
         let in_transaction = statement.context.transaction.is_some();
         if in_transaction && (prepared.may_defer_keys() || is_about_constraints(prepared)) {
-            // The parent of a row may be anywhere: whoever has the client judges in the end.
+            // A row's parent may be on any replica set, so the coordinator must collect the
+            // deferred checks.
             return Route::Several;
         }
         if prepared.touches.uses_sequences {
-            // What a sequence gives may decide where a row belongs.
+            // A sequence value may determine a row's bucket.
             return Route::Several;
         }
         let Ok((buckets, looks_everywhere)) = self.surveyed(statement) else {
-            // It fails wherever it runs.
+            // The statement would fail anywhere, so let it fail on the nearest replica set.
             return Route::One(self.own_group());
         };
         let owners: BTreeSet<GroupId> = buckets.iter().map(|b| self.routes.owner(*b)).collect();
         match (looks_everywhere, owners.len()) {
             (false, 0) => Route::One(self.own_group()),
-            (false, 1) => Route::One(*owners.first().expect("one of them")),
+            (false, 1) => Route::One(*owners.first().expect("exactly one owner")),
             _ => Route::Several,
         }
     }
 
-    /// The buckets that a statement looks at, and whether it looks at all of them.
+    /// Returns the buckets that a dry run of the statement accesses, and whether it needs all
+    /// buckets.
     pub fn surveyed(&self, statement: &Statement<'_>) -> SqlResult<(BTreeSet<BucketId>, bool)> {
         let survey = self.survey(statement)?;
-        // What a sequence gives may decide where a row belongs.
+        // A sequence value may determine a row's bucket.
         let looks_everywhere =
             survey.looks_everywhere.get() || statement.prepared.touches.uses_sequences;
         Ok((survey.buckets.into_inner(), looks_everywhere))
@@ -79,7 +82,7 @@ impl State {
         let memory = Memory::new(self.config.limits.statement_memory, &self.workbench.memory);
         let mut execution = Execution::new(statement.prepared, statement.params, memory)?;
         let slice = Slice::new(self.config.limits.slice_rows);
-        // Questions that its functions ask are asked where it runs.
+        // Use throwaway state, because async calls are resolved only during real execution.
         let statement = Statement { access: &ClusterAccess::default(), ..*statement };
         let time = self.now.wall.since_2000();
         self.evaluating(ring, &statement, (time, &slice), |eval| {
@@ -89,7 +92,7 @@ impl State {
     }
 }
 
-/// A database without rows that notes what is looked for.
+/// A [`Reader`] over an empty database that records which buckets are accessed.
 struct Survey<'a> {
     ring: &'a RingState,
     buckets: RefCell<BTreeSet<BucketId>>,

@@ -1,4 +1,4 @@
-//! Slices of turns for statements that look at many rows.
+//! Cooperative scheduling of long-running statements in time slices.
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
@@ -8,25 +8,27 @@ use basalt_base::TableId;
 use basalt_exec::slice::SLICE_ROWS;
 use basalt_runtime::{Completion, Resolver, Spawner};
 
-/// The statements that wait for a slice, and those that others wait for.
+/// The round-robin queue of tasks waiting for a time slice, and the exclusive table locks of long
+/// statements.
 #[derive(Debug, Default)]
 pub struct Slices {
     queue: VecDeque<Resolver<()>>,
-    /// Rows looked at in this turn.
+    /// The number of rows processed in the current turn.
     pub looked_at: Cell<usize>,
-    /// The tables of statements that have others wait.
+    /// The table sets that are locked against other writers. Each lock lasts as long as its guard.
     pub exclusive: Vec<Weak<BTreeSet<TableId>>>,
 }
 
 impl Slices {
-    /// Resolves when it is the statement's turn.
+    /// Queues the caller, and returns a completion that resolves when it gets its next time slice.
     pub fn next(&mut self, spawner: &Spawner) -> Completion<()> {
         let (completion, resolver) = spawner.completion();
         self.queue.push_back(resolver);
         completion
     }
 
-    /// Gives the longest waiting statement a slice of this turn, which begins.
+    /// Starts a turn: resets the row count and gives a time slice to the task that has waited
+    /// longest.
     pub fn give(&mut self) {
         self.looked_at.set(0);
         if let Some(statement) = self.queue.pop_front() {
@@ -34,7 +36,7 @@ impl Slices {
         }
     }
 
-    /// Locks these tables against other writers until the returned guard is dropped.
+    /// Locks `tables` against other writers until the returned guard is dropped.
     pub fn lock_tables(&mut self, tables: BTreeSet<TableId>) -> Rc<BTreeSet<TableId>> {
         let tables = Rc::new(tables);
         self.exclusive.retain(|other| other.strong_count() > 0);
@@ -42,27 +44,27 @@ impl Slices {
         tables
     }
 
-    /// Whether as many rows were looked at in this turn as a long statement may.
+    /// Returns whether a full time slice's worth of rows has been processed in this turn.
     pub fn is_one_spent(&self) -> bool {
         self.looked_at.get() >= SLICE_ROWS
     }
 
-    /// Whether enough rows were looked at in this turn.
+    /// Returns whether the turn's total row budget is exhausted.
     pub fn are_enough(&self) -> bool {
         self.looked_at.get() >= TURN_ROWS
     }
 
-    /// Statements that have others wait.
+    /// Returns the number of exclusive table locks that are held.
     pub fn exclusive_locks(&self) -> usize {
         self.exclusive.iter().filter(|tables| tables.strong_count() > 0).count()
     }
 
-    /// Whether a statement waits for the next turn.
+    /// Returns whether any task is waiting for a time slice.
     pub fn are_wanted(&self) -> bool {
         !self.queue.is_empty()
     }
 }
 
-/// Rows that short statements look at in a turn before others wait for the next one: some milliseconds
-/// of work.
+/// The number of rows that short statements may process in one turn before further statements are
+/// deferred to the next. This is a few milliseconds of work.
 const TURN_ROWS: usize = 4 * SLICE_ROWS;

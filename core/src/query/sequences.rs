@@ -1,4 +1,5 @@
-//! `nextval` and its like, for one statement. [`shard::sequences`](crate::shard::sequences) counts.
+//! The sequence functions (`nextval`, `setval`, `currval` and `lastval`). The counters themselves
+//! are kept in [`Sequences`].
 
 use std::cell::{Cell, RefCell};
 
@@ -16,7 +17,8 @@ use basalt_types::sequence::SequenceValue;
 
 use super::async_calls::ClusterAccess;
 
-/// `nextval`, `setval`, `currval` and `lastval` for one statement; others go on to `others`.
+/// A function resolver that implements the sequence functions for one statement and delegates all
+/// others.
 pub struct SequenceFunctions<'a> {
     pub ring: &'a RingState,
     pub shard: Option<&'a ShardMember>,
@@ -24,7 +26,7 @@ pub struct SequenceFunctions<'a> {
     pub context: &'a SessionContext,
     pub access: &'a ClusterAccess,
     pub others: &'a dyn CatalogFunctions,
-    /// The highest position that covers a value it gave.
+    /// The highest log index that must commit before the returned values are durable.
     pub observed: Cell<LogIndex>,
 }
 
@@ -50,7 +52,7 @@ impl CatalogFunctions for SequenceFunctions<'_> {
 }
 
 impl SequenceFunctions<'_> {
-    /// The oid of the relation with this name, as `name::regclass` gives it.
+    /// Returns the OID of the relation `name`, as `name::regclass` does.
     fn oid_of(&self, name: &Datum) -> SqlResult<Datum> {
         let Some(regclassin) = function::named("regclassin").next() else {
             return Err(SqlError::internal("there is no regclassin()"));
@@ -61,7 +63,7 @@ impl SequenceFunctions<'_> {
         }
     }
 
-    /// The sequence with this oid, if the user may do this with it.
+    /// Returns the sequence `oid`, after checking that the user has the privileges for `operation`.
     fn sequence(&self, oid: u32, wanted: Use) -> SqlResult<&TableDef> {
         let catalog = &self.ring.catalog;
         let Some(table) = catalog.by_id(TableId(oid)) else {
@@ -86,7 +88,8 @@ impl SequenceFunctions<'_> {
         Err(SqlError::new(SqlState::InsufficientPrivilege, message))
     }
 
-    /// The sequence as the log defines it.
+    /// Returns the local shard's definition of a sequence. Fails with a retryable error if the
+    /// shard does not own the sequence or has a different version of it.
     fn counted(&self, table: &TableDef) -> SqlResult<Counted<'_>> {
         let shard = self
             .shard
@@ -151,11 +154,12 @@ impl SequenceFunctions<'_> {
     }
 }
 
-/// What is done with a sequence.
+/// An operation on a sequence, which determines the required privileges.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Use {
     Next,
-    /// For an identity column: who may insert into its table may have its values.
+    /// `nextval` for an identity column, which requires no privilege beyond inserting into the
+    /// table.
     NextOfIdentity,
     Set,
     Look,

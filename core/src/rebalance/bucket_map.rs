@@ -1,4 +1,4 @@
-//! The ring's map of buckets, as statements are routed by it.
+//! The bucket map by which statements are routed, cached from the ring.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -6,17 +6,19 @@ use std::rc::Rc;
 use basalt_base::{BucketId, GroupId, LogIndex};
 use basalt_cluster::RingState;
 
-/// Who owns the buckets, as far as this instance knows.
+/// The replica set that owns each bucket, according to the local ring replica. It may lag behind a
+/// migration.
 #[derive(Clone, Debug)]
 pub struct Routes {
-    /// Owners, by the last bucket of each range; without gaps from 1 on.
+    /// The owner of each bucket range, keyed by the range's last bucket. The ranges are contiguous
+    /// from bucket 1.
     ranges: BTreeMap<u16, GroupId>,
-    /// Who has the rows of global tables.
+    /// The replica set that stores global tables.
     global: GroupId,
     groups: BTreeSet<GroupId>,
-    /// The ring's log up to here was taken into account.
+    /// The ring index that the map reflects.
     known: LogIndex,
-    /// Counts the changes of owners that this instance has seen.
+    /// The number of ownership changes that this instance has observed.
     version: u64,
 }
 
@@ -29,7 +31,7 @@ impl Default for Routes {
 }
 
 impl Routes {
-    /// Takes over what the ring says now.
+    /// Updates the map from the ring state, copying it first if it is shared.
     pub fn follow(routes: &mut Rc<Routes>, ring: &RingState) {
         if routes.known == ring.applied {
             return;
@@ -46,7 +48,7 @@ impl Routes {
         routes.groups = routes.ranges.values().copied().chain([routes.global]).collect();
     }
 
-    /// A number that changes whenever a bucket gets another owner.
+    /// Returns a counter that changes whenever any bucket changes owner.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -58,17 +60,17 @@ impl Routes {
         self.ranges.range(bucket.0..).next().map_or(GroupId::FIRST, |(_, owner)| *owner)
     }
 
-    /// The replica sets that have rows.
+    /// Returns the replica sets that own buckets or global tables.
     pub fn groups(&self) -> &BTreeSet<GroupId> {
         &self.groups
     }
 
-    /// Whether each bucket has the same owner.
+    /// Returns whether every bucket has the same owner in both maps.
     pub fn have_owners_of(&self, other: &Routes) -> bool {
         (&self.ranges, self.global) == (&other.ranges, other.global)
     }
 
-    /// How many buckets each replica set has.
+    /// Returns the number of buckets that each replica set owns.
     pub fn bucket_counts(&self) -> BTreeMap<GroupId, usize> {
         let (mut counts, mut before) = (BTreeMap::new(), 0);
         for (last, owner) in &self.ranges {
@@ -78,7 +80,8 @@ impl Routes {
         counts
     }
 
-    /// The replica set that has all rows, if one has.
+    /// Returns the replica set that owns all data, or `None` if the data is distributed over
+    /// several.
     pub fn only(&self) -> Option<GroupId> {
         let mut groups = self.groups.iter();
         groups.next().copied().filter(|_| groups.next().is_none())

@@ -1,20 +1,21 @@
-//! Buckets on their way from one replica set to another.
+//! Online migration of buckets between replica sets.
 //!
-//! The governor says which ones go where. The leader of the giver does the rest, and whoever leads it after it goes on
-//! where the log says that it is:
+//! The governor chooses the buckets and their destination. The source's leader drives the
+//! migration, and after a failover the new leader resumes it from the state in the log:
 //!
 //! ```text
-//!   giver                                              taker
-//!   the ring counts the taker as one that may have rows
-//!   Leave: nobody reads or writes them
-//!   everything written before is committed
-//!   rows ─────────────────────────────────────────────► Arrive … Arrive, the last one
-//!   Given: they are not ours ───────────────────────────► Own: everybody reads and writes them
-//!   the ring's map says so; until it does, the taker is told again
-//!   no transfer for a while: takers drop the rows of failed ones, and the ring no longer counts them as takers
+//!   source                                              destination
+//!   register the destination in the ring as possibly holding rows
+//!   Leave: reads and writes of the buckets stop
+//!   wait for earlier writes to commit
+//!   rows ─────────────────────────────────────────────► Arrive … Arrive (last batch)
+//!   Given: ownership is relinquished ─────────────────► Own: reads and writes resume
+//!   update the ring's bucket map; until then, Own is resent
+//!   when idle: destinations drop the rows of failed attempts and are unregistered
 //! ```
-//! [`txn::ledger`](crate::txn::ledger) says why there is one owner at most. Statements that need a bucket meanwhile wait for
-//! it; a transaction that has used it begins again.
+//! The shard's ledger of bucket ownership guarantees that a bucket has at most one owner.
+//! Statements that need a migrating bucket wait for it, and a transaction that has already used it
+//! must be retried.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -39,32 +40,34 @@ use crate::state::{Shared, State};
 use crate::txn::leader_state::Moving;
 use crate::wait;
 
-/// Between two looks at what has to end first.
+/// The interval for polling a condition that a migration is waiting for.
 const PAUSE: Duration = Duration::from_millis(1);
-/// Buckets that cannot leave for so long stay.
+/// The timeout for each step of a migration.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// How long buckets stay at most for somebody who reads a snapshot of all replica sets, before he has begun.
+/// The longest that a global snapshot reader can pin the buckets before it has started reading.
 const BUCKETS_KEPT_MAX: Duration = Duration::from_secs(5);
-/// How long buckets stay for transactions that hold rows in them.
+/// How long a migration waits for row locks in its buckets to be released.
 const LOCKS_PATIENCE: Duration = Duration::from_millis(500);
-/// Transactions that have written much, and long statements, go first for so long at most.
+/// The longest that migrations are postponed for large transactions and long statements.
 const POSTPONED_MAX: Duration = Duration::from_secs(60);
-/// Parts that are under way to the taker at once.
+/// The number of row batches that are sent to the destination concurrently.
 const PARTS_UNDER_WAY: usize = 4;
-/// How long a part waits at the taker for the one before it.
+/// How long the destination waits for the predecessor of a batch that arrived out of order.
 const PART_PATIENCE: Duration = Duration::from_millis(500);
-/// Between two attempts.
+/// The delay between migration attempts.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
-/// After nobody has taken buckets, as there is no room for them, say.
+/// The delay before the next migration after a destination refused one, for example for lack of
+/// memory.
 const AFTER_REFUSAL: Duration = Duration::from_secs(2);
-/// Time without a transfer before the cleanup.
+/// The idle time after a migration before the cleanup starts.
 const CLEANUP_AFTER: Duration = Duration::from_secs(1);
-/// Time limit of a request to the ring or a taker that is repeated if it fails.
+/// The timeout for a registration or cleanup request, which is retried later if it fails.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(1);
-/// How long the governor waits for buckets to have moved.
+/// How long the response to the governor waits for a migration to complete.
 const MOVE_PATIENCE: Duration = Duration::from_secs(4);
 
-/// Gives buckets away, as the governor wants. It answers when the ring knows the new owner, or after a while.
+/// Migrates `buckets` to the replica set `to`, as requested by the governor. Responds when the ring
+/// records the new owner, or after a timeout.
 pub async fn give(me: &Shared, buckets: Vec<BucketId>, to: GroupId) -> ResponseKind {
     wait_for_map(me, &buckets, to).await;
     wait_for_locks(me, &buckets).await;
@@ -77,7 +80,7 @@ pub async fn give(me: &Shared, buckets: Vec<BucketId>, to: GroupId) -> ResponseK
         (may_leave, state.now.mono + MOVE_PATIENCE)
     };
     if leaves {
-        // A task of its own: whoever asks may stop waiting in the middle of it.
+        // Use a separate task, because the request may be canceled partway.
         let spawner = me.borrow().spawner.clone();
         let (left, resolver) = spawner.completion();
         me.borrow_mut().moving.begins = true;
@@ -89,12 +92,12 @@ pub async fn give(me: &Shared, buckets: Vec<BucketId>, to: GroupId) -> ResponseK
         });
         match left.await.unwrap_or_else(|| Err(lost())) {
             Ok(()) => {
-                // Statements wait for these buckets from now on.
+                // Start sending immediately, because statements now block on these buckets.
                 me.borrow_mut().moving.next_try = Mono::default();
                 advance(me);
             }
             Err(error) if error == lost() => return ResponseKind::NotLeader(None),
-            Err(error) => tracing::debug!(%error, "buckets do not leave"),
+            Err(error) => tracing::debug!(%error, "bucket migration did not start"),
         }
     }
     while !me.borrow().are_owned_by(to, &buckets) && me.borrow().now.mono < until {
@@ -107,13 +110,13 @@ async fn leave(me: &Shared, buckets: &[BucketId], to: GroupId) -> SqlResult<()> 
     let term = me.borrow().leading_term()?;
     announce(me, to).await?;
     if !me.borrow_mut().may_give() {
-        return Err(refused("something else has begun"));
+        return Err(refused("a conflicting operation has started"));
     }
     change(me, term, BucketChange::Leave { buckets: buckets.to_vec(), to }).await
 }
 
-/// Has the ring count a replica set as one that may have rows: soon it may be the only one that has them, and the ring's map
-/// says so only later.
+/// Registers `to` in the ring as a migration destination. It may soon hold the only copy of the
+/// rows, before the bucket map reflects that.
 async fn announce(me: &Shared, to: GroupId) -> SqlResult<()> {
     let (term, takers, entry, deadline) = {
         let state = &mut *me.borrow_mut();
@@ -135,18 +138,20 @@ async fn announce(me: &Shared, to: GroupId) -> SqlResult<()> {
             Ok(())
         }
         Answer::Response(ResponseKind::Failed(error)) => Err(error),
-        _ => Err(refused("the ring does not answer")),
+        _ => Err(refused("the ring is not responding")),
     }
 }
 
-/// The cleanup after transfers: takers drop the rows of failed ones, and the ring no longer counts them as takers.
+/// The cleanup after migrations, in which destinations drop the rows of failed attempts and are
+/// unregistered from the ring.
 struct Cleanup {
     giver: GroupId,
     order: u64,
     schema: CatalogVersion,
-    /// Replica sets that may hold rows of failed transfers.
+    /// The replica sets that may hold rows of failed migrations.
     takers: Vec<GroupId>,
-    /// The buckets owned here, each with the epoch that it would have had at a taker.
+    /// The buckets that this replica set owns, each with the epoch that it would have had at a
+    /// destination.
     buckets: Vec<(BucketId, u32)>,
 }
 
@@ -163,7 +168,8 @@ async fn clean_up(me: Shared, cleanup: Cleanup) {
             me.borrow_mut().moving.uncleaned_takers.remove(taker);
         }
     }
-    // One that does not answer has nothing that is needed, and must not hold up anybody.
+    // Unregister unresponsive destinations too, because they hold no needed rows and must not block
+    // other operations.
     let entry = RingEntry::SetTakers { giver, order, takers: Vec::new() }.encode();
     let deadline = me.borrow().now.mono + REQUEST_PATIENCE;
     if me.borrow().takers_told(giver) {
@@ -175,12 +181,12 @@ async fn clean_up(me: Shared, cleanup: Cleanup) {
 }
 
 impl State {
-    /// Whether a replica set has all these buckets, by the ring's map.
+    /// Returns whether the bucket map assigns all `buckets` to `owner`.
     fn are_owned_by(&self, owner: GroupId, buckets: &[BucketId]) -> bool {
         buckets.iter().all(|bucket| self.routes.owner(*bucket) == owner)
     }
 
-    /// Whether buckets may begin to leave.
+    /// Returns whether a new outbound migration may start.
     fn may_give(&mut self) -> bool {
         let is_postponed = self.postpones_moves();
         self.shard.as_ref().is_some_and(|shard| {
@@ -192,7 +198,8 @@ impl State {
         })
     }
 
-    /// A number for what this leader tells others of its buckets: higher than all before it.
+    /// Returns this replica set's ID and a new attempt number, which is higher than any earlier one
+    /// because it includes the term.
     fn next_attempt(&mut self) -> SqlResult<(GroupId, u64)> {
         let shard = self.shard.as_ref().ok_or_else(lost)?;
         let term = shard.leading().ok_or_else(lost)?;
@@ -200,7 +207,8 @@ impl State {
         Ok((shard.group.id(), term.0 << 32 | self.moving.attempts))
     }
 
-    /// Who gets a bucket that is on its way, as far as anybody has to do anything about it.
+    /// Returns the destination of a bucket whose outbound migration is unfinished: it is leaving,
+    /// or has been relinquished but the bucket map does not show that yet.
     fn taker_of(&self, (bucket, held): (BucketId, Holding)) -> Option<GroupId> {
         match held.state {
             HoldingState::Leaving { to } => Some(to),
@@ -211,7 +219,7 @@ impl State {
         }
     }
 
-    /// The replica sets that may have rows of buckets of this one.
+    /// Returns the replica sets that may hold rows of this replica set's buckets.
     fn takers(&self) -> BTreeSet<GroupId> {
         let holdings = self.shard.iter().flat_map(|shard| shard.ledger.holdings());
         let told = self.ring.iter().flat_map(|ring| ring.state.takers_of(self.own_group()));
@@ -222,11 +230,12 @@ impl State {
         self.ring.as_ref().is_some_and(|ring| !ring.state.takers_of(giver).is_empty())
     }
 
-    /// What is to be told as nothing is on its way, if anything is.
+    /// Starts a cleanup if one is due and any destinations are registered or uncleaned, and returns
+    /// its parameters. No migration may be in progress.
     fn begin_cleanup(&mut self) -> Option<Cleanup> {
         let Moving { begins, is_cleaning_up, clean_up_at, .. } = self.moving;
         let shard = self.shard.as_ref()?;
-        // What earlier leaders have appended has to be in force.
+        // The entries of earlier leaders must be applied first.
         let knows_all = Some(shard.applied_term) == shard.leading();
         if begins || is_cleaning_up || self.now.mono < clean_up_at || !knows_all || !self.caught_up
         {
@@ -246,7 +255,7 @@ impl State {
         Some(Cleanup { giver, order, schema, takers: takers.into_iter().collect(), buckets })
     }
 
-    /// The part of an arrival that is to be appended next.
+    /// Returns the next batch number that this destination expects for the attempt of `arrival`.
     fn next_part(&self, arrival: &Arrival) -> u32 {
         let appended = self.moving.appended.get(&arrival.from);
         let appended = appended.filter(|(attempt, _)| *attempt == arrival.attempt);
@@ -264,8 +273,8 @@ impl State {
         appended.map(|(_, next)| *next).max(committed).unwrap_or(0)
     }
 
-    /// Whether buckets stay for somebody who would have to begin again: a transaction that has written much, as the load of
-    /// a large file, or a long statement that has others wait.
+    /// Returns whether migrations are postponed for work that would be expensive to retry: a large
+    /// transaction, such as a bulk load, or a long statement with an exclusive lock.
     fn postpones_moves(&mut self) -> bool {
         let now = self.now.mono;
         if !self.transactions.has_large_writer(now) && self.slices.exclusive_locks() == 0 {
@@ -274,18 +283,16 @@ impl State {
         }
         let since = *self.moving.postponed_since.get_or_insert(now);
         if now >= since + POSTPONED_MAX {
-            // From now on they leave, until there is a moment without such a transaction.
+            // The limit is reached. Allow migrations until there is a moment without such work.
             return false;
         }
-        basalt_runtime::sometimes!(
-            "buckets: they stay for a large transaction or a long statement"
-        );
+        basalt_runtime::sometimes!("buckets: migration postponed for long-running work");
         true
     }
 }
 
-/// Waits, but not for ever, until the ring's map as known here names this replica set, or already `to`, as the owner. With
-/// an older map, a move that the ring has yet to record would look recorded.
+/// Waits, with a timeout, until the local bucket map assigns `buckets` to this replica set or
+/// already to `to`. With a staler map, a migration could appear recorded in the ring before it is.
 async fn wait_for_map(me: &Shared, buckets: &[BucketId], to: GroupId) {
     let late = me.borrow().now.mono + PATIENCE;
     let is_old = |state: &State| {
@@ -297,7 +304,8 @@ async fn wait_for_map(me: &Shared, buckets: &[BucketId], to: GroupId) {
     }
 }
 
-/// Waits until nobody reads a snapshot of all replica sets here, which would lose rows; but not for ever.
+/// Waits, with a timeout, until no global snapshot reader has pinned the buckets, because a
+/// migration would fail its reads.
 async fn wait_for_readers(me: &Shared) {
     let late = me.borrow().now.mono + PATIENCE;
     let is_read = |state: &State| {
@@ -309,8 +317,8 @@ async fn wait_for_readers(me: &Shared) {
     }
 }
 
-/// Waits for a moment in which no transaction holds a row of these buckets, which would have to begin again; but not for
-/// long.
+/// Waits briefly for a moment when no transaction holds a row lock in `buckets`, because a
+/// migration would abort it.
 async fn wait_for_locks(me: &Shared, buckets: &[BucketId]) {
     let late = me.borrow().now.mono + LOCKS_PATIENCE;
     let buckets = buckets.iter().copied().collect();
@@ -321,7 +329,8 @@ async fn wait_for_locks(me: &Shared, buckets: &[BucketId]) {
     }
 }
 
-/// Has buckets stay until a transaction has ended, or for a while. It answers when none is on its way, or after a while.
+/// Pins this replica set's buckets until the transaction `id` ends or the pin expires. Returns once
+/// no outbound migration is in progress, or after a timeout.
 pub async fn pin(me: &Shared, id: TransactionId, interrupt: &Interrupt) -> SqlResult<()> {
     let late = {
         let state = &mut *me.borrow_mut();
@@ -346,17 +355,18 @@ pub async fn pin(me: &Shared, id: TransactionId, interrupt: &Interrupt) -> SqlRe
     Ok(())
 }
 
-/// Whether rows may arrive of tables at this version: where these are truncated, here or there, rows would come back or
-/// be lost, and a unique index that is being built would not know of them.
+/// Checks that rows encoded for `schema` may be ingested. A truncation on only one side would
+/// resurrect or lose rows, and a running backfill or unique index build would miss them.
 fn check_arrives(state: &State, schema: CatalogVersion) -> SqlResult<()> {
     let is_building = state.shard.as_ref().is_some_and(|shard| shard.building().is_some());
     if state.has_tables_of(schema) && !state.changes_rows() && !is_building {
         return Ok(());
     }
-    Err(refused("a change of the tables is under way"))
+    Err(refused("a schema change is in progress"))
 }
 
-/// Takes rows that arrive. It answers once they are here for good.
+/// Ingests a batch of migrating rows on the destination, or drops the rows of a canceled attempt.
+/// Returns once the change is committed and applied.
 pub async fn arrive(
     me: &Shared,
     schema: CatalogVersion,
@@ -373,17 +383,17 @@ pub async fn arrive(
         if arrival.buckets.is_empty() {
             return Ok(None);
         }
-        basalt_runtime::sometimes!("buckets: rows that have come in vain are dropped");
+        basalt_runtime::sometimes!("buckets: rows of a failed migration dropped");
     }
     check_arrives(&me.borrow(), schema)?;
     me.borrow_mut().admit(Store::memory_for(&arrival.rows))?;
     let Arrival { from, attempt, part, .. } = arrival;
     let late = me.borrow().now.mono + PART_PATIENCE;
     while me.borrow().next_part(&arrival) < part && me.borrow().now.mono < late {
-        basalt_runtime::sometimes!("buckets: a part comes before the one before it");
+        basalt_runtime::sometimes!("buckets: batch arrived out of order");
         wait::pause_for(me, PAUSE).await;
     }
-    // It may have begun meanwhile.
+    // Check again, because a schema change may have started during the wait.
     check_arrives(&me.borrow(), schema)?;
     me.borrow_mut().moving.appended.insert(from, (attempt, part + 1));
     let buckets: Vec<BucketId> = arrival.buckets.iter().map(|(bucket, _)| *bucket).collect();
@@ -400,10 +410,11 @@ pub async fn arrive(
             held.came_by(from, attempt) && next > part
         })
     };
-    if buckets.iter().all(has_come) { Ok(None) } else { Err(refused("the rows came too late")) }
+    if buckets.iter().all(has_come) { Ok(None) } else { Err(refused("the attempt was superseded")) }
 }
 
-/// Serves buckets whose rows have come, and that the giver has given.
+/// Takes ownership of buckets whose rows have been ingested and which the source has relinquished.
+/// This is idempotent.
 pub async fn own(
     me: &Shared,
     buckets: Vec<BucketId>,
@@ -412,7 +423,7 @@ pub async fn own(
 ) -> SqlResult<Option<LogIndex>> {
     let has_all = |state: &State| {
         let shard = state.shard.as_ref();
-        // It may have been given on since.
+        // The bucket may have been owned and then migrated onward since.
         let is_past = |bucket: &BucketId| {
             let held = shard.and_then(|shard| shard.ledger.holding(*bucket));
             held.is_some_and(|held| !matches!(held.state, HoldingState::Arriving { .. }))
@@ -423,15 +434,16 @@ pub async fn own(
         let term = me.borrow().leading_term()?;
         change(me, term, BucketChange::Own { buckets: buckets.clone(), from, attempt }).await?;
     }
-    if has_all(&me.borrow()) { Ok(None) } else { Err(refused("the rows are not here")) }
+    if has_all(&me.borrow()) { Ok(None) } else { Err(refused("the rows have not arrived")) }
 }
 
 fn refused(why: &str) -> SqlError {
-    SqlError::new(SqlState::ObjectNotInPrerequisiteState, format!("buckets cannot come: {why}"))
+    SqlError::new(SqlState::ObjectNotInPrerequisiteState, format!("cannot migrate buckets: {why}"))
 }
 
-/// Appends a change of buckets and waits until it is in force, if this instance has led without a break since `term` began.
-/// A leader in between may have voided what the change rests on: it sends the rows anew, and the taker drops the old ones.
+/// Appends a bucket ownership change and waits until it is applied. Fails unless this instance is
+/// still the leader in `term`, because an intervening leader may have restarted the migration,
+/// which makes the destination drop the rows sent earlier.
 async fn change(me: &Shared, term: Term, change: BucketChange) -> SqlResult<()> {
     let index = {
         let state = &mut *me.borrow_mut();
@@ -457,7 +469,8 @@ async fn in_force(me: &Shared, term: Term, index: LogIndex) -> SqlResult<()> {
     }
 }
 
-/// Part of the housekeeping: sees to it that buckets that leave arrive.
+/// Resumes unfinished outbound migrations as part of housekeeping, or starts the cleanup if there
+/// are none.
 pub fn advance(me: &Shared) {
     let spawner = {
         let state = &mut *me.borrow_mut();
@@ -484,15 +497,16 @@ pub fn advance(me: &Shared) {
         state.moving.is_busy = false;
         state.moving.clean_up_at = state.now.mono + CLEANUP_AFTER;
         if let Err(error) = moved {
-            tracing::debug!(%error, "buckets wait for their next attempt to leave");
+            tracing::debug!(%error, "bucket migration failed: will retry");
             state.moving.next_try = state.now.mono + AGAIN_AFTER;
-            // Where they stay, their rows are to go soon from where they were sent.
+            // Clean up promptly, so that the destination drops the rows of an aborted migration.
             state.moving.clean_up_at = state.now.mono;
         }
     });
 }
 
-/// Brings all buckets that are on their way a step further.
+/// Advances every unfinished outbound migration: notifies the new owners of relinquished buckets,
+/// and sends and relinquishes the leaving ones.
 async fn hand_over(me: &Shared) -> SqlResult<()> {
     let term = me.borrow().leading_term()?;
     let (own, leaving, given) = {
@@ -521,17 +535,17 @@ async fn hand_over(me: &Shared) -> SqlResult<()> {
         let ids: Vec<BucketId> = buckets.iter().map(|(bucket, _)| *bucket).collect();
         match send_rows(me, term, own, to, buckets).await {
             Ok(attempt) => {
-                basalt_runtime::sometimes!("buckets: given to another replica set");
+                basalt_runtime::sometimes!("buckets: migrated to another replica set");
                 if basalt_runtime::canary!(OwnBeforeHandoff) {
                     tell_owner(me, own, (to, attempt), ids.clone()).await?;
                 }
                 change(me, term, BucketChange::Given { buckets: ids.clone(), attempt }).await?;
                 tell_owner(me, own, (to, attempt), ids).await?;
             }
-            // Another leader goes on.
+            // The next leader resumes the migration.
             Err(error) if error == lost() => return Err(error),
             Err(error) => {
-                basalt_runtime::sometimes!("buckets: they stay, as nobody takes them");
+                basalt_runtime::sometimes!("buckets: migration aborted");
                 change(me, term, BucketChange::Stay { buckets: ids }).await?;
                 let state = &mut *me.borrow_mut();
                 state.moving.not_before = state.now.mono + AFTER_REFUSAL;
@@ -542,7 +556,8 @@ async fn hand_over(me: &Shared) -> SqlResult<()> {
     Ok(())
 }
 
-/// Sends the rows of buckets that nobody reads or writes any more; gives the attempt by which they came.
+/// Sends the rows of leaving buckets, given with their new epochs, to `to`. Returns the attempt
+/// number under which they were ingested.
 async fn send_rows(
     me: &Shared,
     term: Term,
@@ -555,15 +570,16 @@ async fn send_rows(
         let shard = state.shard.as_ref().ok_or_else(lost)?;
         (state.now.mono + PATIENCE, shard.group.last_index())
     };
-    // Nobody has written to them since they began to leave: behind this entry there is nothing of them.
+    // New writes to the buckets are rejected, so only earlier entries and in-progress commits can
+    // still change them.
     while me.borrow().has_use_of(&buckets, last) && !basalt_runtime::canary!(SendRowsEarly) {
         if me.borrow().now.mono >= deadline {
-            return Err(refused("transactions that use them do not end"));
+            return Err(refused("timed out waiting for transactions"));
         }
         wait::pause_for(me, PAUSE).await;
     }
-    // The leader before may have given them away by an entry that nobody had applied yet. To send them again would take
-    // the rows from their new owner.
+    // The previous leader may have relinquished the buckets in an entry that was only just applied.
+    // Sending them again would erase the rows at their new owner.
     let is_leaving = |(bucket, epoch): &(BucketId, u32)| {
         let state = me.borrow();
         let held = state.shard.as_ref().and_then(|shard| shard.ledger.holding(*bucket));
@@ -572,7 +588,7 @@ async fn send_rows(
         })
     };
     if !buckets.iter().all(is_leaving) {
-        basalt_runtime::sometimes!("buckets: given away by the leader before");
+        basalt_runtime::sometimes!("buckets: relinquished by the previous leader");
         return Err(lost());
     }
     let (attempt, schema) = {
@@ -611,16 +627,17 @@ async fn send_rows(
             match answer {
                 Answer::Response(ResponseKind::Done) => {}
                 Answer::Response(ResponseKind::Failed(error)) => return Err(error),
-                _ => return Err(refused("the other replica set does not answer")),
+                _ => return Err(refused("the destination is not responding")),
             }
         }
-        // A large bucket takes long.
+        // Extend the deadline after each round, because a large bucket takes long.
         deadline = me.borrow().now.mono + PATIENCE;
     }
     Ok(attempt)
 }
 
-/// The next rows of buckets behind one of them, as many as one entry of the log should have; whether these are the last.
+/// Returns the next batch of rows in `buckets` after the row `last`, sized for one log entry, and
+/// whether it is the final batch.
 fn rows_behind(
     shard: &ShardMember,
     buckets: &[(BucketId, u32)],
@@ -654,7 +671,8 @@ fn rows_behind(
     (rows, true)
 }
 
-/// Tells the new owner that it is one, and then everybody.
+/// Tells the destination to take ownership of `buckets`, and then records the new owner in the
+/// ring.
 async fn tell_owner(
     me: &Shared,
     from: GroupId,
@@ -666,17 +684,17 @@ async fn tell_owner(
     match client::ask_part(me, to, what, deadline).await {
         Answer::Response(ResponseKind::Done) => {}
         Answer::Response(ResponseKind::Failed(error)) => return Err(error),
-        _ => return Err(refused("the new owner does not answer")),
+        _ => return Err(refused("the new owner is not responding")),
     }
     for (first, last) in runs(&buckets) {
         let entry = RingEntry::SetBucketOwner { first, last, owner: to }.encode();
         let told =
             client::ask_leader(me, GroupId::RING, RequestKind::Ring { entry }, deadline).await;
         if !matches!(told, Answer::Response(ResponseKind::Applied { .. })) {
-            return Err(refused("the ring does not answer"));
+            return Err(refused("the ring is not responding"));
         }
     }
-    // This instance asks itself whether there is more to tell.
+    // Wait for the local bucket map, because it determines whether this step is repeated.
     while me.borrow().now.mono < deadline
         && buckets.iter().any(|bucket| me.borrow().routes.owner(*bucket) == from)
     {
@@ -685,7 +703,7 @@ async fn tell_owner(
     Ok(())
 }
 
-/// First and last of each run of neighbours; `buckets` are in order.
+/// Groups the sorted `buckets` into inclusive ranges of consecutive numbers.
 fn runs(buckets: &[BucketId]) -> Vec<(u16, u16)> {
     let mut runs: Vec<(u16, u16)> = Vec::new();
     for bucket in buckets {
@@ -698,18 +716,20 @@ fn runs(buckets: &[BucketId]) -> Vec<(u16, u16)> {
 }
 
 impl State {
-    /// Whether rows are made fit for a change of their table, which must not miss any that come or go.
+    /// Returns whether a schema change is rewriting or validating rows, and would miss rows that
+    /// migrate.
     fn changes_rows(&self) -> bool {
         let is_closed = |shard: &ShardMember| !shard.closed_tables().is_empty();
         self.changing_rows.is_some() || self.shard.as_ref().is_some_and(is_closed)
     }
 
-    /// Whether the tables are as they were at a version of the catalog.
+    /// Returns whether the local shard is at the schema version `schema`.
     fn has_tables_of(&self, schema: CatalogVersion) -> bool {
         self.shard.as_ref().is_some_and(|shard| shard.schema == schema)
     }
 
-    /// Whether anything that was begun with these buckets may still come to pass: in the log up to `last`, or behind it.
+    /// Returns whether writes to `buckets` may still be applied: by entries up to `last`, a large
+    /// commit, or a prepared transaction.
     fn has_use_of(&self, buckets: &[(BucketId, u32)], last: LogIndex) -> bool {
         let Some(shard) = &self.shard else { return false };
         let is_one = |bucket: BucketId| buckets.iter().any(|(one, _)| *one == bucket);

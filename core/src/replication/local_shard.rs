@@ -1,5 +1,5 @@
-//! What this instance may do with the rows it has, in one go: whether it leads them, a write, a look at them for a
-//! statement of nobody's session.
+//! Synchronous access to the local shard: leadership and bucket ownership checks, commits, and
+//! reads for internal statements.
 
 use basalt_base::{
     BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, Term, Timestamp,
@@ -24,50 +24,53 @@ use crate::query::resources::Behind;
 use crate::state::State;
 
 impl State {
-    /// The replica set that this instance belongs to.
+    /// Returns the replica set that this instance belongs to.
     pub fn own_group(&self) -> GroupId {
         self.shard.as_ref().map_or(GroupId::FIRST, |shard| shard.group.id())
     }
 
-    /// The replica set that has the first rows; or all, if one has.
+    /// Returns the replica set that owns bucket 1, which in a cluster with one replica set has all
+    /// the data.
     pub fn data_group(&self) -> GroupId {
         self.routes.owner(BucketId(1))
     }
 
-    /// Whether this instance leads its replica set, and may answer for the rows that are there: for none while it has no
-    /// buckets.
+    /// Returns whether this instance may serve reads and writes as the leader of its replica set,
+    /// even if that owns no buckets.
     pub fn leads_rows(&self) -> bool {
         self.serves(self.own_group())
     }
 
-    /// The term in which this instance leads its replica set. A task that has waited compares it with the one in which it
-    /// began: there may have been another leader in between.
+    /// Returns the term in which this instance leads its replica set. A task compares the term
+    /// before and after a wait, to detect an intervening leader.
     ///
     /// # Errors
-    /// `40001` where it does not lead.
+    /// `40001` if this instance is not the leader.
     pub fn leading_term(&self) -> SqlResult<Term> {
         self.shard.as_ref().and_then(ShardMember::leading).ok_or_else(lost)
     }
 
-    /// Whether this instance leads a replica set, and knows its whole log.
+    /// Returns whether this instance may serve requests as the leader of the replica set `group`:
+    /// it holds the lease, has applied the log, and has caught up with the ring.
     pub fn serves(&self, group: GroupId) -> bool {
         let serves = self.shard.as_ref().filter(|shard| shard.group.id() == group);
-        // What a table is may have changed since.
+        // A stale catalog may have outdated table definitions.
         self.caught_up && serves.is_some_and(|shard| shard.may_serve(self.now))
     }
 
-    /// Whether a replica set has ended: it had no buckets, and nobody needed its commit decisions, or it was expelled and
-    /// stayed away.
+    /// Returns whether the replica set `group` has been removed from the cluster, either after it
+    /// was drained and delivered its commit decisions, or because it stayed unreachable after being
+    /// expelled.
     pub fn has_ended(&self, group: GroupId) -> bool {
         self.ring.as_ref().is_some_and(|ring| ring.state.has_ended(group))
     }
 
-    /// Whether all buckets there are are served here.
+    /// Returns whether this replica set owns every bucket.
     pub fn owns_all_buckets(&self) -> bool {
         self.shard.as_ref().is_some_and(|shard| shard.ledger.owns_all())
     }
 
-    /// Whether the buckets of all these rows are served here.
+    /// Returns whether this replica set owns the buckets of all `writes`.
     pub fn owns_all_of(&self, writes: &[RowWrite]) -> bool {
         let ledger = self.shard.as_ref().map(|shard| &shard.ledger);
         ledger.is_some_and(|ledger| {
@@ -75,29 +78,34 @@ impl State {
         })
     }
 
-    /// Whether a bucket is served here.
+    /// Returns whether this replica set owns `bucket`.
     pub fn owns(&self, bucket: BucketId) -> bool {
         self.shard.as_ref().is_some_and(|shard| shard.ledger.owns(bucket))
     }
 
-    /// How many buckets this replica set serves, of how many.
+    /// Returns the number of buckets that this replica set owns, and the total number of buckets.
     pub fn buckets_served(&self) -> (usize, usize) {
         let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else { return (0, 0) };
         let all = ring.state.default_bucket_count();
         (shard.ledger.owned(all), usize::from(all))
     }
 
-    /// Whether any bucket is served here, that of global tables included.
+    /// Returns whether this replica set owns any bucket, including the bucket of global tables.
     pub fn has_buckets(&self) -> bool {
         self.buckets_served().0 > 0 || self.owns(BucketId::GLOBAL)
     }
 
-    /// Whether a bucket is about to leave.
+    /// Returns whether an outbound bucket migration is starting or in progress.
     pub fn moves_buckets(&self) -> bool {
         let leaves = |shard: &ShardMember| shard.ledger.leaving().next().is_some();
         self.moving.begins || self.shard.as_ref().is_some_and(leaves)
     }
 
+    /// Appends `writes` to the log as one entry, applies them, and returns the entry's index. The
+    /// caller must wait for that index to commit before it acknowledges the writes.
+    ///
+    /// # Errors
+    /// `53200` if there is not enough memory, or `40001` if leadership was lost.
     pub fn commit(&mut self, writes: &[RowWrite]) -> SqlResult<LogIndex> {
         let now = self.now;
         self.admit(Store::memory_for(writes))?;
@@ -112,26 +120,30 @@ impl State {
         })
     }
 
-    /// The position a reply waits for that may show everything up to `observed`.
+    /// Returns `observed` if that log index is not committed yet. A response that reflects the log
+    /// up to `observed` must wait for it to commit.
     pub fn unsettled(&self, observed: LogIndex) -> Option<LogIndex> {
         let committed = self.shard.as_ref()?.group.committed();
         let waits = observed > committed && !basalt_runtime::canary!(ReadUncommitted);
         if waits {
-            basalt_runtime::sometimes!("read: waits for what it shows");
+            basalt_runtime::sometimes!("read: waits for observed writes to commit");
         }
         waits.then_some(observed)
     }
 
+    /// Returns the log index that a response must wait for to cover all applied but uncommitted
+    /// writes, or `None` if there are none.
     pub fn newest_unsettled(&self) -> Option<LogIndex> {
         self.shard.as_ref()?.unsettled()
     }
 
-    /// Whether a transaction is prepared here, and has not ended.
+    /// Returns whether transaction `id` is prepared on this replica set and still undecided here.
     pub fn has_prepared(&self, id: TransactionId) -> bool {
         self.anchor_of(id).is_some()
     }
 
-    /// The replica set that decides about a transaction, if that is prepared here and has not ended.
+    /// Returns the primary participant of transaction `id`, if the transaction is prepared on this
+    /// replica set.
     pub fn anchor_of(&self, id: TransactionId) -> Option<GroupId> {
         match self.shard.as_ref()?.ledger.transaction(id)? {
             Record::Prepared(prepared) => Some(prepared.anchor),
@@ -139,12 +151,15 @@ impl State {
         }
     }
 
-    /// Whether this replica set, as the anchor of a transaction, has committed it.
+    /// Returns whether this replica set, as the primary participant of transaction `id`, has a
+    /// commit decision for it.
     pub fn has_committed(&self, id: TransactionId) -> bool {
         let record = self.shard.as_ref().and_then(|shard| shard.ledger.transaction(id));
         matches!(record, Some(Record::Committed { .. }))
     }
 
+    /// Returns a [`Gate`] that opens when the log is committed up to `index`. Consecutive calls
+    /// with the same arguments share one.
     pub fn gate_at(&mut self, index: LogIndex, behind: Behind) -> Gate {
         if let Some((at, others, gate)) = &self.workbench.gate
             && (*at, *others) == (index, behind)
@@ -160,19 +175,21 @@ impl State {
         gate
     }
 
-    /// As [`Sequences::log`](crate::shard::sequences::Sequences::log).
+    /// Appends pending sequence advances to the log. See `Sequences::log`.
     pub fn log_sequences(&mut self) -> Result<Option<LogIndex>, LeadLost> {
         let (Some(shard), Some(ring)) = (&mut self.shard, &self.ring) else { return Ok(None) };
         self.sequences.get_mut().log(shard, &ring.state, self.now)
     }
 
-    /// As [`Sequences::show`](crate::shard::sequences::Sequences::show).
+    /// Makes the current values of the sequences among `tables` visible to reads. See
+    /// `Sequences::show`.
     pub fn show_sequences(&mut self, tables: &[TableId]) -> SqlResult<()> {
         let (Some(shard), Some(ring)) = (&mut self.shard, &self.ring) else { return Ok(()) };
         self.sequences.get_mut().show(shard, &ring.state, self.now, tables)
     }
 
-    /// Runs `body` over the newest rows, with what a transaction has written over them, for a statement of no session.
+    /// Runs `body` for an internal statement, with a reader over the latest row versions overlaid
+    /// with a transaction's own writes, if given.
     pub fn with_rows<T>(
         &self,
         own: Option<Own<'_>>,
@@ -188,7 +205,8 @@ impl State {
         self.with_reader(&reader, &memory, &Slice::endless(), body)
     }
 
-    /// Runs `body` over what a reader gives, for a statement of no session.
+    /// Runs `body` for an internal statement, with an execution context that reads from `reader`
+    /// and has no session.
     pub fn with_reader<T>(
         &self,
         reader: &dyn Reader,
@@ -222,20 +240,20 @@ impl State {
         body(&ExecContext { reader, eval, memory, slice, shared, virtuals, instrumentation: None })
     }
 
-    /// Counts what a slice has done as work of this turn.
+    /// Charges the work done in `slice` to the current turn.
     pub fn looked_at(&self, slice: &Slice) {
         self.looked_at_rows(slice.looked_at());
         self.work.add(WorkKind::Evaluate, slice.work().spent() as usize);
     }
 
-    /// Counts rows that were looked at in this turn.
+    /// Charges `rows` scanned rows to the current turn.
     pub fn looked_at_rows(&self, rows: usize) {
         self.slices.looked_at.set(self.slices.looked_at.get() + rows);
         self.work.add(WorkKind::Scan, rows);
     }
 }
 
-/// Opens a session's gate.
+/// A commit waiter that releases a session's held-back output.
 struct Opens(Gate, Behind);
 
 impl Gated for Opens {

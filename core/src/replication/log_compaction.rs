@@ -1,43 +1,50 @@
-//! Snapshots: cutting logs, and bringing newcomers up to date.
+//! Raft snapshots: scheduling log compaction, and catching up followers that are too far behind.
 //!
 //! ```text
-//!   log too long ─> take: scan in slices ─> file ─> mark in the log ─> forget entries
+//!   log too long ─> scan in time slices ─> snapshot file ─> mark in the WAL ─> discard entries
 //!
-//!   leader                                   follower that is too far behind
-//!   MsgSnapshot (position only) ───────────> offered: pull chunk 0, 1, …
-//!   send_chunks, from its file  <─── pull ──   each is checked, written, loaded aside
-//!                               ─ 8 chunks ─>  the last: file durable, then raft takes the message,
-//!                                              and the loaded state takes the place of the old one
+//!   leader                                   lagging follower
+//!   MsgSnapshot (metadata only) ───────────> pulls chunk 0, 1, …
+//!   send_chunks, from its file  <─── pull ──   each chunk is verified, written and loaded into staging
+//!                               ─ 8 chunks ─>  after the last: the file is synced, Raft gets the
+//!                                              message, and the staged state is installed
 //! ```
-//! A follower acknowledges through raft only, after the file and its mark are durable. A pull that
-//! stops tells the leader, which then tries again from the beginning. Where what the follower acknowledged is
-//! lost, its heartbeats tell.
+//! A follower acknowledges a snapshot only through Raft, after the file and its WAL mark are
+//! durable. If its pulls stop, the leader restarts the transfer. If the acknowledgment is lost, the
+//! leader learns of the installation from heartbeat responses.
 //!
-//! A group's own snapshot and one that is fetched are never written at the same time: who is offered
-//! one gives up its own. Where the newest cannot be read while somebody pulls it, another one is taken.
-//! One that a follower was offered stays on disk while newer ones are taken, and up to a bound the log behind
-//! it in memory ([`receivers`](crate::instance::state::receivers)): to pull it may take longer than the leader takes to fill its log.
+//! A group never creates and fetches a snapshot at the same time: a replica that is offered one
+//! abandons its own. If the newest snapshot turns out to be unreadable during a transfer, a new one
+//! is created. A snapshot that a follower was offered stays on disk while newer ones are created,
+//! and the log after it stays in memory up to a limit, because the transfer may take longer than
+//! the leader takes to fill its log.
 //!
-//! # Two snapshots back each other
+//! # The fallback snapshot
 //!
 //! ```text
-//!      older          newest                    end of the log
+//!     fallback        newest                    end of the log
 //!   ─────┴───────────────┴───────────────────────────┴
-//!        │ on disk: kept for a start from the older   │
-//!        in memory: some of it, for followers that are a little behind
+//!        │ on disk: retained for recovery from here  │
+//!        in memory: a suffix, for lagging followers
 //! ```
-//! The log on disk is cut below the older of the last two snapshots. Where a start finds the newest
-//! damaged, it loads the older one, runs what the log holds behind it, and takes another. The
-//! state that a group begins with counts as a snapshot that is never damaged. Older files go when the
-//! mark of the newer one is durable; until then, recovery would ask for them.
+//! The WAL is truncated only up to the older of the last two snapshots. If recovery finds the
+//! newest one corrupt, it loads the fallback, replays the WAL after it, and creates a new snapshot.
+//! A group's initial state counts as a snapshot that is never corrupt. Older files are removed only
+//! once the new snapshot's mark is durable, because recovery needs them until then.
 //!
-//! The log on disk has a bound, while snapshots can be taken: `3 * log_before_snapshot + 5 * wal_segment`.
-//! Beyond two of each, groups whose old entries keep it long take a snapshot, and a group that rests gets an
-//! entry without a meaning to have something new to show. With one more of each, the log begins behind the
-//! newest snapshot. It goes by whole segments, once what was written meanwhile is durable: that takes the last
-//! two. Where no snapshot can be taken, the log behind the newest one grows as long as the disk has room. So
-//! does the log behind the older one where the newest is known to be damaged: there is nothing else to start
-//! from until another is taken.
+//! # The bound on the WAL size
+//!
+//! As long as snapshots succeed, the WAL stays below `3 * log_before_snapshot + 5 * wal_segment`:
+//! - Above two of each, the groups whose old entries pin the WAL create a snapshot. An idle group
+//!   first appends an empty entry, so that the snapshot has a new index.
+//! - Above three of each, the fallback snapshot is given up and the WAL is truncated to the newest
+//!   one.
+//! - The last two segments are slack, because truncation removes whole segments and waits for
+//!   concurrent writes to become durable.
+//!
+//! If snapshots fail, the WAL grows until the disk is full. It also keeps growing from the fallback
+//! while the newest snapshot is known to be corrupt, because recovery has nothing else to start
+//! from.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +59,8 @@ use super::snapshot::state::Snapshots;
 use crate::membership::phase::Phase;
 use crate::state::{Shared, State};
 
-/// Once a tick, in the first turn that keeps house: begins what is due.
+/// Starts the snapshots and file cleanups that are due. Runs as part of housekeeping, at most once
+/// per Raft tick.
 pub fn advance(me: &Shared) {
     let (due, unswept) = {
         let state = &mut *me.borrow_mut();
@@ -69,7 +77,7 @@ pub fn advance(me: &Shared) {
         state.keep_within_bounds(&pinned);
         state.make_news(&pinned);
         let due = state.snapshots_due(&pinned);
-        // Who takes one sweeps at its end.
+        // Creating a snapshot includes a cleanup, so those groups need no separate one.
         let unswept = state.sweeps_due(&due);
         let begun = due.iter().chain(&unswept).map(|group| (*group, ()));
         state.snapshots.taking.extend(begun);
@@ -86,18 +94,18 @@ pub fn advance(me: &Shared) {
 }
 
 impl State {
-    /// Groups whose oldest entries keep a log on disk that is too long.
+    /// Returns the groups whose oldest entries prevent truncating the WAL, if the WAL is too large.
     fn pinned(&self) -> Vec<GroupId> {
         let limits = &self.config.limits;
         let Some(wal) = self.durability.wal() else { return Vec::new() };
-        // Up to the newest snapshot, and behind it.
+        // Allow one snapshot interval before the newest snapshot and one after it.
         let long = 2 * limits.log_before_snapshot + 2 * limits.wal_segment;
         let full = wal.retains_more_than(long);
         if full { wal.pinned_by().into_iter().map(|(g, _)| g).collect() } else { Vec::new() }
     }
 
-    /// Gives up the log of older snapshots where new ones do not come, or not fast enough, but for those that
-    /// a start would need: their newest cannot be read.
+    /// Gives up the fallback snapshots of the `pinned` groups if the WAL exceeds its limit because
+    /// new snapshots fail or lag. A fallback is kept if the newest snapshot is unreadable.
     fn keep_within_bounds(&mut self, pinned: &[GroupId]) {
         let limits = &self.config.limits;
         let bound = 3 * limits.log_before_snapshot + 3 * limits.wal_segment;
@@ -112,14 +120,14 @@ impl State {
                 continue;
             }
             let Some(older) = self.snapshots.older.remove(group) else { continue };
-            basalt_runtime::sometimes!("snapshots: the log grew too long for an older snapshot");
-            tracing::warn!(%group, %older, %newest, "the log is too long to be kept for two snapshots");
+            basalt_runtime::sometimes!("snapshots: fallback dropped to bound the WAL");
+            tracing::warn!(%group, %older, %newest, "WAL is too large: dropping the fallback snapshot");
             self.durability.release(*group, newest);
         }
     }
 
-    /// Lets go of entries that a snapshot covers and that were kept in memory for followers which have
-    /// them by now. A group that is hardly ever written to would keep them until its next entry.
+    /// Compacts in-memory entries that a snapshot covers and that were retained for followers that
+    /// no longer need them. Without this, an idle group would keep them until its next write.
     fn release_covered(&mut self, pinned: &[GroupId]) {
         let limit = self.log_limit();
         let groups: Vec<GroupId> = self.applied_positions().map(|(group, _)| group).collect();
@@ -132,21 +140,21 @@ impl State {
             let cut = self.may_cut(member, member.node().snapshot().index);
             let Some(member) = self.group_mut(group) else { continue };
             if cut >= member.node().first_index() {
-                basalt_runtime::sometimes!("snapshots: log kept for followers let go later");
+                basalt_runtime::sometimes!("snapshots: log retained for followers released");
                 member.truncate(cut);
             }
         }
     }
 
-    /// Where the replica set has no other members, only the next start needs the entries that were applied, and reads
-    /// them from the disk.
+    /// Evicts applied entries from memory if the replica set has no other members. Only recovery
+    /// needs them, and it reads them from the WAL.
     fn forget_applied(&mut self) {
         if let Some(shard) = &mut self.shard {
             shard.group.forget_applied(shard.applied);
         }
     }
 
-    /// Groups whose log should be cut now.
+    /// Returns the groups that need a new snapshot and can start one now.
     fn snapshots_due(&mut self, pinned: &[GroupId]) -> Vec<GroupId> {
         let limit = self.log_limit();
         let mut due = Vec::new();
@@ -174,7 +182,8 @@ impl State {
         due
     }
 
-    /// Groups whose files can be looked through now, besides those a snapshot of which is `due`.
+    /// Dequeues the groups whose obsolete snapshot files can be removed now, except those in `due`,
+    /// which are about to create a snapshot.
     fn sweeps_due(&mut self, due: &[GroupId]) -> Vec<GroupId> {
         let Snapshots { unswept, taking, fetching, .. } = &mut self.snapshots;
         unswept.retain(|group| !due.contains(group));
@@ -184,8 +193,8 @@ impl State {
         swept
     }
 
-    /// A snapshot that takes the place of one that cannot be read, or lets the log be cut, shows something
-    /// newer: in a group that rests, an entry without a meaning.
+    /// Appends an empty entry to each idle group that must replace an unreadable snapshot or unpin
+    /// the WAL, because a new snapshot needs a higher index than the last.
     fn make_news(&mut self, pinned: &[GroupId]) {
         if pinned.is_empty() && self.snapshots.unreadable.is_empty() {
             return;
@@ -200,14 +209,16 @@ impl State {
         for group in groups {
             let Some(member) = self.group_mut(group) else { continue };
             if member.is_leader() && member.last_index() == member.node().snapshot().index {
-                basalt_runtime::sometimes!("snapshots: nothing is newer than the newest");
-                // Refused only by a leader that makes way; who follows it offers its own.
+                basalt_runtime::sometimes!("snapshots: empty entry appended to an idle group");
+                // This fails only during a leadership transfer, after which the new leader can
+                // offer its own snapshot.
                 let _ = member.propose(Bytes::new());
             }
         }
     }
 
-    /// Whether a snapshot of a group that is due can begin. Where it cannot, the rows come to rest for it.
+    /// Returns whether `group` is in a state that can be snapshotted. If not, flags the shard so
+    /// that new large commits wait for the snapshot.
     fn comes_to_rest(&mut self, group: GroupId) -> bool {
         let shard = self.shard.as_mut().filter(|shard| shard.group.id() == group);
         shard.is_none_or(|shard| {
@@ -222,7 +233,7 @@ impl State {
         ring.into_iter().chain(shard)
     }
 
-    /// Tells raft of followers that were offered a snapshot, and have it or stopped pulling it.
+    /// Reports completed and stalled snapshot transfers to Raft.
     fn watch_receivers(&mut self) {
         let now = self.now.mono;
         let groups: Vec<GroupId> = self.applied_positions().map(|(group, _)| group).collect();
@@ -240,7 +251,7 @@ impl State {
         }
     }
 
-    /// A file that nobody reads from keeps its place on the disk.
+    /// Closes idle snapshot readers, because an open file keeps its disk space even after deletion.
     fn close_idle_readers(&mut self) {
         let now = self.now.mono;
         let open = self.snapshots.readers.iter();

@@ -1,10 +1,10 @@
-//! What Raft wants remembered, into the write-ahead log.
+//! Persistence of Raft state in the write-ahead log (WAL).
 //!
-//! A `Ready`'s snapshot mark, entries and hard state are one append: durable together or not at all.
-//! A commit index alone is hardly ever worth a write: it is a hint that a leader sends again, so it
-//! rides along with the next append. Except where it covers a change of membership: a member that
-//! came back without it would ask voters that have long left, and who may be gone for good, to elect
-//! anybody who could send it again.
+//! The snapshot mark, entries and hard state of a `Ready` form one atomic append. A change of only
+//! the commit index is normally not written, because the leader resends it, so it piggybacks on the
+//! next append. The exception is a commit index that covers a membership change: a replica that
+//! restarted without it would seek votes from former voters, which may be gone permanently, and
+//! could never elect a leader to resend it.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +16,18 @@ use basalt_storage::DiskHandle;
 use basalt_storage::wal::{self, LogEntry, Record, SnapshotMark, Wal};
 use bytes::Bytes;
 
-/// The log, once recovery has made it.
+/// The WAL, once recovery has opened it, and the persisted Raft hard states.
 #[derive(Debug, Default)]
 pub struct Durability {
     wal: Option<Wal>,
-    /// Since when the log waits for room on the disk.
+    /// The time since which WAL writes have been failing on a full disk.
     pub no_room_since: Option<Mono>,
-    /// The hard state of each group in the log, and the one raft has.
+    /// For each group, the hard state last written to the WAL and the latest one from Raft.
     hard_states: BTreeMap<GroupId, (HardState, HardState)>,
 }
 
 impl Durability {
-    /// From here on, what is persisted goes to `wal`.
+    /// Installs the recovered WAL and the hard states that it contains.
     pub fn start(&mut self, wal: Wal, recovered: &BTreeMap<GroupId, HardState>) {
         self.wal = Some(wal);
         self.hard_states = recovered.iter().map(|(g, hs)| (*g, (*hs, *hs))).collect();
@@ -41,7 +41,8 @@ impl Durability {
         self.wal.as_mut()
     }
 
-    /// Adds what a `Ready` must remember; returns the position that makes it durable.
+    /// Appends the state that `ready` requires to be persisted. Returns the LSN that must be
+    /// durable before the `Ready` counts as persisted.
     pub fn persist(&mut self, group: GroupId, ready: &Ready) -> u64 {
         let wal = self.wal.as_mut().expect("groups start after recovery");
         let (written, latest) = self.hard_states.entry(group).or_default();
@@ -71,24 +72,24 @@ impl Durability {
         wal.append(&records).0
     }
 
-    /// Notes that a snapshot at this position is on disk, and lets go of entries up to `release`.
+    /// Appends a mark for a durable snapshot, and releases the group's WAL entries up to `release`.
     pub fn mark_snapshot(&mut self, group: GroupId, meta: &SnapshotMeta, release: LogIndex) {
         let wal = self.wal.as_mut().expect("groups start after recovery");
         wal.append(&[mark(group, meta)]);
         wal.release(group, release);
     }
 
-    /// Lets go of entries up to `index`, which a snapshot in the log's marks covers.
+    /// Releases the group's WAL entries up to `index`, which a marked snapshot must cover.
     pub fn release(&mut self, group: GroupId, index: LogIndex) {
         self.wal.as_mut().expect("groups start after recovery").release(group, index);
     }
 
-    /// The position up to which everything is durable.
+    /// Returns the LSN up to which the WAL is durable.
     pub fn durable(&self) -> u64 {
         self.wal.as_ref().map_or(0, |wal| wal.durable().0)
     }
 
-    /// Starts writing what gathered.
+    /// Starts writing the buffered WAL records to disk.
     pub fn flush(&mut self, disk: &DiskHandle) {
         if let Some(wal) = &mut self.wal {
             wal.flush(disk);
@@ -111,10 +112,10 @@ fn to_log(entry: &Entry) -> LogEntry {
     LogEntry { index: entry.index, term: entry.term, kind, data: entry.data.clone() }
 }
 
-/// An entry as recovery found it.
+/// Converts a recovered WAL entry to a Raft entry.
 ///
 /// # Errors
-/// Its kind is none of ours.
+/// The entry's kind is unknown.
 pub fn from_log(entry: &LogEntry) -> Result<Entry, String> {
     let kind = match entry.kind {
         0 => EntryKind::Normal,
@@ -124,10 +125,10 @@ pub fn from_log(entry: &LogEntry) -> Result<Entry, String> {
     Ok(Entry { index: entry.index, term: entry.term, kind, data: entry.data.clone() })
 }
 
-/// A snapshot mark's position as recovery found it.
+/// Converts a recovered snapshot mark to Raft snapshot metadata.
 ///
 /// # Errors
-/// The membership cannot be read.
+/// The membership cannot be decoded.
 pub fn meta_from_mark(mark: &SnapshotMark) -> Result<SnapshotMeta, String> {
     let mut r = Reader::new(Bytes::clone(&mark.conf), "membership");
     let membership = Membership::decode(&mut r).map_err(|e| e.to_string())?;

@@ -1,10 +1,11 @@
-//! This instance's member of the ring: the group, its state, and who waits for it.
+//! This instance's replica of the ring: the Raft group, its state machine, and the tasks waiting on
+//! it.
 //!
-//! The ring applies entries when they are committed, never before: it is small and rarely written,
-//! and everybody must agree on it.
+//! Unlike a replica set, the ring applies entries only after they are committed. It is small and
+//! rarely written, and every instance must agree on its state.
 //!
-//! Whoever proposed an entry hears what came of it even if the lead is lost meanwhile: the log of the next
-//! leader tells, as it does for the rows ([`Gates`]).
+//! A proposer learns the outcome of its entry even if leadership is lost, because the next leader's
+//! log shows whether the entry survived. Replica sets use the same mechanism ([`Gates`]).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,19 +18,19 @@ use basalt_consensus::group::commit_waiters::{Gated, Gates, Release};
 use basalt_consensus::raft::{Entry, EntryKind};
 use basalt_runtime::{Completion, Mono, Resolver, Spawner};
 
-/// What became of a proposal.
+/// The outcome of a ring proposal.
 #[derive(Debug)]
 pub enum Proposed {
-    /// It was applied; the state machine says what came of it.
+    /// The entry was applied at this index, with this result from the state machine.
     Applied(LogIndex, ApplyOutcome),
-    /// Another leader's entry took its place: it will never be applied.
+    /// The entry was overwritten by another leader and will never be applied.
     Replaced,
 }
 
-/// What the entry that is being applied came to.
+/// A shared slot that passes the index and result of the entry being applied to its proposer.
 type Outcomes = Rc<RefCell<Option<(LogIndex, ApplyOutcome)>>>;
 
-/// Who waits for what becomes of a proposal.
+/// A task waiting for the outcome of its proposal.
 struct Proposer {
     resolver: Resolver<Proposed>,
     outcomes: Outcomes,
@@ -44,7 +45,7 @@ impl Gated for Proposer {
                 }
             }
             Release::Undone => {
-                basalt_runtime::sometimes!("ring: a proposal replaced by the next leader");
+                basalt_runtime::sometimes!("ring: proposal overwritten by the next leader");
                 self.resolver.resolve(Proposed::Replaced);
             }
             Release::Lost => {}
@@ -52,20 +53,20 @@ impl Gated for Proposer {
     }
 }
 
-/// The member.
+/// The local replica of the ring.
 pub struct RingMember {
     pub group: Group,
     pub state: RingState,
-    /// Everything up to here is in `state`.
+    /// The index of the last entry applied to `state`.
     pub applied: LogIndex,
-    /// Who waits for an entry of its own.
+    /// The tasks waiting for the outcomes of their proposals.
     proposers: Gates,
     outcomes: Outcomes,
-    /// The term in which this member leads.
+    /// The term in which this replica is the leader, or `None` if it is not.
     leading: Option<Term>,
-    /// When it began to.
+    /// When `leading` last changed, which for a leader is the start of its term.
     pub led_since: Mono,
-    /// Who waits until `applied` has reached an index.
+    /// The tasks waiting for `applied` to reach an index.
     readers: BTreeMap<(LogIndex, u64), Resolver<()>>,
     next_reader: u64,
 }
@@ -85,8 +86,9 @@ impl RingMember {
         }
     }
 
-    /// Appends an entry, if this member leads; the completion tells what became of it. It ends
-    /// without an answer if the lead is lost and the next leader's log does not tell for long.
+    /// Proposes `entry` and returns a completion for its outcome, or `None` if this replica cannot
+    /// propose. The completion ends without a value if leadership is lost and the outcome is not
+    /// learned in time.
     pub fn propose(
         &mut self,
         spawner: &Spawner,
@@ -99,7 +101,7 @@ impl RingMember {
         Some(completion)
     }
 
-    /// Resolves once everything up to `index` is applied here.
+    /// Returns a completion that resolves once this replica has applied the log up to `index`.
     pub fn wait_applied(&mut self, spawner: &Spawner, index: LogIndex) -> Completion<()> {
         let (completion, resolver) = spawner.completion();
         if self.applied >= index {
@@ -111,21 +113,21 @@ impl RingMember {
         completion
     }
 
-    /// Forgets those whose task does not wait any longer.
+    /// Removes the index waiters whose tasks have stopped waiting.
     pub fn forget_abandoned(&mut self) {
         self.readers.retain(|_, resolver| !resolver.is_abandoned());
     }
 
-    /// How many wait for an entry of theirs, or for a position.
+    /// Returns the number of tasks waiting for a proposal or an index.
     pub fn waiting(&self) -> usize {
         self.proposers.count() + self.readers.len()
     }
 
-    /// Applies one committed entry.
+    /// Applies one committed entry and wakes its waiters.
     ///
     /// # Errors
-    /// This build cannot read it: the instance must stop, since other builds can, and their state would
-    /// differ from this one.
+    /// This build cannot decode the entry. The instance must stop, because skipping it would make
+    /// its state diverge from that of newer builds.
     pub fn apply(&mut self, entry: &Entry) -> Result<(), String> {
         assert_eq!(entry.index.0, self.applied.0 + 1, "the ring applies in order");
         let outcome = match entry.kind {
@@ -154,7 +156,7 @@ impl RingMember {
         Ok(())
     }
 
-    /// Takes over the state of a snapshot.
+    /// Replaces the state with that of a snapshot taken at `index`.
     pub fn restore(&mut self, state: RingState, index: LogIndex) {
         self.state = state;
         self.moved_to(index);
@@ -171,8 +173,8 @@ impl RingMember {
         }
     }
 
-    /// After all that may have taken the lead away or brought it: what was proposed in one that is lost is
-    /// waited for until `until`.
+    /// Handles a change of this replica's Raft role, if there was one. Proposals from a lost term
+    /// wait for their outcomes until `until`.
     pub fn follow_role(&mut self, now: Mono, until: Mono) {
         let leads = self.group.is_leader().then(|| self.group.term());
         if self.leading != leads {
@@ -182,17 +184,17 @@ impl RingMember {
         }
     }
 
-    /// Gives up those that have waited for too long for what became of a lost lead's entries.
+    /// Fails the proposals from a lost term whose outcomes were not learned in time.
     pub fn expire(&mut self, now: Mono) {
         self.proposers.expire(now);
     }
 
-    /// This instance is about to stop: whoever waits for a lost lead's entries is told what is known.
+    /// Fails all proposals from a lost term immediately, because the instance is stopping.
     pub fn stop_waiting(&mut self) {
         self.proposers.expire(Mono::NEVER);
     }
 
-    /// When this member should be looked at next, at the latest.
+    /// Returns the latest time at which this replica must be advanced next.
     pub fn next_wake(&self) -> Mono {
         self.group.next_wake().min(self.proposers.next_wake())
     }

@@ -1,5 +1,5 @@
-//! What is asked of all instances: whether they have applied the ring's log, above all, so that a client that heard of a
-//! change finds it wherever it connects.
+//! Broadcasts to all online instances: `NOTIFY` delivery, and waiting for catalog changes to
+//! propagate, so that a client sees an acknowledged change on any instance that it connects to.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,10 +18,10 @@ use super::pending::Answer;
 use crate::state::Shared;
 use crate::wait;
 
-/// Between two looks at who is online and has not said that it has a change.
+/// The interval between polls of the online instances that have not confirmed a catalog change.
 const EVERYONE_ROUND: Duration = Duration::from_secs(1);
 
-/// The members that are online, but for this one.
+/// Returns the online members of the cluster, excluding this instance.
 pub fn others_online(me: &Shared) -> BTreeSet<InstanceId> {
     let state = me.borrow();
     let Some(ring) = &state.ring else { return BTreeSet::new() };
@@ -36,7 +36,7 @@ pub fn names(me: &Shared, of: &BTreeSet<InstanceId>) -> Vec<String> {
     known.map(|instance| instance.name.clone()).collect()
 }
 
-/// Asks each of these instances the same, and waits for all of their answers.
+/// Sends the same request to each of `others` concurrently, and returns the outcome for each.
 pub async fn ask_each(
     me: &Shared,
     others: &BTreeSet<InstanceId>,
@@ -58,13 +58,13 @@ pub async fn ask_each(
     answers.into_inner()
 }
 
-/// How long the other instances may take to tell their sessions of a notification.
+/// The timeout for delivering a batch of notifications to the other instances.
 const NOTIFY_PATIENCE: Duration = Duration::from_secs(1);
-/// Texts of notifications that are sent at once.
+/// The target size of a batch of notifications, in bytes.
 const NOTIFY_BYTES: usize = 4 << 20;
 
-/// Tells the sessions of all instances that listen. Waits for the others, so that notifications of a session arrive in their
-/// order.
+/// Delivers notifications to the listening sessions of all instances. Waits for each batch to be
+/// acknowledged, so that a session's notifications arrive in order.
 pub async fn notify(me: &Shared, notifications: Vec<Notification>) {
     me.borrow().clients.notify(&notifications);
     let others = others_online(me);
@@ -84,8 +84,8 @@ pub async fn notify(me: &Shared, notifications: Vec<Notification>) {
     }
 }
 
-/// Asks these whether they have applied the ring up to `index`, and waits for all of their answers. Gives
-/// those that did not say by `deadline` that they have, or cannot be asked.
+/// Waits for each of `others` to confirm that it has applied the ring log up to `index`. Returns
+/// the instances that are unreachable or did not confirm by `deadline`.
 pub async fn who_is_late(
     me: &Shared,
     index: LogIndex,
@@ -97,17 +97,17 @@ pub async fn who_is_late(
     answers.into_iter().filter(|(_, answer)| is_late(answer)).map(|(other, _)| other).collect()
 }
 
-/// Waits until every instance that is online has applied the ring as far as this one has, so that a
-/// client that heard of a change finds it wherever it connects. An instance that does not answer by
-/// `deadline` is about to be called offline.
+/// Waits, on a best-effort basis, until every online instance has applied the ring log as far as
+/// this instance has. An instance that does not respond by `deadline` is ignored, because it is
+/// about to be marked offline.
 pub async fn everyone_reached(me: &Shared, deadline: Mono) {
     let index = ring_applied(me);
     let others = others_online(me);
     who_is_late(me, index, &others, deadline).await;
 }
 
-/// As [`everyone_reached`], but asks again until `deadline`, each instance until it says once that it is as
-/// far as this one was at the beginning: gives the names of those that are online and did not.
+/// Like [`wait_for_propagation`], but retries each instance until it confirms or `deadline` passes.
+/// Returns the names of the online instances that did not confirm.
 pub async fn everyone_surely_reached(me: &Shared, deadline: Mono) -> Vec<String> {
     let index = ring_applied(me);
     let mut reached = BTreeSet::new();
@@ -119,7 +119,7 @@ pub async fn everyone_surely_reached(me: &Shared, deadline: Mono) -> Vec<String>
             return Vec::new();
         }
         reached.extend(&asked - &late);
-        // Who cannot be reached at all is known at once.
+        // Requests to unreachable instances fail immediately, so sleep to avoid a busy loop.
         let round = me.borrow_mut().sleep_until(until);
         round.await;
         if me.borrow().now.mono >= deadline {
@@ -128,8 +128,9 @@ pub async fn everyone_surely_reached(me: &Shared, deadline: Mono) -> Vec<String>
     }
 }
 
-/// Waits until a schema change is in force where `WAIT APPLIED` says; a warning where it may not be.
-/// Where the statement says nothing, the others are waited for until `soon`.
+/// Waits for a schema change to propagate as its `WAIT APPLIED` option requires. Without the
+/// option, waits for the other instances until `soon`. Returns a warning if a global wait ends
+/// before every instance has confirmed.
 pub async fn in_force(
     me: &Shared,
     interrupt: &Interrupt,
@@ -150,7 +151,7 @@ pub async fn in_force(
         Some(late) => format!("in time: {}", late.join(", ")),
         None => "before the statement was interrupted".to_owned(),
     };
-    Some(format!("the change is made, but not every instance has it {why}"))
+    Some(format!("the change is committed, but not every instance applied it {why}"))
 }
 
 fn ring_applied(me: &Shared) -> LogIndex {

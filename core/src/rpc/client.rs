@@ -1,7 +1,8 @@
-//! Requests to other instances, and to whoever leads a group.
+//! The RPC client: requests to a specific instance or to the current leader of a Raft group.
 //!
-//! A request has three ends: it was answered; nobody did anything, and it may be asked again; or nobody knows
-//! ([`Answer`]). A request to this instance itself goes to its [handler](super::state::Handler).
+//! A request has one of three outcomes ([`RpcOutcome`]): it got a response, it was definitely not
+//! executed and is safe to retry, or its outcome is unknown. A request to the local instance calls
+//! its `Handler` directly.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -18,19 +19,21 @@ use crate::membership::phase::Phase;
 use crate::state::Shared;
 use crate::wait::{self, RETRY, in_time, pause_for, pause_for_leader};
 
-/// Between two attempts with a leader that says each time that it leads and cannot do it yet, at most.
+/// The maximum backoff between retries to a leader that reports that it is not ready yet.
 const RETRY_MAX: Duration = Duration::from_millis(320);
-/// How long whoever carries a request out may take to say what became of it, once nobody wants it any more. An instance
-/// that stops waits a little longer than that for statements it has interrupted.
+/// How long to wait for the response to a canceled request. A stopping instance waits slightly
+/// longer than this for the statements that it has interrupted.
 const WITHDRAWAL_PATIENCE: Duration = Duration::from_millis(300);
 
-/// Asks whoever leads `group`, until an answer or `deadline`. Leadership changes that certainly did
-/// nothing are retried here.
+/// Sends a request to the leader of `group`, following redirects and retrying whenever the request
+/// was definitely not executed. Returns [`RpcOutcome::NotExecuted`] if `deadline` passes or the
+/// instance stops first.
 pub async fn ask_leader(me: &Shared, group: GroupId, what: RequestKind, deadline: Mono) -> Answer {
     ask_leader_telling(me, group, what, deadline, &Cell::new(false)).await
 }
 
-/// As [`ask_leader`]; `sent` is true while a leader may be carrying the request out.
+/// Like [`call_leader`], but sets `sent` whenever a leader may be executing the request, so that a
+/// caller that drops the future knows whether the outcome is ambiguous.
 pub async fn ask_leader_telling(
     me: &Shared,
     group: GroupId,
@@ -41,7 +44,7 @@ pub async fn ask_leader_telling(
     let mut hint = None;
     let mut retry = RETRY;
     loop {
-        // Short again but for one that leads and says that it cannot do it yet.
+        // Reset the backoff. It grows only while the same leader reports that it is not ready.
         let pause = std::mem::replace(&mut retry, RETRY);
         let (leader, here) = {
             let state = me.borrow();
@@ -78,12 +81,14 @@ pub async fn ask_leader_telling(
     }
 }
 
-/// Asks the leader of a replica set to take part.
+/// Sends a [`ShardRequest`] to the leader of the replica set `group`, retrying like
+/// [`call_leader`].
 pub async fn ask_part(me: &Shared, group: GroupId, what: PartRequest, deadline: Mono) -> Answer {
     ask_leader(me, group, RequestKind::Part { group, what }, deadline).await
 }
 
-/// What an answer says, if it is not what was hoped for.
+/// Converts an unsuccessful outcome into an error: the remote error if there is one, and otherwise
+/// SQLSTATE `40001`.
 pub fn refused(answer: Answer) -> SqlError {
     match answer {
         Answer::Response(ResponseKind::Failed(error)) => error,
@@ -91,7 +96,8 @@ pub fn refused(answer: Answer) -> SqlError {
     }
 }
 
-/// Asks whoever leads `group`, once; `NotDone` if nobody but this instance does.
+/// Sends a request to the presumed leader of `group` without retrying. Returns
+/// [`RpcOutcome::NotExecuted`] if no leader is known or this instance is the leader.
 pub async fn ask_once(me: &Shared, group: GroupId, what: RequestKind, deadline: Mono) -> Answer {
     let leader = {
         let state = me.borrow();
@@ -103,8 +109,9 @@ pub async fn ask_once(me: &Shared, group: GroupId, what: RequestKind, deadline: 
     }
 }
 
-/// As [`ask_once`], until `interrupt` is raised. Whoever carries the request out is told so, and its answer is still
-/// taken if it comes soon: most often it says that it was in time. `None`: nobody knows.
+/// Like [`call_leader_once`], but cancels the request when `interrupt` is raised. It then waits
+/// briefly for the response, which usually settles whether the request was executed. Returns `None`
+/// if the outcome remains unknown.
 pub async fn ask_once_unless(
     me: &Shared,
     group: GroupId,
@@ -131,7 +138,8 @@ pub async fn ask_once_unless(
     in_time(waiting, late).await
 }
 
-/// Asks one instance once.
+/// Sends a request to one instance without retrying. `to` is the instance and the Raft group that
+/// the request concerns.
 pub async fn ask(
     me: &Shared,
     to: (InstanceId, GroupId),
@@ -145,7 +153,8 @@ pub async fn ask(
     note_redirect(me, to, answer)
 }
 
-/// Notes whom to ask next if `to` does not lead the group or cannot be reached; returns the answer as it is.
+/// Updates the leader hint for `group` if the instance `to` is unreachable or not the leader.
+/// Returns the outcome unchanged.
 fn note_redirect(me: &Shared, (to, group): (InstanceId, GroupId), answer: Answer) -> Answer {
     let leader = match &answer {
         Answer::Response(ResponseKind::NotLeader(leader)) => *leader,
@@ -156,7 +165,8 @@ fn note_redirect(me: &Shared, (to, group): (InstanceId, GroupId), answer: Answer
     answer
 }
 
-/// Sends a request, if there is a way.
+/// Sends a request and returns its guard and completion, or `None` if the recipient's address is
+/// unknown or its link is down.
 fn begin(
     me: &Shared,
     (to, group): (InstanceId, GroupId),
@@ -165,7 +175,7 @@ fn begin(
 ) -> Option<(Asked<'_>, Completion<Answer>)> {
     let state = &mut *me.borrow_mut();
     let address = state.address_of(to)?;
-    // What is sent into a broken link is lost without a word.
+    // Fail fast, because a message sent over a broken link is dropped silently.
     if state.broken_links.contains(&address) && state.reach.detour(&address).is_none() {
         return None;
     }
@@ -175,7 +185,7 @@ fn begin(
     Some((Asked { me, to, id }, waiting))
 }
 
-/// A request on its way. Dropped before its end, it is withdrawn.
+/// A guard for a request in flight. Dropping it before the request has ended cancels the request.
 struct Asked<'a> {
     me: &'a Shared,
     to: InstanceId,
@@ -184,7 +194,8 @@ struct Asked<'a> {
 
 impl Drop for Asked<'_> {
     fn drop(&mut self) {
-        // Tasks end while nobody has borrowed the instance; where it ends as a whole, nobody is told.
+        // The borrow fails only while the whole instance is being dropped, when no cancellation can
+        // be sent.
         let Ok(mut state) = self.me.try_borrow_mut() else { return };
         if state.requests.withdraw(self.id) {
             state.send_to(self.to, Lane::Fast, Body::Withdraw { request: self.id });

@@ -1,4 +1,4 @@
-//! Requests of other instances (and our own) to this one as the leader of a group.
+//! The RPC server: dispatches requests from other instances, and from this one, to their handlers.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::txn::write_admission::let_writers_end;
 use crate::txn::{commit, participant};
 use crate::wait::in_time;
 
-/// Carries out a request that arrived from `from` and answers it.
+/// Executes a request from the peer `from` and sends the response.
 pub async fn answer(me: Shared, from: PeerAddr, id: u64, what: RequestKind) {
     let interrupt = {
         let state = &mut *me.borrow_mut();
@@ -38,13 +38,14 @@ pub async fn answer(me: Shared, from: PeerAddr, id: u64, what: RequestKind) {
     me.borrow_mut().send(from, Lane::Fast, body);
 }
 
-/// Carries out a request here, if this instance leads the group it is for.
+/// Executes a request and returns its response. A request for a group's leader returns `NotLeader`
+/// if this instance is not that leader.
 pub async fn serve(me: &Shared, what: RequestKind, interrupt: &Interrupt) -> ResponseKind {
     match what {
         RequestKind::Statement { group, statement } => {
             if !leads(me, group)
                 || !me.borrow().caught_up
-                || basalt_runtime::buggify!("serve: asks to be asked again")
+                || basalt_runtime::buggify!("serve: spurious NotLeader response")
             {
                 return not_leader(me, group);
             }
@@ -118,7 +119,7 @@ async fn schema(
         Ok(change) => change,
         Err(error) => return malformed(&error),
     };
-    // Others wait until the change is in the log.
+    // The guard blocks new writers until the change is in the log.
     let _held_back = let_writers_end(me, &change).await;
     let waiting = {
         let state = &mut *me.borrow_mut();
@@ -134,11 +135,13 @@ async fn schema(
         {
             return ResponseKind::Failed(error.clone());
         }
-        // A change already in the log, not yet committed, must not be appended twice.
+        // Only a leader that has applied its whole log can tell that the change is not already in
+        // it.
         if !shard.may_serve(now) {
             return ResponseKind::NotLeader(shard.group.leader());
         }
-        // Nor one that is being carried out: the report tells its end, or who asks again.
+        // Do not append a change whose index build is in progress. The sender learns the outcome
+        // from a status report or a retry.
         if shard.building().is_some() {
             return ResponseKind::NotLeader(shard.group.leader());
         }
@@ -146,7 +149,7 @@ async fn schema(
             return ResponseKind::Failed(error);
         }
         if change.op.closes_table() && state.moves_buckets() {
-            // It is asked again.
+            // The sender retries after the migration.
             return ResponseKind::NotLeader(state.shard.as_ref().and_then(|s| s.group.leader()));
         }
         let Some(shard) = &mut state.shard else { return ResponseKind::NotLeader(None) };
@@ -187,7 +190,7 @@ fn membership(me: &Shared, group: GroupId, changes: &[Change]) -> ResponseKind {
 fn transfer(me: &Shared, group: GroupId, to: InstanceId) -> ResponseKind {
     let state = &mut *me.borrow_mut();
     if group == state.own_group() && keeps_lead(state) {
-        // The governor sees that nothing has changed, and asks again in time.
+        // The governor sees from the next report that leadership has not changed, and retries.
         return ResponseKind::Done;
     }
     let Some(member) = state.group_mut(group) else { return ResponseKind::NotLeader(None) };
@@ -198,7 +201,8 @@ fn transfer(me: &Shared, group: GroupId, to: InstanceId) -> ResponseKind {
     ResponseKind::Done
 }
 
-/// Whether this instance stays in the cluster and has long work under way, which a transfer of its lead would abort.
+/// Returns whether to ignore a leadership transfer, because it would abort long-running work and
+/// this instance is not being expelled.
 fn keeps_lead(state: &State) -> bool {
     let own = state.ring.as_ref().and_then(|ring| ring.state.instances.get(&state.me()));
     let has_long_work = state.transactions.has_large_writer(state.now.mono)
@@ -208,7 +212,7 @@ fn keeps_lead(state: &State) -> bool {
     has_long_work && own.is_some_and(|own| own.is_member())
 }
 
-/// Where the ring stands, from a leader that knows that it leads.
+/// Returns the ring's commit index once it is applied, if this instance holds the leader lease.
 async fn ring_index(me: &Shared) -> ResponseKind {
     let (index, reached) = {
         let state = &mut *me.borrow_mut();
@@ -226,7 +230,7 @@ async fn ring_index(me: &Shared) -> ResponseKind {
     ResponseKind::Applied { index }
 }
 
-/// Where a group stands, from a leader that knows that it leads.
+/// Returns the commit index of `group`, if this instance holds the leader lease.
 fn committed(me: &Shared, group: GroupId) -> ResponseKind {
     let state = me.borrow();
     match state.group(group).filter(|member| member.may_serve(state.now.mono)) {
@@ -235,11 +239,12 @@ fn committed(me: &Shared, group: GroupId) -> ResponseKind {
     }
 }
 
-/// How long this instance may take to apply what others ask about. Who asks has given up by then, and one
-/// that is not heard may never get there.
+/// The longest that a `WaitRingApplied` request waits. The sender has given up by then, and a
+/// partitioned instance might never catch up.
 const REACHED_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Answers once this instance has applied the ring up to `index`.
+/// Responds once this instance has applied the ring log up to `index`, or with `NotLeader` after a
+/// timeout.
 async fn ring_reached(me: &Shared, index: LogIndex) -> ResponseKind {
     let (reached, late) = {
         let state = &mut *me.borrow_mut();
@@ -251,14 +256,14 @@ async fn ring_reached(me: &Shared, index: LogIndex) -> ResponseKind {
     if in_time(reached, late).await.is_some() {
         return ResponseKind::Done;
     }
-    basalt_runtime::sometimes!("serve: the ring is not reached in time");
+    basalt_runtime::sometimes!("serve: timed out waiting for the ring index");
     if let Some(ring) = &mut me.borrow_mut().ring {
         ring.forget_abandoned();
     }
     ResponseKind::NotLeader(None)
 }
 
-/// Carries out a request of this instance to itself: its [`Handler`](crate::instance::state::Handler).
+/// Executes a request that this instance addresses to itself. This is the instance's `Handler`.
 pub fn serve_own(
     me: &Shared,
     what: RequestKind,

@@ -1,10 +1,10 @@
-//! Statements this instance runs for others.
+//! Tracking of the requests that this instance is executing for other instances.
 //!
-//! Whoever asked is told now and then that its statement is still being worked on, so that it can wait
-//! for a long one and yet notices soon when nobody works on it any more. It may withdraw it. A broken
-//! link to it ends it too: whoever asked may be gone and would never withdraw it. If it is still there,
-//! which only the way to it tells, it hears that nothing was done and asks again; its client notices
-//! nothing but the time.
+//! The caller gets periodic keepalives, so it can wait for a long statement and still notice
+//! quickly if the request is no longer being executed. The caller can cancel a request. A failed
+//! link to the caller also interrupts it, because the caller may have crashed and would never
+//! cancel it. A caller that is still alive is told that the request was not executed and retries,
+//! so its client sees only a delay.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use basalt_session::{Interrupt, Reason};
 
 use super::message::ResponseKind;
 
-/// Between two notices.
+/// The interval between keepalives.
 pub const NOTICE_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -25,7 +25,7 @@ struct Running {
     interrupt: Rc<Interrupt>,
 }
 
-/// Running statements, by who asked for them and under which id.
+/// The incoming requests being executed, by caller address and request ID.
 #[derive(Debug, Default)]
 pub struct Serving {
     running: BTreeMap<(PeerAddr, u64), Running>,
@@ -33,7 +33,7 @@ pub struct Serving {
 }
 
 impl Serving {
-    /// A statement begins: what tells it to end early.
+    /// Registers a request, and returns the interrupt that is raised to cancel it.
     pub fn begin(&mut self, from: &PeerAddr, id: u64, now: Mono) -> Rc<Interrupt> {
         let interrupt = Rc::new(Interrupt::default());
         if self.running.is_empty() {
@@ -44,7 +44,7 @@ impl Serving {
         interrupt
     }
 
-    /// Whether nothing runs for others.
+    /// Returns whether no requests are being executed.
     pub fn is_idle(&self) -> bool {
         self.running.is_empty()
     }
@@ -53,25 +53,25 @@ impl Serving {
         self.running.remove(&(from.clone(), id));
     }
 
-    /// Statements and questions being worked on.
+    /// Returns the number of requests being executed.
     pub fn len(&self) -> usize {
         self.running.len()
     }
 
-    /// Whoever asked does not want it any more.
+    /// Interrupts a request that its caller has canceled.
     pub fn withdrawn(&mut self, from: &PeerAddr, id: u64) {
         if let Some(running) = self.running.get(&(from.clone(), id)) {
             running.interrupt.raise(Reason::Cancelled);
         }
     }
 
-    /// The way to `peer` broke.
+    /// Interrupts all requests from `peer`, because the link to it has failed.
     pub fn link_down(&mut self, peer: &PeerAddr) {
         let of_peer = self.running.range((peer.clone(), 0)..=(peer.clone(), u64::MAX));
         of_peer.for_each(|(_, running)| running.interrupt.raise(Reason::Disconnected));
     }
 
-    /// The statements whose asker should be told now that they go on.
+    /// Returns the long-running requests for which a keepalive is due at `now`.
     pub fn notices(&mut self, now: Mono) -> Vec<(PeerAddr, u64)> {
         if now < self.next_wake() {
             return Vec::new();
@@ -81,21 +81,22 @@ impl Serving {
         old.map(|(key, _)| key.clone()).collect()
     }
 
-    /// When [`Serving::notices`] should be called next.
+    /// Returns the time at which [`InflightRequests::due_keepalives`] must be called next.
     pub fn next_wake(&self) -> Mono {
         if self.running.is_empty() { Mono::NEVER } else { self.next_notice }
     }
 }
 
-/// What is answered to whoever asked. A statement ends early only before it has changed anything, so
-/// after a broken link it may be asked again.
+/// Converts the error of a request that was interrupted by a link failure into `NotLeader`, so that
+/// the caller retries. This is safe because a statement can be interrupted only before it has
+/// changed anything.
 pub fn answer_of(what: ResponseKind, interrupt: &Interrupt) -> ResponseKind {
     match what {
         ResponseKind::Failed(error)
             if interrupt.reason() == Some(Reason::Disconnected)
                 && error.state == SqlState::ConnectionFailure =>
         {
-            basalt_runtime::sometimes!("serving: ended by a broken link, to be asked again");
+            basalt_runtime::sometimes!("serving: interrupted by a link failure, caller retries");
             ResponseKind::NotLeader(None)
         }
         what => what,

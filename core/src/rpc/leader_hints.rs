@@ -1,21 +1,23 @@
-//! Whom to ask for a replica set of others while nobody leads the ring.
+//! Leader hints for other replica sets, used while the ring has no leader.
 //!
-//! The leader of the ring writes down who leads each replica set. While the ring has none, that may be somebody who
-//! leads no more. Whoever is asked in vain may name the new leader; else the next member of the replica set is asked
-//! that is heard.
+//! The ring leader records the leader of each replica set. While the ring is leaderless, that
+//! record may be stale. A replica that rejects a request may name the new leader, and otherwise the
+//! next reachable member is tried.
 
 use basalt_base::{GroupId, InstanceId};
 
 use crate::state::State;
 
 impl State {
-    /// Whom to ask for something that the leader of `group` does.
+    /// Returns the instance to send requests for `group`'s leader to: the hint if one applies, and
+    /// otherwise the known leader.
     pub fn presumed_leader(&self, group: GroupId) -> Option<InstanceId> {
         let instead = self.redirects.get(&group).filter(|_| self.may_be_redirected(group));
         instead.copied().or_else(|| self.leader_of(group))
     }
 
-    /// An instance that was asked does not lead `group`, or cannot be reached; it may have said who leads.
+    /// Updates the hint for `group` after the instance `contacted` turned out to be unreachable or
+    /// not the leader. `leader` is the leader that it named, if any.
     pub fn note_not_leader(
         &mut self,
         group: GroupId,
@@ -33,7 +35,8 @@ impl State {
         }
     }
 
-    /// A member of the group knows better, and so does a ring with a leader.
+    /// Returns whether hints apply to `group`. They do not if there is a local replica of the group
+    /// or the ring has a leader, because either is more reliable.
     fn may_be_redirected(&self, group: GroupId) -> bool {
         self.group(group).is_none() && self.leader_of(GroupId::RING).is_none()
     }

@@ -1,12 +1,12 @@
-//! What instances say to each other.
+//! The peer-to-peer messages between instances, and their wire format.
 //!
 //! ```text
 //! version   u8       1
-//! cluster   u64      first 8 bytes of the cluster's uuid; 0 while the sender has none
-//! tag       u8       below
-//! body               per variant, fields in the order of the struct
+//! cluster   u64      first 8 bytes of the cluster's UUID; 0 if the sender has not joined one
+//! tag       u8       the variant of `Body`
+//! body               the variant's fields, in declaration order
 //! ```
-//! Tags are append-only. A message of another cluster is dropped by the receiver.
+//! Tags are append-only. The receiver drops messages from other clusters.
 
 pub use super::request::{BootId, Forwarded, Page, Request, RequestKind, Response, ResponseKind};
 pub use super::signal::{Signal, Signalled};
@@ -24,22 +24,22 @@ use uuid::Uuid;
 
 const VERSION: u8 = 1;
 
-/// A message with the cluster it belongs to.
+/// A peer message, tagged with the sender's cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Msg {
     pub cluster: u64,
     pub body: Body,
 }
 
-/// What a message says.
+/// The payload of a peer message.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
-    /// What a turn had for one peer, of any number of groups.
+    /// The Raft messages of one turn for one peer, batched across groups.
     Raft(Vec<(GroupId, raft::Message)>),
-    /// Boxed, since it is by far the largest and hardly ever sent.
+    /// A join request. Boxed because it is large and rarely sent.
     Join(Box<Join>),
     JoinReply(JoinReply),
-    /// Statement or ring change for the instance that leads.
+    /// An RPC request, usually addressed to the leader of a Raft group.
     Request(Request),
     Response(Response),
     SnapshotPull(SnapshotPull),
@@ -54,55 +54,57 @@ pub enum Body {
     },
     Hello(Hello),
     Envelope(Envelope),
-    /// An operator takes an instance out of the cluster.
+    /// An operator's request to remove an instance from the cluster.
     Expel {
         request: u64,
         uuid: Uuid,
-        /// Also if it is online.
+        /// Whether to expel the instance even if it is online.
         force: bool,
     },
-    /// An operator takes a whole replica set out of the cluster.
+    /// An operator's request to drain a replica set and remove it from the cluster.
     ExpelReplicaset {
         request: u64,
         name: String,
     },
-    /// What became of the instance or replica set, or why not.
+    /// The reply to an expel request: a status message or an error.
     ExpelReply {
         request: u64,
         outcome: Result<String, SqlError>,
     },
-    /// The receiver was expelled and can stop; nobody else tells it, since it hears no ring any more.
+    /// Notifies the recipient that it was expelled and should stop. It cannot learn this from the
+    /// ring, which no longer replicates to it.
     Expelled(InstanceId),
-    /// The sender does not want the answer to its request any more.
+    /// Cancels an earlier request of the sender.
     Withdraw {
         request: u64,
     },
-    /// The receiver sent its report to somebody who is no member of its cluster, but of the one of this name, or
-    /// of none yet.
+    /// The reply to a report from a different cluster. `cluster` is the name of the sender's own
+    /// cluster, or `None` if it has not joined one.
     Stranger {
         cluster: Option<String>,
     },
 }
 
-/// The follower asks for consecutive chunks of the snapshot it was offered.
+/// A follower's request for consecutive chunks of the snapshot that it was offered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotPull {
     pub group: GroupId,
     pub index: LogIndex,
-    /// The first one.
+    /// The number of the first chunk to send.
     pub chunk: u32,
-    /// The number of chunks wanted; fewer come at the end of the file. With 0 it only reports that the follower has come as
-    /// far as `chunk`.
+    /// The number of chunks to send. Fewer are sent at the end of the file. Zero is a keepalive,
+    /// which only reports that the follower has progressed to `chunk`.
     pub count: u8,
 }
 
 impl SnapshotPull {
-    /// The most chunks that one round trip brings. With one, a follower in another data centre could fall behind faster than
-    /// it fetches.
+    /// The maximum number of chunks per round trip. With only one, a follower in another data
+    /// center could fall behind faster than it fetches.
     pub const COUNT_MAX: u8 = 8;
 }
 
-/// One chunk; an empty one says that the snapshot is not there any more.
+/// One chunk of a snapshot file. `last` marks the end of the file. An empty chunk without `last`
+/// means that the snapshot is no longer available.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotChunk {
     pub group: GroupId,
@@ -113,7 +115,7 @@ pub struct SnapshotChunk {
 }
 
 impl Msg {
-    /// The cluster's short name in messages.
+    /// Returns the tag that identifies `cluster` in messages: the first 8 bytes of its UUID.
     pub fn cluster_tag(cluster: Uuid) -> u64 {
         cluster.as_u64_pair().0
     }

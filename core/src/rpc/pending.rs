@@ -1,18 +1,19 @@
-//! Requests in flight: whom each was sent to, and until when its answer counts.
+//! Tracking of outgoing RPCs, and deduplication of incoming ones.
 //!
-//! A request has three ends: the leader answered; nobody did anything (ask again, it is safe); or
-//! nobody knows (the link broke or the time ran out after the request had left). Only the asker can
-//! tell whether repeating an unknown one is harmless.
+//! A request ends with a response, as definitely not executed (safe to retry), or with an unknown
+//! outcome, if the link failed or the deadline passed after it was sent. Only the caller knows
+//! whether a request with an unknown outcome is safe to retry.
 //!
-//! A request is carried out at most once, however often it is delivered. Its receiver remembers what has arrived, but
-//! only until it restarts, so a request also names the process it is for:
+//! A request is executed at most once, however often it is delivered. The recipient remembers
+//! recent request IDs, but only until it restarts, so a request also carries the boot ID of the
+//! process that it is meant for:
 //!
 //! ```text
-//!   request for nobody  ──►               the first one after a link has come up
-//!                       ◄──  "I am B"
-//!   request for B       ──►  carried out
-//!   request for B       ──►               a copy, after a restart
-//!                       ◄──  "I am C"     outcome unknown, if the asker still waits
+//!   request, no boot ID  ──►               the first request after a link comes up
+//!                        ◄──  "I am B"
+//!   request for B        ──►  executed
+//!   request for B        ──►               a duplicate, delivered after a restart
+//!                        ◄──  "I am C"     outcome unknown, if the caller is still waiting
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,13 +23,14 @@ use basalt_runtime::{Completion, Mono, PeerAddr, Resolver, Spawner};
 
 use super::message::{BootId, Request, RequestKind, ResponseKind};
 
-/// How a request ended.
+/// The outcome of an RPC.
 #[derive(Debug)]
 pub enum Answer {
     Response(ResponseKind),
-    /// Certainly not carried out: nobody leads, or the time ran out before it was sent.
+    /// The request was definitely not executed, for example because no leader was reachable before
+    /// the deadline.
     NotDone,
-    /// Sent, and perhaps carried out.
+    /// The request was sent and may or may not have been executed.
     Unknown,
 }
 
@@ -36,41 +38,43 @@ pub enum Answer {
 struct Waiting {
     to: InstanceId,
     group: GroupId,
-    /// Whether it changes the catalog.
+    /// Whether the request proposes a ring entry.
     is_change: bool,
     addressee: Addressee,
     deadline: Mono,
     resolver: Resolver<Answer>,
 }
 
-/// The process that a request names.
+/// The process to which a pending request is addressed.
 #[derive(Debug)]
 enum Addressee {
     Named(BootId),
-    /// None, so nobody has carried it out. It is kept to be sent again.
+    /// The request has no boot ID, so it cannot have been executed. It is kept for resending once
+    /// the boot ID is known.
     Unnamed(Box<RequestKind>),
 }
 
-/// Requests that have left and not ended.
+/// The outgoing requests that are awaiting a response.
 #[derive(Debug)]
 pub struct Requests {
     waiting: BTreeMap<u64, Waiting>,
     next: u64,
-    /// The process that each instance last said it is.
+    /// The last boot ID that each peer reported.
     boots: BTreeMap<InstanceId, BootId>,
 }
 
-/// Requests that arrived, so that a message delivered twice is carried out once.
+/// The deduplication state for incoming requests, which ensures at-most-once execution.
 ///
-/// Remembers the newest [`SEEN_MAX`] ids of each sender. Ids start at random in each life of a sender.
+/// It holds the latest [`DEDUP_WINDOW`] request IDs of each sender. A sender starts its IDs at a
+/// random value after each restart.
 #[derive(Debug)]
 pub struct Arrived {
-    /// This process. It carries out only the requests that name it.
+    /// This process's boot ID. Only requests that carry it are executed.
     pub boot: BootId,
     seen: BTreeMap<PeerAddr, (BTreeSet<u64>, VecDeque<u64>)>,
 }
 
-/// Ids remembered of a sender.
+/// The number of request IDs remembered per sender.
 const SEEN_MAX: usize = 16_384;
 
 impl Arrived {
@@ -78,14 +82,14 @@ impl Arrived {
         Arrived { boot, seen: BTreeMap::new() }
     }
 
-    /// Whether request `id` of `from` arrives for the first time.
+    /// Records the request `id` from `from`, and returns whether this is its first delivery.
     pub fn is_new(&mut self, from: &PeerAddr, id: u64) -> bool {
         if !self.seen.contains_key(from) {
             self.seen.insert(from.clone(), Default::default());
         }
         let Some((ids, order)) = self.seen.get_mut(from) else { return true };
         if !ids.insert(id) {
-            basalt_runtime::sometimes!("requests: one that arrived twice");
+            basalt_runtime::sometimes!("requests: duplicate delivery");
             return basalt_runtime::canary!(ExecuteTwice);
         }
         order.push_back(id);
@@ -99,12 +103,14 @@ impl Arrived {
 }
 
 impl Requests {
-    /// `first` is drawn at random: a sender that restarted must not use ids again.
+    /// Creates an empty table. `first` must be random, so that a restarted sender does not reuse
+    /// request IDs.
     pub fn new(first: u64) -> Requests {
         Requests { waiting: BTreeMap::new(), next: first >> 1, boots: BTreeMap::new() }
     }
 
-    /// A new request to `to` as the leader of `group`: the message, and its end.
+    /// Registers a request to the instance `to` about `group`. Returns the message to send and the
+    /// completion for its outcome.
     pub fn open(
         &mut self,
         spawner: &Spawner,
@@ -123,34 +129,36 @@ impl Requests {
         (Request { id: self.next, boot, what }, completion)
     }
 
-    /// Instance `from` has refused request `id` because its process is `boot`. Returns the request to send instead, if
-    /// this one named no process. If it named another one, that may have carried it out: its outcome is unknown.
+    /// Handles the rejection of the request `id` by `from`, whose boot ID is `boot`. If the request
+    /// had no boot ID, returns it readdressed for resending. If it had a different one, it ends
+    /// with an unknown outcome, because the earlier process may have executed it.
     pub fn readdress(&mut self, id: u64, from: InstanceId, boot: BootId) -> Option<Request> {
         let waiting = self.waiting.get_mut(&id).filter(|waiting| waiting.to == from)?;
         self.boots.insert(from, boot);
         match std::mem::replace(&mut waiting.addressee, Addressee::Named(boot)) {
             Addressee::Unnamed(what) => return Some(Request { id, boot: Some(boot), what: *what }),
             Addressee::Named(named) if named != boot => {
-                basalt_runtime::sometimes!("requests: one for a process that has been replaced");
+                basalt_runtime::sometimes!("requests: recipient restarted");
                 self.end(id, Answer::Unknown);
             }
-            // The refusal came twice.
+            // A duplicate of a rejection that has already been handled.
             Addressee::Named(_) => {}
         }
         None
     }
 
-    /// `peer` may be restarting: the next request asks which process it is.
+    /// Discards the boot ID of `peer`, which may be restarting, so that the next request fetches it
+    /// again.
     pub fn forget_boot(&mut self, peer: InstanceId) {
         self.boots.remove(&peer);
     }
 
-    /// Nobody waits for request `id` any more; `false` if it has ended already.
+    /// Stops waiting for the request `id`. Returns `false` if it has already ended.
     pub fn withdraw(&mut self, id: u64) -> bool {
         self.waiting.remove(&id).is_some()
     }
 
-    /// Request `id` is being worked on by `from`: its end is waited for until `deadline` now.
+    /// Extends the deadline of the request `id` after a keepalive from `from`.
     pub fn goes_on(&mut self, id: u64, from: InstanceId, deadline: Mono) {
         if let Some(waiting) = self.waiting.get_mut(&id)
             && waiting.to == from
@@ -159,23 +167,25 @@ impl Requests {
         }
     }
 
-    /// The answer to request `id`; a late or foreign one is dropped.
+    /// Completes the request `id` with `response`. A late response, or one from the wrong instance,
+    /// is dropped.
     pub fn answered(&mut self, id: u64, from: InstanceId, response: ResponseKind) {
         if self.waiting.get(&id).is_some_and(|waiting| waiting.to == from) {
             self.end(id, Answer::Response(response));
         }
     }
 
-    /// The way to `peer` broke: what was asked of it may or may not have arrived. Answers come another
-    /// way, and one sent just before may still be read until `deadline`.
+    /// Shortens the deadlines of the requests to `peer` to `deadline` after the link to it has
+    /// failed. They do not fail at once, because responses use a separate connection and may still
+    /// arrive.
     pub fn link_down(&mut self, peer: InstanceId, deadline: Mono) {
         for waiting in self.waiting.values_mut().filter(|w| w.to == peer) {
             waiting.deadline = waiting.deadline.min(deadline);
         }
     }
 
-    /// Somebody else leads `group` now: whoever was asked before has until `soon` to answer, or until `later`
-    /// if it was asked for a change of the catalog.
+    /// Shortens the deadlines of the requests to former leaders of `group`: to `later` for ring
+    /// proposals, and to `soon` for all others.
     pub fn leader_changed(&mut self, group: GroupId, leader: InstanceId, soon: Mono, later: Mono) {
         for waiting in self.waiting.values_mut() {
             if waiting.group == group && waiting.to != leader {
@@ -185,7 +195,7 @@ impl Requests {
         }
     }
 
-    /// Ends what has waited too long.
+    /// Ends the requests whose deadlines have passed.
     pub fn expire(&mut self, now: Mono) {
         let late: Vec<u64> =
             self.waiting.iter().filter(|(_, w)| w.deadline <= now).map(|(id, _)| *id).collect();
@@ -195,7 +205,7 @@ impl Requests {
         }
     }
 
-    /// Ends request `id` as not done if it names no process yet, so that it is not sent again.
+    /// Ends the request `id` as not executed if it has no boot ID yet, so that it is not resent.
     pub fn end_if_unnamed(&mut self, id: u64) {
         let is_unnamed = |waiting: &Waiting| matches!(waiting.addressee, Addressee::Unnamed(_));
         if self.waiting.get(&id).is_some_and(is_unnamed) {
@@ -203,12 +213,12 @@ impl Requests {
         }
     }
 
-    /// When [`Requests::expire`] should be called next.
+    /// Returns the earliest deadline, at which [`PendingRequests::expire`] must be called.
     pub fn next_wake(&self) -> Mono {
         self.waiting.values().map(|w| w.deadline).min().unwrap_or(Mono::NEVER)
     }
 
-    /// Requests without an answer.
+    /// Returns the number of pending requests.
     pub fn len(&self) -> usize {
         self.waiting.len()
     }
@@ -234,6 +244,6 @@ mod tests {
         for id in 8..8 + SEEN_MAX as u64 {
             assert!(arrived.is_new(&a, id));
         }
-        assert_eq!(arrived.seen[&a].0.len(), SEEN_MAX, "memory of a sender is bounded");
+        assert_eq!(arrived.seen[&a].0.len(), SEEN_MAX, "state per sender is bounded");
     }
 }

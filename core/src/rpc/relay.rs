@@ -1,25 +1,25 @@
-//! Who hears whom, and the detours round links that are broken for some only.
+//! Reachability gossip and message relaying around partial network partitions.
 //!
-//! A network may break so that everybody still reaches *somebody*: one way only, or between two
-//! instances that a third still reaches. Raft elects around such a break, or does not, but a client
-//! of the wrong instance waits for as long as it lasts. So every instance says now and then, to
-//! every other, whom it hears, and passes on what others said of themselves:
+//! A link can fail in one direction only, or between two instances that a third can still reach.
+//! Raft may or may not elect a leader around such a failure, but clients of the affected instance
+//! would wait for as long as it lasts. Every instance therefore periodically tells every other
+//! which peers it hears, and forwards what its peers have reported:
 //!
 //! ```text
-//!     n1 ◄────► n2      n3 says "I hear n2" and, as heard from n1, n1 says "I hear n2, not n3":
-//!      ▲  ╲      ▲      what n3 has for n1 goes to n2, in an envelope, and n2 hands it on
+//!     n1 ◄────► n2      n3 reports "I hear n2" and learns that n1 reports "I hear n2, not n3",
+//!      ▲  ╲      ▲      so n3 wraps its messages for n1 in an envelope, and n2 relays them
 //!      │   ✗     │
-//!      ▼    ╲    ▼      (n3 cannot reach n1 itself, whether or not n1 reaches n3)
+//!      ▼    ╲    ▼      (n3 cannot reach n1 directly, whether or not n1 reaches n3)
 //!            n3 ─┘
 //! ```
-//! An envelope makes one stop only. What an instance said of itself counts for a few periods by its
-//! listener's clock; with nothing known of a peer (it is new, or down) messages go straight to it.
-//! The same words say where each is reached, for those that have lost it ([`discovery`](super::discovery)).
-//! A late or lost word costs a detour or a retry, never an answer: Raft and requests do not care how
-//! a message travelled, nor in which order.
+//! An envelope is relayed at most once. Gossip expires after a few report intervals on the
+//! receiver's clock, and messages to a peer with no current gossip (a new or down peer) are sent
+//! directly. The gossip also carries addresses, for peer discovery. Delayed or lost gossip costs
+//! only an unnecessary relay or a retry, because Raft and RPCs do not depend on the route or order
+//! of messages.
 //!
-//! Partial connectivity stops leader-based replication that has no such layer; see Ng, Haridi and
-//! Carbone, "Omni-Paxos: Breaking the Barriers of Partial Connectivity" (2023).
+//! Without such a layer, partial connectivity can stall leader-based replication. See Ng, Haridi
+//! and Carbone, "Omni-Paxos: Breaking the Barriers of Partial Connectivity" (2023).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,14 +31,16 @@ use super::inflight::NOTICE_PERIOD;
 use super::message::{Body, Envelope, Hello, Msg};
 use crate::state::State;
 
-/// Silence of this many periods means that one instance does not hear another.
+/// The number of report intervals after which reachability gossip expires.
 const SILENT_PERIODS: u32 = 4;
-/// How long a request may go on without a word of it where the link is broken: either side may have missed the detour.
-/// Whoever works on a request says so more often.
+/// The timeout for a pending request to a relayed peer, because either side may have sent a message
+/// before it switched to the relay. A peer that is working on the request sends keepalives more
+/// often than this.
 const LOST_PATIENCE: Duration = NOTICE_PERIOD.saturating_mul(3);
 
 impl State {
-    /// Says whom this instance hears, when it is time, and looks for detours.
+    /// Broadcasts this instance's reachability gossip when it is due, and recomputes the relay
+    /// routes.
     pub fn reach_advance(&mut self) {
         let (me, now) = (self.me(), self.now.mono);
         if now < self.reach.next_hello || me == InstanceId(0) {
@@ -71,15 +73,15 @@ impl State {
         }
         if detours != self.reach.detours {
             if detours.is_empty() {
-                tracing::info!("no instance is reached by a detour any more");
+                tracing::info!("no instances need a relay anymore");
             } else {
-                tracing::info!(?detours, "instances without a direct link are reached by a detour");
+                tracing::info!(?detours, "relaying messages to instances without a direct link");
             }
             self.reach.detours = detours;
         }
     }
 
-    /// The other members of the cluster and where they are reached.
+    /// Returns the IDs and addresses of the other cluster members.
     fn other_members(&self) -> Vec<(InstanceId, PeerAddr)> {
         let Some(ring) = &self.ring else { return Vec::new() };
         let members = ring.state.instances.values().filter(|i| i.is_member() && i.id != self.me());
@@ -100,13 +102,14 @@ impl State {
         }
     }
 
-    /// Takes an envelope: opens it if it is for this instance, else hands it on to the member that
-    /// it is for.
+    /// Unwraps an envelope that is addressed to this instance, and returns the original sender and
+    /// message. Relays any other envelope to its destination, if that is a member, and returns
+    /// `None`.
     pub fn envelope_arrived(&mut self, envelope: Envelope) -> Option<(PeerAddr, Msg)> {
         if envelope.to != self.config.address {
             let to = PeerAddr::new(envelope.to.as_str());
             if self.instance_at(&to).is_some() {
-                basalt_runtime::sometimes!("reach: an envelope handed on");
+                basalt_runtime::sometimes!("relay: envelope forwarded");
                 let lane = envelope.lane;
                 let msg = Msg { cluster: self.cluster_tag(), body: Body::Envelope(envelope) };
                 self.effects.push(Effect::Send { to, lane, msg });
@@ -117,7 +120,7 @@ impl State {
             Ok(Msg { body: Body::Envelope(_) | Body::Hello(_), .. }) => None,
             Ok(msg) => Some((PeerAddr::new(envelope.from.as_str()), msg)),
             Err(error) => {
-                tracing::warn!(%error, from = envelope.from, "message in an envelope dropped");
+                tracing::warn!(%error, from = envelope.from, "dropped a malformed relayed message");
                 None
             }
         }

@@ -1,4 +1,4 @@
-//! Who hears whom, and the ways round broken links.
+//! The reachability graph built from gossip, and the relay routes derived from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,19 +7,20 @@ use basalt_runtime::{Mono, PeerAddr};
 
 use super::message::{Hello, HelloRow};
 
-/// What this instance knows about links.
+/// This instance's view of which peers can reach each other.
 #[derive(Debug, Default)]
 pub struct Reach {
-    /// When each instance was last heard without a detour.
+    /// When gossip was last received directly from each peer.
     heard: BTreeMap<InstanceId, Mono>,
     rows: BTreeMap<InstanceId, Row>,
-    /// Where to send what is for an address that does not hear this instance.
+    /// The relay address for each peer address that does not receive this instance's messages
+    /// directly.
     pub detours: BTreeMap<PeerAddr, PeerAddr>,
     pub next_hello: Mono,
 }
 
 impl Reach {
-    /// Whom to send a message for `to` to instead.
+    /// Returns the relay for messages to `to`, or `None` if they are sent directly.
     pub fn detour(&self, to: &PeerAddr) -> Option<&PeerAddr> {
         if self.detours.is_empty() { None } else { self.detours.get(to) }
     }
@@ -28,13 +29,13 @@ impl Reach {
         self.next_hello
     }
 
-    /// Whether an instance was heard a moment ago, without a detour.
+    /// Returns whether gossip was recently received directly from the instance `id`.
     pub fn hears(&self, id: InstanceId) -> bool {
         self.heard.contains_key(&id)
     }
 
-    /// Takes the word of an instance that was heard without a detour. Gives whom it has news of, and where they
-    /// are.
+    /// Merges gossip received directly from a peer. Returns the IDs and addresses of the instances
+    /// for which it had newer information.
     pub fn told(&mut self, me: InstanceId, now: Mono, hello: Hello) -> Vec<(InstanceId, PeerAddr)> {
         self.heard.insert(hello.from, now);
         let mut news = Vec::new();
@@ -51,13 +52,13 @@ impl Reach {
         news
     }
 
-    /// Forgets what was said or heard before `since`.
+    /// Discards all information older than `since`.
     pub fn forget_before(&mut self, since: Mono) {
         self.heard.retain(|_, at| *at >= since);
         self.rows.retain(|_, row| row.at >= since);
     }
 
-    /// What this instance, reached at `address`, says at `now`.
+    /// Builds the gossip that this instance, at `address`, sends at `now`.
     pub fn hello(&self, me: InstanceId, address: &str, now: Mono) -> Hello {
         let hears = self.heard.keys().copied().collect();
         let own = HelloRow { of: me, age_ns: 0, address: address.to_owned(), hears };
@@ -70,10 +71,11 @@ impl Reach {
         Hello { from: me, rows: std::iter::once(own).chain(others).collect() }
     }
 
-    /// Who hands on what `me` has for `to`; `None` if `to` hears `me`, or nobody can help.
+    /// Returns a peer that can relay this instance's messages to `to`, or `None` if the direct link
+    /// works or no such peer is known.
     pub fn stop_on_the_way(&self, me: InstanceId, to: InstanceId) -> Option<InstanceId> {
         let target = self.rows.get(&to)?;
-        if target.hears.contains(&me) && !basalt_runtime::buggify!("reach: a detour without need") {
+        if target.hears.contains(&me) && !basalt_runtime::buggify!("relay: unnecessary relay") {
             return None;
         }
         let hears_me =
@@ -82,10 +84,10 @@ impl Reach {
     }
 }
 
-/// What one instance said of itself.
+/// The latest gossip that originated at one instance.
 #[derive(Debug)]
 struct Row {
-    /// When it said so, as far as this instance can tell.
+    /// The estimated time of origin, on this instance's clock.
     at: Mono,
     address: PeerAddr,
     hears: BTreeSet<InstanceId>,
@@ -126,7 +128,7 @@ mod tests {
     fn who_does_not_hear_us_is_reached_through_one_who_does_and_whom_it_hears() {
         let reach = told(&[(2, &[row(2, &[1, 3], 0), row(3, &[2, 4], 10), row(4, &[3], 10)])]);
         assert_eq!(reach.stop_on_the_way(ME, InstanceId(3)), Some(InstanceId(2)));
-        assert_eq!(reach.stop_on_the_way(ME, InstanceId(4)), None, "n3 does not hear us");
+        assert_eq!(reach.stop_on_the_way(ME, InstanceId(4)), None, "n3 does not hear n1");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Requests, most of them to the leader of a group, and their answers.
+//! RPC requests and responses. Most requests are addressed to the leader of a Raft group.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
@@ -19,53 +19,56 @@ use crate::advisory::message::{AdvisoryRequest, Claims, Registration};
 use crate::membership::message::{read_pair, write_pair};
 use crate::txn::message::{Found, PartRequest};
 
-/// A request to the leader of a group.
+/// An RPC request to another instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Chosen by the sender, unique in its process.
+    /// The request ID, unique within the sender's process.
     pub id: u64,
-    /// The process that may carry it out; `None` while the sender does not know which one runs there.
+    /// The only process that may execute the request. `None` if the sender does not know the
+    /// recipient's boot ID yet.
     pub boot: Option<BootId>,
     pub what: RequestKind,
 }
 
-/// Tells one process of an instance from those before and after it. Drawn at random at each start.
+/// A random ID that distinguishes an instance's current process from its earlier and later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BootId(pub u64);
 
+/// The operation that a [`Request`] invokes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// Run one statement on the leader of `group`.
+    /// Executes a forwarded statement on the leader of `group`.
     Statement { group: GroupId, statement: Forwarded },
-    /// Append an entry to the ring and answer once it is applied.
+    /// Proposes an encoded ring entry, and responds once it is applied.
     Ring { entry: Bytes },
-    /// Append this schema change to the group's log, unless it is there.
+    /// Appends a schema change to the group's log, unless it is already there.
     Schema { group: GroupId, version: CatalogVersion, change: Bytes },
-    /// Change the membership of the group.
+    /// Changes the Raft membership of the group. With no changes, leaves the joint configuration.
     Membership { group: GroupId, changes: Vec<raft::Change> },
-    /// Hand leadership of the group to an instance.
+    /// Transfers leadership of the group to instance `to`.
     Transfer { group: GroupId, to: InstanceId },
-    /// Answer the ring's last applied index, once the leader is sure that it leads.
+    /// Returns the ring's commit index, from a leader that holds a valid lease and has applied it.
     RingIndex,
-    /// Answer what the log of `group` is committed up to, once the leader is sure that it leads.
+    /// Returns the commit index of `group`, from a leader that holds a valid lease.
     Committed { group: GroupId },
-    /// Answer once the ring is applied up to this index here; of any instance, leader or not.
+    /// Responds once the recipient, which need not be the leader, has applied the ring log up to
+    /// `index`.
     RingReached { index: LogIndex },
-    /// Describe the cluster, if this instance leads the ring. Since format 2.
+    /// Returns the ring leader's description of the cluster. Requires cluster format 2.
     Describe(Page),
-    /// End a transaction that the leader of `group` keeps.
+    /// Commits or rolls back a transaction whose state is held by the leader of `group`.
     Finish { group: GroupId, transaction: TransactionProgress, commit: bool },
-    /// Answer whether a transaction that began here is still open; of any instance, leader or not.
+    /// Returns whether a transaction of one of the recipient's sessions is still open.
     IsOpen { transaction: TransactionId },
-    /// Tell of the sessions and locks of this instance; of any instance, leader or not.
+    /// Returns the sessions and locks of the recipient, which need not be a leader.
     Activity,
-    /// Tell a session of this instance something.
+    /// Cancels the statement of, or terminates, one of the recipient's sessions.
     Signal { pid: u32, signal: Signal },
-    /// Take part in something that concerns several replica sets, as the leader of `group`.
+    /// A distributed transaction or bucket migration request for the leader of `group`.
     Part { group: GroupId, what: PartRequest },
-    /// About the advisory locks of sessions.
+    /// An advisory lock request.
     Advisory(AdvisoryRequest),
-    /// Tell the sessions of this instance that listen.
+    /// Delivers `NOTIFY` notifications to the recipient's listening sessions.
     Notify(Vec<Notification>),
 }
 
@@ -176,29 +179,29 @@ impl RequestKind {
     }
 }
 
-/// A statement of a session on another instance.
+/// A statement forwarded from another instance, with the session state needed to execute it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Forwarded {
     pub user: UserId,
     pub sql: String,
-    /// Type and binary value of each parameter; `None` is NULL.
+    /// The type and binary value of each parameter. `None` is NULL.
     pub parameters: Vec<(SqlType, Option<Bytes>)>,
     pub search_path: Vec<String>,
-    /// What the session changed, as `SET` takes it.
+    /// The session's non-default settings, as names and values in the form that `SET` accepts.
     pub settings: Vec<(String, String)>,
-    /// What `pg_backend_pid()` gives.
+    /// The value of `pg_backend_pid()`.
     pub backend_pid: i32,
-    /// Versions of the definitions in the plan by which the client was told of parameters and columns
-    /// ([`Touches`](crate::sql::plan::Touches)).
+    /// The versions of the definitions used by the sender's plan, from which the client got its
+    /// parameter and column descriptions. The recipient's plan must use the same versions.
     pub definitions: Vec<CatalogVersion>,
-    /// The transaction it is part of, if that has more than this statement.
+    /// The progress of the enclosing transaction, or `None` for an autocommit statement.
     pub transaction: Option<TransactionProgress>,
-    /// What its session knows of sequences, if it asks.
+    /// The session's `currval` and `lastval` state, if the statement uses sequences.
     pub sequences: Option<SessionSequences>,
 }
 
 impl Forwarded {
-    /// A statement of the superuser, in nobody's session.
+    /// Returns an internal statement that runs as the superuser, outside any session.
     pub fn of_admin(sql: String) -> Forwarded {
         Forwarded { user: ADMIN, sql, search_path: vec!["public".into()], ..Forwarded::default() }
     }
@@ -232,76 +235,82 @@ impl Wire for Forwarded {
     }
 }
 
-/// A description of the cluster.
+/// The format of a cluster description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Page {
-    /// As `basalt status` prints it.
+    /// The text that `basalt status` prints.
     Status,
-    /// As JSON.
+    /// JSON, for the cluster page.
     Cluster,
 }
 
 basalt_base::wire_tags!(Page { Status = 1, Cluster = 2 });
 
-/// The answer to a [`Request`].
+/// The response to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
     pub id: u64,
     pub what: ResponseKind,
 }
 
+/// The result carried by a [`Response`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResponseKind {
-    /// A statement's result: command tag and count, type tags of the columns, rows of binary values.
+    /// A statement's result: the command tag and row count, the column types, and the rows in
+    /// binary format.
     Rows {
         tag: u8,
         count: u64,
         types: Vec<SqlType>,
         rows: ResultRows,
         warnings: Vec<SqlError>,
-        /// What the session knows of sequences now, if the statement used them.
+        /// The session's updated sequence state, if the statement used sequences.
         sequences: Option<SessionSequences>,
     },
-    /// A ring entry was applied at this index; or the ring, or a replica set, stands there.
+    /// The index at which a proposed ring entry was applied, or the requested commit index of a
+    /// group.
     Applied {
         index: LogIndex,
     },
     Done,
     Failed(SqlError),
-    /// Nothing was done. The leader may be there.
+    /// The request was not executed and may be retried. Carries the presumed leader, if one is
+    /// known.
     NotLeader(Option<InstanceId>),
-    /// Not an answer yet: it is being worked on.
+    /// A keepalive: the request is still being executed.
     StillRunning,
-    /// The request was not carried out: it names another process, or none. Carries this process's id.
+    /// The request was not executed because its boot ID is wrong or missing. Carries the
+    /// recipient's boot ID.
     OtherBoot(BootId),
-    /// What was to be described. Since format 2.
+    /// A cluster description. Requires cluster format 2.
     Text(String),
     Activity(Box<Activity>),
-    /// What became of a [`RequestKind::Signal`].
+    /// The outcome of a [`RequestKind::Signal`].
     Signalled(Signalled),
-    /// Rows, one answer for each lookup.
+    /// One result per lookup, in request order.
     Found(Vec<Found>),
-    /// The transaction is prepared. Where it `has_read` more than it writes, it is to be validated.
+    /// The transaction is prepared. If `has_read`, it read rows that it did not write, so its read
+    /// set must still be validated.
     Prepared {
         has_read: bool,
     },
-    /// Transactions over several replica sets.
+    /// The IDs of the requested distributed transactions that have committed.
     Transactions(Vec<TransactionId>),
-    /// Who waits for rows at a leader.
+    /// The row lock waits at a leader.
     Waits(Vec<RowWait>),
-    /// What a part of a query gives; the rest as in [`Found`].
+    /// The output of a plan fragment. `buckets` and `schema` are as in [`LookupResult`].
     Part {
         rows: ResultRows,
         buckets: u16,
         schema: CatalogVersion,
     },
-    /// Whether an advisory lock was had, or given up.
+    /// Whether an advisory lock was acquired or released.
     Locked(bool),
-    /// The advisory locks of an instance.
+    /// An instance's advisory lock claims.
     Claims(Claims),
-    /// The ring's leader knows the advisory locks that were asked for, or renewed.
+    /// The ring leader has granted or renewed advisory locks under this registration.
     Registered(Registration),
-    /// For each of some rows, whether it could be locked at once.
+    /// Whether each requested row could be locked without waiting.
     Taken(Vec<bool>),
 }
 

@@ -1,13 +1,15 @@
-//! The rows of a result on their way from one instance to another: encoded as they come, decoded as they go.
+//! The encoding of result rows that are sent between instances. Rows are encoded as they are
+//! produced and decoded as they are consumed.
 //!
 //! ```text
 //! rows    varint count, count × row
-//! row     varint number of values, each
+//! row     varint number of values, then for each value:
 //!           0                      NULL
-//!           1, varint length, …    its binary format
+//!           1, varint length, …    the value in PostgreSQL's binary format
 //! ```
-//! They are kept in this form, so that a result takes no more memory than it takes on the way. It grows to
-//! [`FORWARDED_BYTES_MAX`]: the statement that makes a longer one is refused before it changes anything.
+//! Rows are buffered in this form, so a result uses no more memory than its wire size. A result is
+//! limited to [`FORWARDED_BYTES_MAX`], and a statement that exceeds the limit fails before it
+//! changes anything.
 
 use std::rc::Rc;
 
@@ -18,14 +20,14 @@ use basalt_exec::{Memory, Pool, RowSink};
 use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
-/// Bytes of a result that are not counted; what is counted grows in steps of as many.
+/// The granularity of memory accounting for a result, in bytes. Smaller results are not accounted.
 const UNCOUNTED_BYTES: usize = 64 << 10;
 
-/// Rows of a result, of types that are told beside them.
+/// Encoded result rows. The column types are transmitted separately.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResultRows {
     count: u64,
-    /// `count` rows, whole ones.
+    /// The encoding of exactly `count` rows.
     encoded: Bytes,
 }
 
@@ -48,10 +50,10 @@ impl ResultRows {
         Ok(ResultRows { count, encoded: encoded.raw(len)? })
     }
 
-    /// Hands each row to `see`.
+    /// Decodes the rows and calls `visit` for each.
     ///
     /// # Errors
-    /// Those of `see`; `XX000` where the values are not of these types.
+    /// Any error of `visit`, or `XX000` if the values do not match `types`.
     pub fn each(
         &self,
         types: &[SqlType],
@@ -66,7 +68,8 @@ impl ResultRows {
         Ok(())
     }
 
-    /// The rows, decoded one by one. The last one is an `XX000` where the values are not of these types.
+    /// Returns an iterator that decodes the rows. It ends with an `XX000` error if the values do
+    /// not match `types`.
     pub fn rows(&self, types: &[SqlType]) -> impl Iterator<Item = SqlResult<Vec<Datum>>> + use<> {
         let (mut reader, types, mut left) = (self.reader(), types.to_vec(), self.count);
         std::iter::from_fn(move || {
@@ -79,18 +82,18 @@ impl ResultRows {
     }
 
     fn reader(&self) -> Reader {
-        Reader::new(self.encoded.clone(), "the rows of a result")
+        Reader::new(self.encoded.clone(), "result rows")
     }
 }
 
 fn read_row(reader: &mut Reader, types: &[SqlType], row: &mut Vec<Datum>) -> SqlResult<()> {
-    let malformed = |error| SqlError::internal(format!("a malformed reply: {error}"));
+    let malformed = |error| SqlError::internal(format!("malformed response: {error}"));
     row.clear();
     let values = reader.varint().map_err(malformed)?;
     if values != types.len() as u64 {
         let columns = types.len();
         return Err(SqlError::internal(format!(
-            "a reply of {values} values for {columns} columns"
+            "response row has {values} values for {columns} columns"
         )));
     }
     for ty in types {
@@ -102,20 +105,21 @@ fn read_row(reader: &mut Reader, types: &[SqlType], row: &mut Vec<Datum>) -> Sql
     Ok(())
 }
 
-/// Takes the rows of a result that is to travel.
+/// A [`RowSink`] that encodes result rows for another instance.
 #[derive(Debug)]
 pub struct ResultWriter {
     types: Vec<SqlType>,
     count: u64,
     encoded: Writer,
-    /// Counts what is encoded; never more than that.
+    /// The memory reservation for `encoded`. It may lag behind the encoded size but never exceeds
+    /// it.
     kept: Memory,
-    /// One value; kept for its allocation.
+    /// A scratch buffer for one value, reused to avoid allocations.
     value: Vec<u8>,
 }
 
 impl ResultWriter {
-    /// For rows of these types, which count in `results` while they are here.
+    /// Creates a writer for rows of `types`, whose memory is charged to the pool `results`.
     pub fn new(types: Vec<SqlType>, results: &Rc<Pool>) -> ResultWriter {
         let kept = Memory::new(usize::MAX, results);
         ResultWriter { types, count: 0, encoded: Writer::new(), kept, value: Vec::new() }
@@ -125,7 +129,7 @@ impl ResultWriter {
         &self.types
     }
 
-    /// The rows, and what counts them.
+    /// Returns the encoded rows and their memory reservation.
     pub fn finish(self) -> (ResultRows, Memory) {
         (ResultRows { count: self.count, encoded: self.encoded.into_bytes() }, self.kept)
     }
@@ -136,7 +140,7 @@ impl RowSink for ResultWriter {
         if values.len() != self.types.len() {
             let (values, columns) = (values.len(), self.types.len());
             return Err(SqlError::internal(format!(
-                "a row of {values} values for {columns} columns"
+                "row has {values} values for {columns} columns"
             )));
         }
         self.encoded.varint(values.len() as u64);
@@ -147,7 +151,7 @@ impl RowSink for ResultWriter {
                 binary_format::encode(*ty, value, &mut self.value)?;
                 self.encoded.bytes(&self.value);
             }
-            // Each value is bounded by itself: there is never more than one beyond the limit.
+            // Check after each value. Values have a size limit, so the overshoot is bounded.
             if self.encoded.len() > FORWARDED_BYTES_MAX {
                 return Err(too_large());
             }
@@ -168,10 +172,10 @@ impl RowSink for ResultWriter {
 
 fn too_large() -> SqlError {
     let message = format!(
-        "a result of more than {FORWARDED_BYTES_MAX} bytes, the maximum through another instance"
+        "result exceeds the maximum of {FORWARDED_BYTES_MAX} bytes for a forwarded statement"
     );
     SqlError::new(SqlState::ProgramLimitExceeded, message)
-        .with_hint("Connect to the instance that leads the replica set.")
+        .with_hint("Connect to the leader of the replica set.")
 }
 
 #[cfg(test)]
@@ -202,12 +206,12 @@ mod tests {
         w.u8(99);
         let mut r = Reader::new(w.into_bytes(), "a test");
         let read = ResultRows::read(&mut r).unwrap();
-        assert_eq!((&read, r.left()), (&result, 1), "what follows is not part of it");
+        assert_eq!((&read, r.left()), (&result, 1), "trailing bytes are not consumed");
         let mut seen = Vec::new();
         read.each(&types, |row| seen.row(row)).unwrap();
         assert_eq!(seen, rows);
         let error = read.each(&types[..1], |_| Ok(())).unwrap_err();
-        assert_eq!(error.state, SqlState::InternalError, "of other columns");
+        assert_eq!(error.state, SqlState::InternalError, "column count mismatch");
     }
 
     #[test]

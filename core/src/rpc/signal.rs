@@ -1,17 +1,18 @@
-//! What a session of another instance is to be told.
+//! Cancel and terminate requests for sessions on other instances.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{UserId, Wire};
 use bytes::Bytes;
 
-/// What a session is to be told.
+/// A request to cancel a session's statement or to terminate the session.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
-    /// A client's `CancelRequest`, with the secret that its session was given.
+    /// A client's `CancelRequest`, authenticated by the session's secret key.
     CancelByKey { secret: Bytes },
-    /// `pg_cancel_backend`, called by this user.
+    /// A call of `pg_cancel_backend` by the user `by`.
     Cancel { by: UserId },
-    /// `pg_terminate_backend`; answered when the session has ended, or after so many milliseconds.
+    /// A call of `pg_terminate_backend` by the user `by`. The response waits up to `wait_ms` for
+    /// the session to end.
     Terminate { by: UserId, wait_ms: u64 },
 }
 
@@ -44,12 +45,12 @@ impl Wire for Signal {
     }
 }
 
-/// What became of a [`Signal`].
+/// The outcome of a [`Signal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signalled {
     Sent,
     NoSuchSession,
-    /// It was sent, but the session did not end in time.
+    /// The signal was delivered, but the session did not end within the timeout.
     NotEnded,
 }
 

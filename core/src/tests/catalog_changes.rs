@@ -38,7 +38,7 @@ fn what_would_be_refused_half_way_does_nothing() {
     };
     let before = users(&world);
     assert!(world.says(at, FIRST, "drop user u0, admin, u1", "2BP01"));
-    assert!(!world.said(at, FIRST, "made before"), "{:?}", world.answer(at, FIRST));
+    assert!(!world.said(at, FIRST, "applied before"), "{:?}", world.answer(at, FIRST));
     assert_eq!(users(&world), before);
     assert!(world.says(at, FIRST, "drop user u0, u1", "DROP ROLE"));
     assert_eq!(users(&world), before - 2);
@@ -70,7 +70,7 @@ fn a_statement_makes_a_bounded_number_of_changes() {
     let before = rights(&world, at);
     let grant = format!("grant read, alter on table t, a, b, c, d to {}", names(101));
     assert!(world.says(at, FIRST, &grant, "54000"), "{:?}", world.answer(at, FIRST));
-    assert!(world.said(at, FIRST, "This one would make 1010."));
+    assert!(world.said(at, FIRST, "The statement would make 1010."));
     assert_eq!(rights(&world, at), before);
 }
 
@@ -83,7 +83,7 @@ fn what_others_change_meanwhile_is_told() {
     assert!(world.says(at, SECOND, "drop user u59", "DROP ROLE"));
     world.run(Duration::from_secs(1));
     assert!(world.said(at, FIRST, "42704"), "{:?}", world.answer(at, FIRST));
-    assert!(world.said(at, FIRST, "made before: 59."), "{:?}", world.answer(at, FIRST));
+    assert!(world.said(at, FIRST, "before the failure: 59."), "{:?}", world.answer(at, FIRST));
 }
 
 #[test]
@@ -94,11 +94,11 @@ fn an_error_half_way_keeps_what_it_said() {
             .with_hint("Drop it.")
     };
     assert_eq!(after_changes(refused(), 0), refused());
-    let told = "owner of table t\nChanges of this statement that were made before: 1.";
+    let told = "owner of table t\nNumber of changes applied before the failure: 1.";
     assert_eq!(after_changes(refused(), 1), refused().with_detail(told));
     let cut = after_changes(SqlError::new(SqlState::QueryCanceled, "canceled"), 2);
     assert_eq!(cut.state, SqlState::StatementCompletionUnknown);
-    assert_eq!(cut.message, "the statement was carried out in part: canceled");
-    let told = "Changes of this statement that were made before: 2.";
+    assert_eq!(cut.message, "statement was partially executed: canceled");
+    let told = "Number of changes applied before the failure: 2.";
     assert_eq!(cut.fields.detail.as_deref(), Some(told));
 }

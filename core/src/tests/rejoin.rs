@@ -88,7 +88,7 @@ fn a_founder_without_which_nobody_would_lead_its_rows_keeps_its_data() {
         founder_with_a_damaged_log(&mut world);
         let stopped = world.nodes[0].stopped.clone();
         assert!(
-            matches!(&stopped, Some(StopReason::Unusable(why)) if why.contains("stays in place")),
+            matches!(&stopped, Some(StopReason::Unusable(why)) if why.contains("left in place")),
             "{stopped:?}"
         );
         let paths = world.nodes[0].disk.paths();

@@ -502,7 +502,8 @@ fn a_schema_change_waits_for_the_others_as_it_is_told() {
     let (globally, said) = with_one_gone("wait applied globally option (timeout = 2.5)");
     assert!((2_500..2_600).contains(&globally.as_millis()), "{globally:?}");
     assert!(
-        said.contains("WARNING") && said.contains("not every instance has it in time: default_1_")
+        said.contains("WARNING")
+            && said.contains("not every instance applied it in time: default_1_")
     );
     // Until it is known to be gone.
     let (globally, said) = with_one_gone("wait applied globally option (timeout = 14)");

@@ -1,10 +1,11 @@
-//! How a transaction over several statements ends: here where this instance leads its rows, else at the one
-//! that does.
+//! `COMMIT` and `ROLLBACK` of explicit transactions, either locally or on the leader that holds the
+//! transaction's state.
 //!
-//! A transaction that wrote and locked nothing is over as soon as its client says so; the leader is only told. One that
-//! wrote is committed by the leader that keeps it: whoever leads now and does not have it says that nothing was done.
-//! Where the leader was asked and does not answer, nobody knows. One that only locked rows is asked for in the same way:
-//! its client counts on having had them until now.
+//! A transaction that neither wrote nor locked rows commits immediately, and the leader is only
+//! notified. A transaction that wrote is committed by the leader that buffers its writes, and a new
+//! leader that does not have them reports a retryable failure. If the leader does not respond to
+//! the commit request, the outcome is unknown. A transaction that only locked rows also commits
+//! through the leader, because its client relies on the locks having been held until the commit.
 
 use std::time::Duration;
 
@@ -26,20 +27,22 @@ use crate::rpc::pending::Answer;
 use crate::state::{Shared, State};
 use crate::wait::{self, unless_interrupted};
 
-/// How long an instance may take to say whether a transaction goes on.
+/// The timeout for a session's instance to confirm that a transaction is still open.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
 
 fn committed() -> SqlResult<Done> {
     Ok(Done { tag: Tag { words: "COMMIT", rows: None }, notices: Vec::new() })
 }
 
-/// The replica set that has to agree to the end of a transaction which looked at rows there alone, if it has to.
+/// Returns the replica set that must confirm the commit of a transaction with a single participant,
+/// or `None` if the transaction neither wrote nor locked rows.
 fn judge_of(transaction: &Transaction) -> Option<GroupId> {
     let (group, has_written) = transaction.parts().first().copied()?;
     (has_written || transaction.has_locked()).then_some(group)
 }
 
-/// Commits a transaction if that needs no waiting.
+/// Commits a transaction synchronously if possible, and otherwise returns `Attempt::MustWait`
+/// without side effects.
 pub fn try_commit(me: &Shared, transaction: &Transaction) -> Attempt {
     if transaction.parts().len() > 1 || transaction.has_orphans() {
         return Attempt::MustWait;
@@ -62,14 +65,14 @@ pub fn try_commit(me: &Shared, transaction: &Transaction) -> Attempt {
     Attempt::Done(state.finish(progress))
 }
 
-/// Commits a transaction, wherever it is kept.
+/// Commits a transaction: locally, on a remote leader, or with two-phase commit.
 pub async fn commit(me: &Shared, transaction: &Transaction, interrupt: &Interrupt) -> Outcome {
     let outcome = commit_somewhere(me, transaction, interrupt).await;
     forget(me, transaction);
     outcome
 }
 
-/// A transaction that began here has ended, and nothing of it is kept.
+/// Discards the local state of a transaction that began on this instance and has ended.
 pub fn forget(me: &Shared, transaction: &Transaction) {
     let transactions = &mut me.borrow_mut().transactions;
     transactions.ended(transaction.id());
@@ -146,7 +149,7 @@ async fn commit_somewhere(
             None | Some(Answer::Unknown) if !progress.has_written => {
                 return nothing_done(interrupt.check().err().unwrap_or_else(lost));
             }
-            // It was sent, and may be carried out.
+            // The commit request was sent, so it may have been executed.
             None | Some(Answer::Unknown) => return failed(outcome_unknown()),
             Some(_) => {
                 let led = wait::pause_for_leader(me, group, wait::RETRY, deadline);
@@ -156,7 +159,8 @@ async fn commit_somewhere(
     }
 }
 
-/// Commits a large transaction that is kept here.
+/// Commits a local transaction whose writes need several log entries. Returns the result and the
+/// index that must commit before it is acknowledged.
 async fn finish_large(
     me: &Shared,
     progress: TransactionProgress,
@@ -171,11 +175,11 @@ async fn finish_large(
     }
 }
 
-/// Checks, where buckets have moved, that none has left from under the writes of a transaction. They stay with the old owner,
-/// so that its later statements would find the rows as they were before.
+/// Checks, if the bucket map has changed, that no bucket has migrated away from a transaction's
+/// buffered writes. The writes stay with the old owner, so later statements would not see them.
 ///
 /// # Errors
-/// `40001`; that of `interrupt`.
+/// `40001`, or the error of `interrupt`.
 pub async fn check_writes_in_place(
     me: &Shared,
     transaction: &Transaction,
@@ -188,7 +192,7 @@ pub async fn check_writes_in_place(
     if !transaction.may_have_lost_writes(version) {
         return Ok(());
     }
-    basalt_runtime::sometimes!("transaction: buckets have moved since it wrote");
+    basalt_runtime::sometimes!("transaction: buckets moved after its writes");
     interrupt.check()?;
     let mut writers = transaction.parts();
     writers.retain(|(_, has_written)| *has_written);
@@ -199,12 +203,14 @@ pub async fn check_writes_in_place(
     Ok(())
 }
 
-/// Gives a transaction up. A leader that does not hear of it asks in time ([`advance`]).
+/// Rolls back a transaction without waiting. A leader that misses the notification finds out
+/// through its idle transaction check ([`advance`]).
 pub fn roll_back(me: &Shared, transaction: &Transaction) {
     let (leads, spawner) = {
         let state = &mut *me.borrow_mut();
         state.transactions.ended(transaction.id());
-        // A statement that failed here may have begun it.
+        // A failed statement may have created local state without making this replica set a
+        // participant.
         state.transactions.close(transaction.id());
         (state.leads_rows().then(|| state.own_group()), state.spawner.clone())
     };
@@ -223,8 +229,8 @@ pub fn roll_back(me: &Shared, transaction: &Transaction) {
     });
 }
 
-/// Tells the leaders that keep something of a transaction how many of its statements count. One that does not hear of it
-/// learns it from the next statement.
+/// Notifies a transaction's participants of a rollback to a savepoint, without waiting. A
+/// participant that misses the notification learns of it with the next statement.
 pub fn go_back(me: &Shared, transaction: &Transaction) {
     let (own, spawner) = {
         let state = &mut *me.borrow_mut();
@@ -245,7 +251,8 @@ pub fn go_back(me: &Shared, transaction: &Transaction) {
     }
 }
 
-/// Part of the housekeeping: asks after the transactions of other instances that are silent.
+/// Checks, as part of housekeeping, whether idle transactions of other instances' sessions are
+/// still open.
 pub fn advance(me: &Shared) {
     let (silent, spawner) = {
         let state = &mut *me.borrow_mut();
@@ -267,25 +274,26 @@ async fn ask_after(me: Shared, transaction: TransactionId) {
     let transactions = &mut me.borrow_mut().transactions;
     match answer {
         Answer::Response(ResponseKind::Failed(_)) => {
-            basalt_runtime::sometimes!("transaction: its end was lost on the way");
+            basalt_runtime::sometimes!("transaction: end notification was lost");
             transactions.close(transaction);
         }
         Answer::Response(_) => transactions.goes_on(transaction),
         _ if transactions.is_blocking(transaction) => {
             basalt_runtime::sometimes!(
-                "transaction: others wait for it, and nobody says whether it goes on"
+                "transaction: blocker aborted as its instance is unresponsive"
             );
             transactions.close(transaction);
         }
         _ if transactions.is_abandoned(transaction) => {
-            basalt_runtime::sometimes!("transaction: its instance does not answer any more");
+            basalt_runtime::sometimes!("transaction: abandoned by its instance");
             transactions.close(transaction);
         }
         _ => {}
     }
 }
 
-/// Tells whether a transaction of a client of this instance goes on.
+/// Responds with `Done` if a transaction of a local session is still open, and with an error
+/// otherwise.
 pub fn is_open(me: &Shared, transaction: TransactionId) -> ResponseKind {
     if me.borrow().transactions.is_open(transaction) {
         return ResponseKind::Done;
@@ -294,7 +302,8 @@ pub fn is_open(me: &Shared, transaction: TransactionId) -> ResponseKind {
     ResponseKind::Failed(SqlError::new(SqlState::NoActiveSqlTransaction, message))
 }
 
-/// Ends a transaction that is kept here, for the instance where its client is.
+/// Commits or rolls back a transaction held by this leader, on behalf of the instance that hosts
+/// its session.
 pub async fn finish_for(
     me: &Shared,
     group: GroupId,
@@ -310,7 +319,7 @@ pub async fn finish_for(
     while me.borrow().is_commit_held_back(progress.id) {
         let checked = me.borrow().check_large_in_doubt(deadline);
         if let Err(error) = interrupt.check().and(checked) {
-            // Where the way to whoever asked has broken, it asks again.
+            // Keep the transaction after a link failure, because the caller will retry the commit.
             if interrupt.reason() != Some(Reason::Disconnected) {
                 me.borrow_mut().transactions.close(progress.id);
             }
@@ -347,7 +356,7 @@ pub async fn finish_for(
 }
 
 impl State {
-    /// Commits a transaction that is kept here.
+    /// Commits a transaction held by this leader in a single log entry.
     fn finish(&mut self, progress: TransactionProgress) -> Outcome {
         let (result, wait) = self.commit_transaction(progress);
         self.finished(result, wait)

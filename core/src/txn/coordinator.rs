@@ -1,32 +1,36 @@
-//! Transactions with rows in several replica sets: how they commit, and what each replica set does for that.
+//! The two-phase commit coordinator for transactions that span several replica sets.
 //!
-//! The instance that has the client coordinates. It remembers nothing that a crash may not take: what was promised is in
-//! the logs ([`txn::ledger`](crate::txn::ledger)).
+//! The session's instance is the coordinator. It keeps no durable state: the prepare records and
+//! the decision are in the participants' Raft logs. One writing participant, the primary, logs the
+//! decision.
 //!
 //! ```text
-//!   client      coordinator         anchor          another writer      one that was only read
+//!   client      coordinator         primary         other writer        read-only participant
 //!   COMMIT ───► prepare ──────────► Prepare ──┐     Prepare ──┐
-//!                       ◄─────────────────────┴───────────────┘         what was read must not be written to …
-//!               validate ────────────────────────────────────────────► it is as it was
+//!                       ◄─────────────────────┴───────────────┘
+//!               validate ────────────────────────────────────────────► reads are unchanged
 //!               decide ───────────► End, commit ──┐
 //!   ◄── done ───────────◄─────────────────────────┘
 //!               end ──────────────────────────────► End, commit
 //! ```
-//! # Why it is strictly serializable, without a clock
+//! # Strict serializability without synchronized clocks
 //!
-//! Take the moment in which the last writer has prepared. Everything written is locked then, in every log. What was read
-//! is compared after it, and was as it had been; so it was at that moment, too. All of the transaction happens there,
-//! between its begin and its answer. Others who read what is prepared wait for the decision: they may have been told of
-//! it elsewhere.
+//! Consider the instant at which the last writer has prepared. All written rows are then durably
+//! locked. The reads are validated afterward and found unchanged, so they were also current at that
+//! instant. The transaction is serialized at that instant, which is between its start and its
+//! acknowledgment. A reader of prepared rows waits for the decision, because it may already have
+//! seen the commit on another replica set.
 //!
-//! Snapshots are of one replica set, with timestamps of its own. A transaction that has read in several may have seen them
-//! at different moments until it commits; then all of them are compared, also for one that has written nothing.
+//! Each replica set has its own snapshots and timestamps. Until it commits, a transaction may
+//! therefore have read different replica sets at different instants. The commit validates all of
+//! these reads, even for a read-only transaction.
 //!
-//! # When somebody dies
+//! # Failures
 //!
-//! A replica set that has prepared and hears nothing asks the anchor, which gives the transaction up if it has not decided.
-//! The anchor reminds the others of what it has decided until all have carried it out; before that its replica set does not
-//! end. So one that has ended has nothing to say: nobody was told that the transaction is committed.
+//! A prepared participant that times out asks the primary for the outcome. If no decision is
+//! logged, the primary aborts (presumed abort). The primary redelivers a commit decision until all
+//! participants have applied it, and its replica set is not removed before then. If the primary has
+//! been removed, an in-doubt transaction therefore did not commit.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -44,13 +48,15 @@ use crate::rpc::pending::Answer;
 use crate::state::{Shared, State};
 use crate::wait::{self, unless_interrupted};
 
-/// Who has prepared asks the anchor after this time.
+/// How long a prepared participant waits for the coordinator before it asks the primary for the
+/// outcome.
 pub const ORPHAN_AFTER: Duration = Duration::from_secs(1);
 
-/// Commits a transaction with parts in several replica sets.
+/// Commits a transaction that has participants on several replica sets.
 ///
 /// # Errors
-/// `40001`: nothing was done; `08007`: nobody knows.
+/// `08007` if the outcome is unknown. After any other error, typically `40001`, the transaction is
+/// aborted.
 pub async fn commit(
     me: &Shared,
     transaction: &Transaction,
@@ -58,7 +64,7 @@ pub async fn commit(
 ) -> SqlResult<()> {
     let deadline = me.borrow().patience_ends();
     let is_large = me.borrow().may_be_large(transaction);
-    // Each step of a large one may take as long as all of a small one.
+    // A large transaction gets the full timeout for each phase.
     let step_ends = || if is_large { me.borrow().patience_ends() } else { deadline };
     let (writers, mut readers): (Vec<_>, Vec<_>) =
         transaction.parts().into_iter().partition(|(_, has_written)| *has_written);
@@ -77,7 +83,8 @@ pub async fn commit(
                 ask_part(me, *group, PartRequest::Prepare { transaction, anchor }, step_ends())
             };
             let answers = if is_large {
-                // Large ones lock tables. All do so in the same order, so that none waits for another in a cycle.
+                // Prepare sequentially in a fixed order, because large transactions lock tables and
+                // could otherwise deadlock.
                 let mut answers = Vec::new();
                 for (at, group) in writers.iter().enumerate() {
                     let go_on = say_that_it_goes_on(me, transaction, anchor, &writers[..at]);
@@ -100,7 +107,8 @@ pub async fn commit(
         if anchor.is_some() && basalt_runtime::canary!(SkipReadValidation) {
             readers.clear();
         }
-        // Only now: what was read must still be so when everything is prepared.
+        // Validate only after all prepares, because the reads must still hold while all writes are
+        // locked.
         let valid = validate(me, transaction, &readers, step_ends()).await;
         valid.map_err(|error| if error.is_statement_outdated() { read_changed() } else { error })
     };
@@ -109,7 +117,7 @@ pub async fn commit(
         None => interrupt.check(),
     };
     let (Ok(()), Some(anchor)) = (&ready, anchor) else {
-        // What was only read is told as well, so that it is not kept any longer.
+        // Notify read-only participants too, so that they release the transaction's state.
         end_everywhere(me, transaction, None);
         return ready;
     };
@@ -126,14 +134,15 @@ pub async fn commit(
                 end_everywhere(me, transaction, None);
                 return Err(error);
             }
-            // It can be asked again: the anchor knows what it has decided.
+            // Retrying is safe, because the primary remembers its decision.
             _ if me.borrow().now.mono < deadline => wait::pause(me).await,
             _ => return Err(outcome_unknown()),
         }
     }
 }
 
-/// Tells those who have prepared again and again that they need not ask the anchor yet.
+/// Sends keepalives to the `prepared` participants until it is dropped, so that they do not treat
+/// the transaction as in doubt.
 async fn say_that_it_goes_on(
     me: &Shared,
     transaction: &Transaction,
@@ -151,11 +160,11 @@ async fn say_that_it_goes_on(
     }
 }
 
-/// Whether what a transaction has read in these replica sets is as it was.
+/// Validates a transaction's reads on each of `readers`, concurrently.
 ///
 /// # Errors
-/// `40001`; [`SqlError::statement_outdated`](crate::base::SqlError::statement_outdated) where it may go on if its last
-/// statement is run again.
+/// `SqlError::statement_outdated` if restarting the transaction's last statement is enough, and
+/// otherwise `40001`.
 pub async fn validate(
     me: &Shared,
     transaction: &Transaction,
@@ -173,7 +182,9 @@ pub async fn validate(
     failed.next().map_or(Ok(()), |answer| Err(refused(answer)))
 }
 
-/// Tells every replica set that takes part how a transaction has ended; the anchor, once the others know.
+/// Sends the outcome to all participants in the background: a commit if `committed_by` names the
+/// primary, and otherwise an abort. The primary is notified last, once all others have
+/// acknowledged, so that it can forget the decision.
 fn end_everywhere(me: &Shared, transaction: &Transaction, committed_by: Option<GroupId>) {
     let (spawner, deadline) = {
         let state = me.borrow();
@@ -191,7 +202,7 @@ fn end_everywhere(me: &Shared, transaction: &Transaction, committed_by: Option<G
     });
 }
 
-/// Gives up what a transaction has in several replica sets.
+/// Aborts a transaction on all of its participants, without waiting.
 pub fn roll_back(me: &Shared, transaction: &Transaction) {
     end_everywhere(me, transaction, None);
 }
@@ -201,7 +212,8 @@ pub fn is_done(answer: &Answer) -> bool {
 }
 
 impl State {
-    /// Whether a replica set may find a transaction [large](crate::shard::transactions::Transactions::is_large).
+    /// Returns whether the transaction may be large enough for some participant to prepare it in
+    /// several log entries.
     fn may_be_large(&self, transaction: &Transaction) -> bool {
         let (rows, bytes) = transaction.written();
         rows > TURN_ROWS || bytes > TURN_BYTES || self.transactions.is_large(transaction.id())

@@ -1,15 +1,16 @@
-//! Finds transactions that wait for one another over several leaders.
+//! Distributed deadlock detection for row locks.
 //!
-//! A leader sees who waits for whom among its own rows ([`row_locks`](crate::shard::row_locks)). A cycle over several of them is
-//! there once the last of its transactions begins to wait, and at the leader where it does somebody waits who has rows
-//! elsewhere. That leader asks the others at once who waits there, and one transaction of each cycle is refused:
+//! Each leader detects cycles among its own row locks. A cycle that spans leaders is complete when
+//! its last transaction starts to wait, and that transaction holds locks on another replica set.
+//! The leader at which it waits promptly collects the waits of all leaders, and aborts one victim
+//! per cycle:
 //!
 //! ```text
-//!   replica set 1   A holds 1, B waits for it
-//!   replica set 2   B holds 2, A begins to wait for it     who waits? B for A, A for B: 40P01 for one of them
+//!   replica set 1   A holds row 1, B waits for it
+//!   replica set 2   B holds row 2, A starts to wait     cycle B → A → B: one of them gets 40P01
 //! ```
-//! The leaders do not answer at one moment. So they are asked twice, and only those waits count that are in both answers:
-//! these were there together, at the moment between the two.
+//! The leaders do not respond atomically, so the waits are collected twice. Only the waits present
+//! in both rounds count, because those existed simultaneously between the rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,20 +24,22 @@ use crate::rpc::pending::Answer;
 use crate::state::Shared;
 use crate::wait;
 
-/// Who waits no longer than this causes no search. Nor does one follow another sooner.
+/// The minimum wait before a deadlock search starts, and the minimum interval between searches.
 pub const GRACE: Duration = Duration::from_millis(5);
-/// While somebody waits, cycles are searched for this often in any case: an answer may have been lost.
+/// The interval at which the search is repeated while any transaction is waiting, in case a
+/// response was lost.
 const SEARCH_AGAIN: Duration = Duration::from_secs(1);
-/// How long the other leaders may take to tell who waits there.
+/// The timeout for a leader to report its lock waits.
 const PATIENCE: Duration = Duration::from_millis(250);
 
-/// All that wait, with the replica set where they do.
+/// The lock wait of each blocked transaction, with the replica set on which it waits.
 type Waits = BTreeMap<TransactionId, (GroupId, RowWait)>;
 
-/// Whom each of those that wait waits for.
+/// The waits-for graph: the blockers of each waiting transaction.
 type WaitsFor = BTreeMap<TransactionId, Vec<TransactionId>>;
 
-/// Part of the housekeeping: searches again if somebody has waited here for long.
+/// Starts a periodic deadlock search, as part of housekeeping, while transactions are waiting on
+/// this leader.
 pub fn advance(me: &Shared) {
     let is_due = {
         let state = &mut *me.borrow_mut();
@@ -51,7 +54,8 @@ pub fn advance(me: &Shared) {
     }
 }
 
-/// Searches, if somebody with rows elsewhere has begun to wait here since the last time.
+/// Starts a deadlock search if a transaction with locks on other replica sets has started to wait
+/// since the last search.
 pub fn search_if_new(me: &Shared) {
     let is_new = {
         let state = me.borrow();
@@ -70,7 +74,7 @@ fn begin_search(me: &Shared) {
     }
 }
 
-/// Searches until nobody has begun to wait meanwhile.
+/// Searches for deadlocks repeatedly, until no new wait has started during a search.
 async fn search(me: Shared) {
     loop {
         {
@@ -97,7 +101,7 @@ async fn search_once(me: &Shared) {
     waits.retain(|who, wait| first.get(who) == Some(wait));
     let deadline = me.borrow().now.mono + PATIENCE;
     let refuse = |victim: TransactionId| {
-        basalt_runtime::sometimes!("transaction: a deadlock over several replica sets");
+        basalt_runtime::sometimes!("transaction: distributed deadlock");
         let (group, wait) = &waits[&victim];
         let refusal = PartRequest::Refuse { transaction: victim, wait: wait.number };
         ask_part(me, *group, refusal, deadline)
@@ -105,7 +109,7 @@ async fn search_once(me: &Shared) {
     wait::join(victims(waits_for(&waits)).into_iter().map(refuse)).await;
 }
 
-/// Who waits at any leader that answers in time.
+/// Collects the lock waits of every leader that responds in time.
 async fn ask_all(me: &Shared) -> Waits {
     let (routes, deadline) = {
         let state = me.borrow();
@@ -125,13 +129,15 @@ fn waits_for(waits: &Waits) -> WaitsFor {
     waits.iter().map(|(who, (_, wait))| (*who, wait.blockers.clone())).collect()
 }
 
-/// The rank of a transaction: the highest of a cycle is refused. All who search agree, and nobody's clients always lose.
+/// Returns a transaction's victim rank. The highest rank in a cycle is aborted. It is a hash of the
+/// ID, so all detectors agree and no instance's clients always lose.
 fn rank(id: &TransactionId) -> u64 {
     (id.number ^ id.instance.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// Chooses transactions without which no cycle is left, and none in vain: one that only stands in the queue for a row is
-/// on a cycle through those behind it, but its end frees nobody.
+/// Returns a minimal set of transactions whose abort breaks all cycles. A transaction that is only
+/// queued for a row can be on a cycle through later waiters, but aborting it would unblock none of
+/// them.
 fn victims(mut waits: WaitsFor) -> BTreeSet<TransactionId> {
     keep_cycles(&mut waits);
     let mut victims = one_of_each_cycle(waits.clone());
@@ -156,7 +162,8 @@ fn one_of_each_cycle(mut waits: WaitsFor) -> BTreeSet<TransactionId> {
     }
 }
 
-/// Takes out those that wait for nobody who waits himself, again and again. What is left leads to a cycle.
+/// Repeatedly removes the transactions that wait for no other waiting transaction. Every remaining
+/// transaction is on a cycle or waits for one.
 fn keep_cycles(waits: &mut WaitsFor) {
     let mut waiting_for: BTreeMap<TransactionId, Vec<TransactionId>> = BTreeMap::new();
     let mut count: BTreeMap<TransactionId, usize> = BTreeMap::new();
@@ -179,7 +186,7 @@ fn keep_cycles(waits: &mut WaitsFor) {
     }
 }
 
-/// Whether somebody waits, over others, for himself.
+/// Returns whether the transaction `id` is on a cycle of the waits-for graph.
 fn reaches(waits: &WaitsFor, id: TransactionId) -> bool {
     let (mut next, mut seen) = (vec![id], BTreeSet::new());
     while let Some(at) = next.pop() {
@@ -208,14 +215,14 @@ mod tests {
             super::victims(waits.collect()).into_iter().map(|id| id.number).collect()
         };
         assert!(victims(&[(1, &[2]), (2, &[3]), (4, &[3, 2])]).is_empty());
-        // 9 waits for a cycle and is in none.
+        // Transaction 9 waits for a cycle but is not on it.
         let cycle = victims(&[(9, &[1]), (1, &[2]), (2, &[3]), (3, &[1])]);
         assert!(matches!(cycle[..], [1..=3]), "{cycle:?}");
         let two = victims(&[(1, &[2]), (2, &[1]), (3, &[4]), (4, &[3, 1])]);
         assert!(matches!(two[..], [1 | 2, 3 | 4]), "{two:?}");
         let with_a_common_one = victims(&[(1, &[2, 3]), (2, &[1]), (3, &[1])]);
         assert!(matches!(with_a_common_one[..], [1] | [2, 3]), "{with_a_common_one:?}");
-        // A third one stands in the queue for the row of 1, ahead of 2, and holds nothing.
+        // A third transaction holds no locks and is queued for 1's row ahead of 2.
         for queued in 3..20 {
             let chosen = victims(&[(1, &[2]), (queued, &[1]), (2, &[1, queued])]);
             assert!(matches!(chosen[..], [1 | 2]), "{chosen:?}");

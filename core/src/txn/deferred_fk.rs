@@ -1,9 +1,9 @@
-//! Foreign keys that are judged when a transaction commits, where rows lie in several replica sets.
+//! Deferred foreign key checks for data that is distributed over several replica sets.
 //!
-//! The parent of a row may be anywhere. So the instance that has the client keeps the rows that need one, and looks for
-//! their parents as a statement would ([`spread`](super::spread)), as the last one of the transaction. What it has looked
-//! at is compared when the transaction commits. Where one replica set has everything, its leader does all that
-//! ([`transactions`](crate::shard::transactions)).
+//! A row's parent may be on any replica set. The coordinator therefore collects the rows with
+//! pending checks and looks up their parents like a final distributed statement of the transaction,
+//! whose reads are validated at commit. If one replica set owns all data, its leader runs the
+//! checks locally instead.
 
 use basalt_base::{SqlError, SqlResult, Timestamp, UserId};
 use basalt_exec::{ConstraintName, Memory, Orphan, Slice, When};
@@ -18,13 +18,14 @@ use crate::rpc::message::Waiter;
 use crate::state::{Shared, State};
 use crate::wait::{self, next_turn};
 
-/// Rows that are judged in one turn.
+/// The number of rows that are checked per turn.
 const ROWS_A_TURN: usize = 1_000;
 
-/// `SET CONSTRAINTS`, as a statement of a transaction; no names stand for `ALL`.
+/// Executes `SET CONSTRAINTS` in a distributed transaction. An empty `names` means `ALL`.
 ///
 /// # Errors
-/// `23503` if they are to be judged at once and one does not hold; `42704` and `42809` for other names.
+/// `23503` if a constraint becomes immediate and is violated. `42704` or `42809` for a name that is
+/// not a deferrable constraint.
 pub async fn set_constraints(
     me: &Shared,
     transaction: &Transaction,
@@ -41,16 +42,16 @@ pub async fn set_constraints(
     Ok(())
 }
 
-/// Whether the rows have a parent by now that a transaction has left without one. They are not forgotten: it may go back to
-/// a savepoint.
+/// Runs all of the transaction's deferred foreign key checks. They remain pending afterward,
+/// because the transaction may roll back to a savepoint.
 ///
 /// # Errors
-/// `23503`; those of reading.
+/// `23503`, or any error from reading the parent rows.
 pub async fn check(me: &Shared, transaction: &Transaction, interrupt: &Interrupt) -> SqlResult<()> {
     check_some(me, transaction, &[], interrupt).await
 }
 
-/// As [`check`], of the foreign keys with these names, or of all where there are none.
+/// Like [`check`], but only for the foreign keys in `names`, or for all if it is empty.
 async fn check_some(
     me: &Shared,
     transaction: &Transaction,
@@ -62,9 +63,7 @@ async fn check_some(
     if orphans.is_empty() {
         return Ok(());
     }
-    basalt_runtime::sometimes!(
-        "transaction: deferred foreign keys are judged over several replica sets"
-    );
+    basalt_runtime::sometimes!("transaction: distributed deferred foreign key check");
     let deadline = me.borrow().patience_ends();
     let waiter = Waiter { pid: 0, timeout_ms: None };
     let asking = Asking { me, transaction, waiter, interrupt };
@@ -72,7 +71,7 @@ async fn check_some(
     loop {
         transaction.next_attempt();
         match asking.judge(&orphans).await {
-            // A bucket is on its way, or a parent came or went.
+            // A bucket is migrating, or a parent row was concurrently inserted or deleted.
             Err(error)
                 if (error.is_rows_elsewhere() || error.is_statement_outdated())
                     && me.borrow().now.mono < deadline =>
@@ -111,14 +110,14 @@ impl Asking<'_> {
 }
 
 impl State {
-    /// Judges all of these rows by what was gathered; gives the first error.
+    /// Runs the given checks against the cached rows, and returns the first violation.
     fn judge(&self, gathered: &Gathered, orphans: &[Orphan]) -> SqlResult<()> {
         let Some(ring) = &self.ring else { return Err(starting()) };
         let around = StoreReader::new(None, &ring.state, UserId(0), &[], Timestamp::MAX);
         let reader = SpreadReader { around, gathered };
         let memory = Memory::new(self.config.limits.statement_memory, &self.workbench.memory);
         self.with_reader(&reader, &memory, &Slice::endless(), |context| {
-            // Each notes what it is missing, so that all of that is asked for at once.
+            // Run every check before failing, so that all cache misses are fetched in one round.
             let judged: Vec<SqlResult<()>> = orphans.iter().map(|row| row.check(context)).collect();
             judged.into_iter().collect()
         })

@@ -1,24 +1,25 @@
-//! A snapshot of all replica sets at one moment, for statements that only read.
+//! Global snapshots: a consistent read point across all replica sets, for read-only statements.
 //!
-//! What a statement has read in several replica sets is compared when it ends, and on busy tables whoever reads much
-//! never finds it unchanged. So its next attempt stops all writers for a moment, in which each replica set takes its own
-//! snapshot:
+//! A distributed statement normally validates its reads when it ends, so a large read of busy
+//! tables may never succeed. It then falls back to briefly blocking all commits while each replica
+//! set pins its own snapshot:
 //!
 //! ```text
-//!   0  pin       no bucket leaves until the reader has ended       (when none is on its way, and writers have
-//!                                                                   had as long as they were stopped before)
-//!   1  freeze    nobody commits to the tables, no anchor decides
-//!   2  fix       of the transactions that are prepared, their anchors say which are committed; when these have ended:
-//!                read as of now
-//!   3  thaw      everybody goes on                                 ◄── whether it was frozen until now
+//!   0  pin buckets    no bucket migrates until the reader ends; waits for running migrations,
+//!                     and until writers have had as long as the last freeze cost them
+//!   1  freeze         no commits to the tables, and no commit decisions by primaries
+//!   2  pin snapshot   ask the primaries which prepared transactions have committed, wait until
+//!                     those are applied, then read as of now
+//!   3  thaw           commits resume; the response confirms that the freeze lasted
 //! ```
-//! Take the moment in which the last replica set has been frozen. Whatever was committed before it is in the snapshots: a
-//! transaction of one replica set, as that has it in its log; one of several, as its anchor had decided and could be
-//! asked. Whatever is committed later is in none of them. Transactions may be prepared meanwhile, and those that are
-//! committed may end, so that nobody waits in a cycle.
+//! Consider the instant at which the last replica set froze. Every transaction committed before it
+//! is in the snapshots: a local one because it is in its replica set's log, and a distributed one
+//! because its primary had decided and was consulted. No transaction committed later is in any
+//! snapshot. Transactions may still prepare, and committed ones may finish, during the freeze, so
+//! there is no circular wait.
 //!
-//! A replica set thaws by itself after [`FROZEN_MAX`], and the next leader knows of nothing: the answer to step 4 tells,
-//! and the attempt fails.
+//! A replica set thaws by itself after [`FREEZE_MAX`], and a new leader does not know of the
+//! freeze. In either case step 3 fails, and so does the attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,12 +37,14 @@ use crate::rpc::pending::Answer;
 use crate::state::{Shared, State};
 use crate::wait;
 
-/// A replica set is frozen for so long at most.
+/// The maximum duration of a freeze.
 const FROZEN_MAX: Duration = Duration::from_millis(500);
-/// Others may have been frozen already when writers of this one are still owed some time: they get so much of it at most.
+/// The longest that a freeze is delayed for the sake of this replica set's writers, because other
+/// replica sets may already be frozen.
 const WAIT_MAX: Duration = Duration::from_millis(20);
 
-/// Takes a snapshot of these replica sets for a transaction that reads `tables`; none stands for all.
+/// Takes a global snapshot of `groups` for a transaction that reads `tables`, or any table if that
+/// is empty.
 ///
 /// # Errors
 /// `40001`.
@@ -51,7 +54,7 @@ pub async fn take(
     (groups, tables): (&BTreeSet<GroupId>, Vec<TableId>),
     deadline: Mono,
 ) -> SqlResult<()> {
-    basalt_runtime::sometimes!("statement: a snapshot of all replica sets");
+    basalt_runtime::sometimes!("statement: global snapshot");
     let id = transaction.id();
     transaction.drop_global_snapshot();
     transaction.next_attempt();
@@ -62,7 +65,8 @@ pub async fn take(
     };
     let frozen = wait::join(groups.iter().map(freeze)).await;
     let fixed = async {
-        // Only now: what is prepared and decided before the last one is frozen has to be in all snapshots.
+        // Wait for all freezes first, because a transaction decided before the last freeze must be
+        // in every snapshot.
         frozen.into_iter().collect::<SqlResult<()>>()?;
         let fix = |group: &GroupId| {
             let transaction = transaction.progress(*group);
@@ -80,7 +84,7 @@ pub async fn take(
     Ok(())
 }
 
-/// Has the buckets of these replica sets stay where they are until a transaction has ended, or for some seconds.
+/// Blocks bucket migrations out of `groups` until `transaction` ends, for at most a few seconds.
 ///
 /// # Errors
 /// `40001`.
@@ -101,7 +105,9 @@ async fn done(me: &Shared, group: GroupId, what: PartRequest, deadline: Mono) ->
     }
 }
 
-/// Fixes what `progress` reads here, once the transactions have ended that are committed elsewhere.
+/// Pins the transaction's snapshot on this replica set, after applying the prepared transactions
+/// that their primaries have committed. Returns the log index that must commit before the response
+/// is sent.
 pub async fn fix(
     me: &Shared,
     progress: TransactionProgress,
@@ -130,8 +136,8 @@ pub async fn fix(
     Ok(state.shard.as_ref().and_then(|shard| shard.unsettled()))
 }
 
-/// Waits until writers have had as long as they were stopped before. Replica sets owe them different times: a reader waits
-/// for all of them before it freezes the first.
+/// Waits until writers have had as much time as the last freeze cost them. This differs between
+/// replica sets, so a reader waits for all of them before it freezes any.
 pub async fn until_writers_had_their_time(me: &Shared) {
     let not_before = me.borrow().frozen.not_before;
     sleep_until(me, not_before).await;
@@ -144,7 +150,7 @@ async fn sleep_until(me: &Shared, time: Mono) {
     }
 }
 
-/// Stops those who would commit to `tables`.
+/// Blocks commits to `tables`, or to all tables if that is empty, until the thaw or [`FREEZE_MAX`].
 pub async fn freeze(me: &Shared, transaction: TransactionId, tables: Vec<TableId>) {
     let until = {
         let state = me.borrow();
@@ -160,7 +166,8 @@ pub async fn freeze(me: &Shared, transaction: TransactionId, tables: Vec<TableId
 }
 
 impl State {
-    /// The transactions that are prepared here, by the replica sets that decide about them.
+    /// Returns the transactions that are prepared on this replica set, grouped by their primary
+    /// participant.
     fn prepared_by_anchor(&self) -> BTreeMap<GroupId, Vec<TransactionId>> {
         let mut of_anchors: BTreeMap<GroupId, Vec<TransactionId>> = BTreeMap::new();
         for (id, prepared) in self.shard.iter().flat_map(|shard| shard.ledger.prepared()) {
@@ -169,15 +176,17 @@ impl State {
         of_anchors
     }
 
-    /// The transactions among these that this replica set, as their anchor, has committed.
+    /// Returns the subset of `transactions` that this replica set has committed as their primary
+    /// participant.
     pub fn decided(&self, transactions: Vec<TransactionId>) -> Vec<TransactionId> {
         transactions.into_iter().filter(|id| self.has_committed(*id)).collect()
     }
 
-    /// Lets everybody go on.
+    /// Ends the freeze of `transaction`.
     ///
     /// # Errors
-    /// `40001` where somebody has gone on already, or another leader may have.
+    /// `40001` if the freeze has already expired or leadership has changed, so that writes may have
+    /// committed during it.
     pub fn thaw(&mut self, transaction: TransactionId) -> SqlResult<()> {
         let now = self.now.mono;
         let freeze = self.frozen.by.remove(&transaction).ok_or_else(lost)?;

@@ -1,4 +1,5 @@
-//! Finds out what became of transactions whose coordinator is silent, and forgets decisions that nobody will ask for.
+//! Two-phase commit recovery: resolving in-doubt transactions, redelivering commit decisions, and
+//! garbage collecting them.
 
 use std::time::Duration;
 
@@ -15,15 +16,17 @@ use crate::rpc::pending::Answer;
 use crate::state::Shared;
 use crate::wait;
 
-/// Between two looks at what is prepared or decided here.
+/// The interval between scans of the prepared transactions and commit decisions.
 const LOOK: Duration = Duration::from_millis(500);
-/// Decisions that are looked at in one turn, for each purpose.
+/// The number of decisions that each of the scanning, redelivery and cleanup steps processes per
+/// turn.
 pub const DECISIONS_A_TURN: usize = 5_000;
-/// Others are reminded of so many decisions at once.
+/// The maximum number of concurrent decision redeliveries.
 const REMINDERS_MAX: usize = 1_000;
 
-/// Part of the housekeeping: finds out what became of transactions whose coordinator is silent, and forgets decisions that
-/// nobody will ask for.
+/// Runs two-phase commit recovery as part of housekeeping: queries the primaries of in-doubt
+/// transactions, redelivers unacknowledged commit decisions, and deletes the decisions that no
+/// longer need to be kept.
 pub fn advance(me: &Shared) {
     let (spawner, asked, reminded) = {
         let state = &mut *me.borrow_mut();
@@ -53,7 +56,8 @@ pub fn advance(me: &Shared) {
         let most = REMINDERS_MAX.saturating_sub(asking.len());
         let reminded = decisions.unknown_to_others(now.mono, &shard.ledger, most);
         asking.extend(reminded.iter().map(|(id, _)| *id));
-        // Who coordinates may still ask again.
+        // Retain delivered decisions for a while, because the coordinator may still retry its
+        // request.
         let mut forgotten = decisions.forget(now.mono, 2 * state.config.times.statement_patience);
         if basalt_runtime::canary!(ForgetDecisionEarly) {
             forgotten.extend(decisions.waiting.drain(..).map(|(_, id)| id));
@@ -73,7 +77,8 @@ pub fn advance(me: &Shared) {
 }
 
 impl Decisions {
-    /// Finds some more decisions of earlier leaders.
+    /// Scans the next batch of the ledger for commit decisions made by earlier leaders, and queues
+    /// them.
     fn inherit(&mut self, now: Mono, ledger: &Ledger) {
         let Some(last) = self.inherits_after else { return };
         let mut next = None;
@@ -86,7 +91,8 @@ impl Decisions {
         self.inherits_after = next;
     }
 
-    /// Takes out those that are old and not known to be carried out, with those who may not know; `most` at most.
+    /// Dequeues up to `limit` overdue decisions that are not known to be delivered, each with its
+    /// other participants.
     fn unknown_to_others(
         &mut self,
         now: Mono,
@@ -108,7 +114,7 @@ impl Decisions {
         unknown
     }
 
-    /// Takes out those that everybody has carried out long ago.
+    /// Dequeues the decisions that were delivered to all participants at least `after` ago.
     fn forget(&mut self, now: Mono, after: Duration) -> Vec<TransactionId> {
         let mut forgotten = Vec::new();
         let is_due = |(since, _): &&(Mono, TransactionId)| now.since(*since) >= after;
@@ -123,8 +129,9 @@ impl Decisions {
     }
 }
 
+/// Queries the primary participant for the outcome of an in-doubt transaction, and applies it.
 async fn ask_anchor(me: Shared, transaction: TransactionId, anchor: GroupId) {
-    basalt_runtime::sometimes!("transaction: the anchor is asked how it has ended");
+    basalt_runtime::sometimes!("transaction: in-doubt outcome queried");
     let (has_ended, deadline) = {
         let state = me.borrow();
         let patience =
@@ -132,8 +139,9 @@ async fn ask_anchor(me: Shared, transaction: TransactionId, anchor: GroupId) {
         (state.has_ended(anchor), state.now.mono + patience)
     };
     let answer = if has_ended {
-        // Everybody knows what it had decided, unless it was expelled while it was down for good.
-        basalt_runtime::sometimes!("transaction: its anchor has ended and decided nothing");
+        // A primary is removed only after it has delivered its commit decisions, unless it was
+        // expelled while permanently down.
+        basalt_runtime::sometimes!("transaction: primary removed without a decision");
         Some(false)
     } else {
         match ask_part(&me, anchor, PartRequest::Outcome { transaction }, deadline).await {
@@ -145,15 +153,17 @@ async fn ask_anchor(me: Shared, transaction: TransactionId, anchor: GroupId) {
     let state = &mut *me.borrow_mut();
     state.two_phase.asking.remove(&transaction);
     if let Some(commit) = answer.filter(|_| state.leads_rows()) {
-        // If the lead is lost, the next leader asks.
+        // If leadership is lost, the next leader queries the primary again.
         let _ = state.carry_out(transaction, commit);
     }
 }
 
+/// Redelivers a commit decision to the participants `others`, and requeues it unless all
+/// acknowledge it.
 async fn remind(me: Shared, transaction: TransactionId, others: Vec<GroupId>) {
     let (others, deadline) = {
         let state = me.borrow();
-        // Nobody ends while it has something prepared.
+        // Skip removed replica sets, because one with prepared transactions is not removed.
         let others = others.into_iter().filter(|group| !state.has_ended(*group));
         (others.collect::<Vec<_>>(), state.now.mono + ORPHAN_AFTER)
     };

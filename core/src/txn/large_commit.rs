@@ -1,19 +1,20 @@
-//! Commits what a statement, or a transaction over several, has written that is too large for one entry of the log.
+//! Commits of statements and transactions whose writes are too large for one log entry.
 //!
-//! Each turn appends and applies as many rows as others can wait for. Nobody sees them before the last entry, which
-//! decides that all of them are written ([`storage::intents`](crate::storage)):
+//! Each turn appends and applies one batch of rows as write intents. They stay invisible until a
+//! final entry commits them all:
 //!
 //! ```text
-//!   lock the tables ── are its rows free? ── rows ── rows ── … ── rows ── decision
-//!   nobody else writes to them from here on …                              │ … until all intents are resolved
-//!                                                                          └ the reply waits for this position
+//!   lock the tables ── check row locks ── rows ── rows ── … ── rows ── decision
+//!   other writers are blocked from here …                               │ … until all intents are resolved
+//!                                                                       └ the response waits for this entry
 //! ```
-//! What the statement has read still holds when the tables are locked, and so it does at the decision. Whoever wants
-//! to write to these tables waits; as a large transaction that has its tables waits for nobody, there is no
-//! deadlock. Readers are not concerned.
+//! The reads are validated once the tables are locked, so they still hold at the decision. Other
+//! writers of these tables wait. This cannot deadlock, because a large transaction waits for no
+//! other transaction once it has its tables. Readers are not blocked.
 //!
-//! If the statement is given up, or its leader is replaced, before the decision is in the log, nothing was written:
-//! the leader says so ([`State::end_orphaned_intents`]), or the first entry of the next one does.
+//! If the statement is canceled or the leader changes before the decision is logged, the intents
+//! are aborted, either by this leader ([`State::abort_orphaned_intents`]) or by the next leader's
+//! first entry.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -36,27 +37,28 @@ use crate::memory::wait_for_room;
 use crate::state::{Shared, State};
 use crate::wait::{self, next_turn, unless_interrupted};
 
-/// Entries that may be under way to the followers: enough to keep the disks busy, and no more than a heartbeat can
-/// wait for.
+/// The maximum number of uncommitted intent entries: enough to keep the disks busy, but few enough
+/// not to delay heartbeats.
 const ENTRIES_UNDER_WAY: usize = 8;
-/// A prepared transaction that writes to the same tables may wait for a replica set that does not answer. After so long
-/// the others may write to the tables again, for as long.
+/// How long the tables stay locked while waiting for a prepared transaction on them, which may
+/// depend on an unreachable replica set. The lock is then released for the same duration so that
+/// others can write.
 const LOCKED_IN_VAIN_MAX: Duration = Duration::from_secs(1);
-/// Rows whose locks are looked at in a turn.
+/// The number of rows that are checked or collected per turn.
 const LOOKED_AT_PER_TURN: usize = 8 * TURN_ROWS;
 
-/// Whether writes are too many, or too long, for one entry.
+/// Returns whether `writes` exceed the row or byte limit of one log entry.
 pub fn is_large(writes: &[RowWrite]) -> bool {
     rows_of_entry(writes) < writes.len()
 }
 
-/// How many of the first writes go into one entry; at least one.
+/// Returns how many leading `writes` fit in one log entry, which is at least one.
 pub fn rows_of_entry(writes: &[RowWrite]) -> usize {
     if basalt_runtime::canary!(CommitInOneTurn) {
         return writes.len();
     }
     let mut bytes = 0;
-    let in_parts = basalt_runtime::buggify!("transaction: an entry for each quarter of the rows");
+    let in_parts = basalt_runtime::buggify!("transaction: writes split into four entries");
     let rows = if in_parts { (writes.len() / 4).max(1) } else { TURN_ROWS };
     let fit = writes.iter().take(rows).take_while(|write| {
         bytes += write.key.len() + write.row.as_ref().map_or(0, |row| row.len());
@@ -65,32 +67,33 @@ pub fn rows_of_entry(writes: &[RowWrite]) -> usize {
     fit.count().max(1)
 }
 
-/// How an attempt to commit ends.
+/// The outcome of a large commit. Every variant except `Committed` means that nothing was written.
 pub enum LargeEnd {
-    /// With the entry at this position.
+    /// The commit decision was appended at this log index.
     Committed(LogIndex),
-    /// Nothing was written: this instance leads no more.
+    /// This instance lost leadership.
     Lost,
-    /// Nothing was written: another transaction has locked this row.
+    /// Another transaction holds the lock on this row.
     Blocked(Row),
-    /// Nothing was written.
+    /// The commit failed with this error.
     Failed(SqlError),
 }
 
-/// A large transaction that has its tables for itself.
+/// A large commit in progress, which holds exclusive write locks on its tables.
 pub struct LargeCommit<'a> {
     me: &'a Shared,
     tables: Rc<BTreeSet<TableId>>,
-    /// This instance leads in it.
+    /// The leader term in which the tables were locked.
     term: Term,
     interrupt: &'a Interrupt,
 }
 
 impl<'a> LargeCommit<'a> {
-    /// Waits until these tables can be locked. The caller then has to check that what was read still holds.
+    /// Waits for and takes the locks on `tables`. The caller must then validate its reads.
     ///
     /// # Errors
-    /// [`LargeEnd::Lost`], and [`LargeEnd::Failed`] by `interrupt`.
+    /// [`LargeCommitOutcome::LeadershipLost`], or [`LargeCommitOutcome::Failed`] with the error of
+    /// `interrupt`.
     pub async fn begin(
         me: &'a Shared,
         tables: BTreeSet<TableId>,
@@ -101,7 +104,7 @@ impl<'a> LargeCommit<'a> {
         let mut since = me.borrow().now.mono;
         loop {
             interrupt.check().map_err(LargeEnd::Failed)?;
-            // Another leader may have discarded what the caller has read.
+            // An intervening leader may have discarded uncommitted rows that the caller has read.
             if me.borrow().leading_term() != Ok(began_in) {
                 return Err(LargeEnd::Lost);
             }
@@ -111,9 +114,7 @@ impl<'a> LargeCommit<'a> {
             wait::pause(me).await;
             if me.borrow().now.mono >= since + LOCKED_IN_VAIN_MAX {
                 if me.borrow_mut().large.let_go(&tables) {
-                    basalt_runtime::sometimes!(
-                        "transaction: a large one lets others write for a while"
-                    );
+                    basalt_runtime::sometimes!("transaction: large commit yields its table locks");
                     wait::pause_for(me, LOCKED_IN_VAIN_MAX).await;
                 }
                 since = me.borrow().now.mono;
@@ -121,10 +122,10 @@ impl<'a> LargeCommit<'a> {
         }
     }
 
-    /// Whether rows are free, or locked for `who`.
+    /// Checks that no transaction other than `lock_owner` has locked any of the rows in `writes`.
     ///
     /// # Errors
-    /// [`LargeEnd::Blocked`], and those of [`LargeCommit::begin`].
+    /// [`LargeCommitOutcome::Blocked`], or the errors of [`LargeCommit::begin`].
     pub async fn check_locks(
         &self,
         writes: &[RowWrite],
@@ -141,7 +142,7 @@ impl<'a> LargeCommit<'a> {
         Ok(())
     }
 
-    /// Commits `writes`, at most one a row.
+    /// Commits `writes`, which must contain at most one write per row.
     pub async fn commit(self, writes: Vec<RowWrite>) -> LargeEnd {
         let decide = |shard: &mut ShardMember, now| shard.decide_intents(now, true);
         match self.write(writes, decide).await {
@@ -150,21 +151,21 @@ impl<'a> LargeCommit<'a> {
         }
     }
 
-    /// Prepares `writes`, at most one a row, as what the transaction `id` has written here; `anchor` decides about it.
-    /// Nobody else writes to these tables until it has ended.
+    /// Prepares `writes`, at most one per row, as this replica set's part of the distributed
+    /// transaction `id`, whose outcome `primary` decides. The tables stay locked until the
+    /// transaction is resolved.
     pub async fn prepare(
         self,
         writes: Vec<RowWrite>,
         id: TransactionId,
         anchor: GroupId,
     ) -> Result<LogIndex, LargeEnd> {
-        basalt_runtime::sometimes!(
-            "transaction: a large one is prepared in one of several replica sets"
-        );
+        basalt_runtime::sometimes!("transaction: large prepare");
         self.write(writes, |shard, now| shard.prepare_intents(now, id, anchor)).await
     }
 
-    /// Appends `writes` as intents, and then what `end` says of them.
+    /// Appends `writes` as intents in batches, and then calls `end` to append the commit or prepare
+    /// entry. Returns that entry's index.
     async fn write(
         &self,
         writes: Vec<RowWrite>,
@@ -191,7 +192,7 @@ impl<'a> LargeCommit<'a> {
                 writes.by_ref().take(count).collect()
             };
             under_way.push_back(self.append(&entry)?);
-            if basalt_runtime::buggify!("transaction: a pause between its entries") {
+            if basalt_runtime::buggify!("transaction: delay between intent entries") {
                 wait::pause(self.me).await;
             }
         }
@@ -214,7 +215,8 @@ impl<'a> LargeCommit<'a> {
         Ok(shard.wait_committed(&state.spawner, index))
     }
 
-    /// Waits for a turn in which this instance may write.
+    /// Yields until a later turn in which this leader may append to the log. Fails if it is
+    /// interrupted or loses leadership.
     pub async fn next_turn(&self) -> Result<(), LargeEnd> {
         loop {
             next_turn(self.me).await;
@@ -236,7 +238,7 @@ impl<'a> LargeCommit<'a> {
     }
 }
 
-/// Commits a transaction over several statements that [is large](crate::shard::transactions::Transactions::is_large).
+/// Commits an explicit transaction whose buffered writes need several log entries.
 pub async fn commit_kept(
     me: &Shared,
     progress: TransactionProgress,
@@ -244,14 +246,15 @@ pub async fn commit_kept(
 ) -> LargeEnd {
     match take_kept(me, progress, interrupt).await {
         Ok((commit, writes)) => {
-            basalt_runtime::sometimes!("transaction: several statements commit in several entries");
+            basalt_runtime::sometimes!("transaction: large multi-statement commit");
             commit.commit(writes).await
         }
         Err(end) => end,
     }
 }
 
-/// Locks the tables of a transaction that is kept here and may commit; gives what it has written.
+/// Locks the tables of an open transaction, validates it, and returns the lock guard and the
+/// transaction's buffered writes.
 pub async fn take_kept<'a>(
     me: &'a Shared,
     progress: TransactionProgress,
@@ -259,7 +262,7 @@ pub async fn take_kept<'a>(
 ) -> Result<(LargeCommit<'a>, Vec<RowWrite>), LargeEnd> {
     let tables = me.borrow().transactions.tables_of(progress.id);
     let commit = LargeCommit::begin(me, tables, interrupt).await?;
-    // While its tables are locked nothing becomes invalid that is valid now.
+    // Validating once is enough, because the table locks prevent later conflicts.
     let may_commit = {
         let state = &mut *me.borrow_mut();
         let (transactions, shard) = state.kept_transactions().map_err(LargeEnd::Failed)?;
@@ -287,26 +290,28 @@ pub async fn take_kept<'a>(
 }
 
 impl State {
-    /// Locks tables for a large transaction; gives the term in which this instance leads, or `None` if they cannot
-    /// be locked yet.
+    /// Tries to lock `tables` for a large commit. Returns the current leader term on success, or
+    /// `None` if the caller must retry.
     fn lock_tables(&mut self, tables: &Rc<BTreeSet<TableId>>) -> Result<Option<Term>, LargeEnd> {
         let leads = self.leads_rows();
         let Some(shard) = self.shard.as_ref().filter(|_| leads) else { return Err(LargeEnd::Lost) };
         let is_free =
             self.large.is_free_for(tables) && !shard.store.has_intents() && !shard.snapshot_is_due;
         if !is_free {
-            basalt_runtime::sometimes!("transaction: a large one waits for another");
+            basalt_runtime::sometimes!("transaction: large commit waits for another");
             return Ok(None);
         }
         self.large = LockedTables(Rc::downgrade(tables));
         if tables.iter().any(|table| shard.ledger.writer_to(*table).is_some()) {
-            // Nobody prepares any more, and those that have are about to end.
+            // Keep the lock so that no more transactions prepare, and wait for the prepared ones to
+            // finish.
             return Ok(None);
         }
         Ok(shard.leading())
     }
 
-    /// Part of the housekeeping: says that intents were never written whose statement was given up.
+    /// Aborts, as part of housekeeping, the write intents of a large commit that was abandoned
+    /// before its decision.
     pub fn end_orphaned_intents(&mut self) {
         let now = self.now;
         let is_over = self.large.is_free();
@@ -316,8 +321,9 @@ impl State {
             is_over && is_undecided && shard.may_serve(now)
         };
         if let Some(shard) = self.shard.as_mut().filter(is_orphaned) {
-            basalt_runtime::sometimes!("transaction: a large one was given up half-way");
-            // Refused by a leader that hands its lead over: the next one ends them.
+            basalt_runtime::sometimes!("transaction: large commit abandoned partway");
+            // This fails during a leadership transfer, in which case the next leader aborts the
+            // intents.
             let _ = shard.decide_intents(now, false);
         }
     }

@@ -1,4 +1,4 @@
-//! What the leader of a replica set remembers besides its rows: nothing that the next one would miss.
+//! The volatile state of a replica set's leader. None of it needs to survive a leader change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
@@ -6,44 +6,49 @@ use std::rc::{Rc, Weak};
 use basalt_base::{GroupId, TableId, Term, TransactionId};
 use basalt_runtime::{Mono, Resolver};
 
-/// What a leader remembers of the transactions in its ledger.
+/// The leader's volatile state for the two-phase commit records in its ledger.
 #[derive(Debug, Default)]
 pub struct TwoPhase {
-    /// Since when it knows those that are prepared.
+    /// For each prepared transaction, when this leader first saw it or last heard from its
+    /// coordinator.
     pub seen: BTreeMap<TransactionId, Mono>,
     pub decisions: Decisions,
-    /// Somebody is being asked, or reminded.
+    /// The transactions for which an outcome query or a decision redelivery is in flight.
     pub asking: BTreeSet<TransactionId>,
-    /// Who waits for the end of a prepared one.
+    /// The tasks waiting for a prepared transaction to be resolved.
     pub waiting: Vec<(TransactionId, Resolver<()>)>,
     pub next_look: Mono,
-    /// Nobody prepares until then, so that a schema change finds a moment in which nothing is prepared.
+    /// The time until which prepares are delayed, so that a schema change can find a moment with no
+    /// prepared transactions.
     pub paused_until: Mono,
 }
 
-/// What the leader of an anchor remembers of its decisions. There may be very many: each is looked at when its time has come.
+/// The commit decisions that this replica set holds as a primary participant. There can be very
+/// many, so they are kept in queues ordered by due time.
 ///
 /// ```text
-///   decided ───────────┬─► waiting ─► do others have to be reminded? ─► kept, as somebody may ask again ─► forgotten
-///   by earlier leaders ┘
+///   decided in this term ─┬─► undelivered ─► redelivered if necessary ─► retained for retries ─► forgotten
+///   by earlier leaders ───┘
 /// ```
 #[derive(Debug, Default)]
 pub struct Decisions {
-    /// The term in which this instance leads. A new term starts from nothing.
+    /// The term for which this state is valid.
     pub term: Option<Term>,
-    /// Where the search of the ledger for earlier leaders' decisions goes on: after this id, or (`Some(None)`) at its
-    /// beginning. `None`: it is done.
+    /// The cursor of the ledger scan for earlier leaders' decisions: `Some(None)` at the start,
+    /// `Some(Some(id))` to continue after `id`, and `None` when the scan is done.
     pub inherits_after: Option<Option<TransactionId>>,
-    /// Decisions that some participant may not know, each with the time since which it waits for a reminder; oldest first.
+    /// The decisions that some participant may not have received, with the time at which each was
+    /// queued, oldest first.
     pub waiting: VecDeque<(Mono, TransactionId)>,
-    /// Decisions that all participants have carried out.
+    /// The decisions that all participants have applied.
     pub carried_out: BTreeSet<TransactionId>,
-    /// The same, each with the time since which that is known; oldest first. They are forgotten in this order.
+    /// The decisions in `delivered`, with the time of delivery, oldest first. They are forgotten in
+    /// this order.
     pub kept: VecDeque<(Mono, TransactionId)>,
 }
 
 impl Decisions {
-    /// Begins anew where this instance leads in another term than before.
+    /// Resets the state if `term` differs from the term for which it was built.
     pub fn follow(&mut self, term: Option<Term>) {
         if self.term != term {
             *self = Decisions { term, inherits_after: Some(None), ..Decisions::default() };
@@ -61,21 +66,22 @@ impl Decisions {
     }
 }
 
-/// What a leader remembers between two searches.
+/// The state of a leader's distributed deadlock detector between searches.
 #[derive(Debug, Default)]
 pub struct Deadlocks {
     pub next_search: Mono,
     pub is_searching: bool,
-    /// The number of the latest wait that the last search has seen.
+    /// The sequence number of the latest lock wait that the last search covered.
     pub seen: u64,
 }
 
-/// What keeps a leader from committing.
+/// The commit freezes imposed on a leader by global snapshots.
 #[derive(Debug, Default)]
 pub struct Frozen {
-    /// The freezes, by the transactions that take their snapshots.
+    /// The freezes, by the transaction that is taking the snapshot.
     pub by: BTreeMap<TransactionId, Freeze>,
-    /// Nobody freezes before: writers have as much time as they have lost.
+    /// The earliest time for the next freeze. Writers get as much time as the last freeze cost
+    /// them.
     pub not_before: Mono,
 }
 
@@ -88,17 +94,18 @@ impl Frozen {
     }
 }
 
-/// Nobody commits to these tables, or to any if none is named.
+/// A temporary block on commits to `tables`, or to all tables if the set is empty.
 #[derive(Debug)]
 pub struct Freeze {
     pub tables: BTreeSet<TableId>,
-    /// The term in which this instance led then. Other leaders know nothing of the freeze.
+    /// The leader term in which the freeze began. Other leaders do not know of the freeze.
     pub term: Option<Term>,
     pub since: Mono,
     pub until: Mono,
 }
 
-/// The tables of the large transaction that commits here. There is one at a time.
+/// The tables locked by the large transaction that is committing, of which there is at most one.
+/// The lock is released when its owner drops the `Rc`.
 #[derive(Debug, Default)]
 pub struct LockedTables(pub Weak<BTreeSet<TableId>>);
 
@@ -107,12 +114,12 @@ impl LockedTables {
         self.0.upgrade().is_some_and(|tables| tables.contains(&table))
     }
 
-    /// Whether nobody else has locked tables.
+    /// Returns whether the lock is free or already held by the owner of `tables`.
     pub fn is_free_for(&self, tables: &Rc<BTreeSet<TableId>>) -> bool {
         self.0.upgrade().is_none_or(|locked| Rc::ptr_eq(&locked, tables))
     }
 
-    /// Unlocks tables; `false` if it was not these that were locked.
+    /// Releases the lock if it is held by the owner of `tables`, and returns whether it was.
     pub fn let_go(&mut self, tables: &Rc<BTreeSet<TableId>>) -> bool {
         let is_it = self.0.upgrade().is_some_and(|locked| Rc::ptr_eq(&locked, tables));
         if is_it {
@@ -126,26 +133,29 @@ impl LockedTables {
     }
 }
 
-/// What a leader does about the buckets that leave.
+/// A leader's volatile state for bucket migrations.
 #[derive(Debug, Default)]
 pub struct Moving {
     pub is_busy: bool,
-    /// Nobody took the last ones: no others leave before.
+    /// The earliest time for a new migration after a destination has refused one.
     pub not_before: Mono,
-    /// Since when they stay for transactions that have written much.
+    /// The time since which migrations have been postponed for large transactions or long
+    /// statements.
     pub postponed_since: Option<Mono>,
-    /// Buckets are about to leave: the log says so, or will.
+    /// Whether a migration is starting, so that its `Leave` entry is or will soon be in the log.
     pub begins: bool,
     pub next_try: Mono,
-    /// The takers that this leader has registered with the ring, and the term in which it did.
+    /// The term in which this leader registered destinations with the ring, and those destinations.
     pub announced: Option<(Term, BTreeSet<GroupId>)>,
-    /// Replica sets that may still hold rows of failed transfers: they have not confirmed the cleanup.
+    /// The destinations that may still hold rows of failed migrations, because they have not
+    /// confirmed the cleanup.
     pub uncleaned_takers: BTreeSet<GroupId>,
     pub is_cleaning_up: bool,
-    /// Earliest time of the next cleanup. Transfers come in series, and one cleanup after the last is enough.
+    /// The earliest time for the next cleanup. Migrations come in series, and one cleanup after the
+    /// last is enough.
     pub clean_up_at: Mono,
-    /// Attempts in this life of the instance.
+    /// The number of migration attempts by this process.
     pub attempts: u64,
-    /// What each replica set is sending here: the attempt, and the part that is to come next.
+    /// For each source replica set, the attempt being ingested and the next expected batch number.
     pub appended: BTreeMap<GroupId, (u64, u32)>,
 }

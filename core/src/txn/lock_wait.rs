@@ -1,7 +1,8 @@
-//! Waiting for a row that another transaction has changed or locked.
+//! Waiting for a row lock.
 //!
-//! Who waits does so until the row is handed over, its session gives up, or it turns out that it waits for itself:
-//! [`row_locks`](crate::shard::row_locks) sees that among the rows of one leader, [`deadlocks`](super::deadlocks) among all.
+//! A wait ends when the lock is granted, the statement is interrupted or times out, or the waiter
+//! is chosen as a deadlock victim. The leader's lock table detects local deadlocks, and the
+//! distributed detector finds those that span replica sets.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -20,11 +21,11 @@ use crate::rpc::message::Waiter;
 use crate::state::Shared;
 use crate::wait::LOCK_LOOK;
 
-/// Waits until `who` has the lock of a row, or nobody has it.
+/// Waits until `locker` is granted the lock on `row`, or the lock is free.
 ///
 /// # Errors
-/// `40P01`; `55P03` after `lock_timeout`; `40001` if its transaction is over or a later attempt waits in its place;
-/// that of `interrupt`.
+/// `40P01` for a deadlock, `55P03` after `lock_timeout`, `40001` if the transaction has ended or a
+/// later attempt has replaced this wait, or the error of `interrupt`.
 pub async fn wait_for_row(
     me: &Shared,
     row: Row,
@@ -41,7 +42,7 @@ pub async fn wait_for_row(
         (freed, deadline)
     };
     let mut freed = pin!(freed);
-    // `None` in it: nobody will ever say.
+    // `Some(None)` means that the wait was dropped without a result.
     let mut answer = None;
     let mut pause = deadlocks::GRACE;
     while answer.is_none() && interrupt.reason().is_none() && me.borrow().now.mono < deadline {

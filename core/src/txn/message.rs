@@ -1,4 +1,5 @@
-//! What instances ask of a replica set that is one of several.
+//! Requests to a replica set's leader for distributed statements, two-phase commit and bucket
+//! migration.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
@@ -11,17 +12,18 @@ use basalt_shard::txn::ledger::Arrival;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
-/// A request to the leader of a replica set. [`two_phase`](crate::instance::transaction::two_phase) and
-/// [`buckets`](crate::instance::transfer::buckets) tell how they follow one another.
+/// A request to the leader of a replica set. The two-phase commit coordinator and the bucket
+/// migration modules describe the order in which these are sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PartRequest {
-    /// Read rows for a transaction, of one moment.
+    /// Reads rows at the transaction's snapshot and adds them to its read set.
     Read { transaction: TransactionProgress, lookups: Vec<Lookup> },
-    /// As `Read`, of rows that may change later: others that are locked for somebody else are left out.
+    /// Like `Read`, but for rows that will be locked afterward: they are not added to the read set,
+    /// and range lookups skip rows locked by other transactions.
     ReadUnchecked { transaction: TransactionProgress, lookups: Vec<Lookup> },
-    /// Carry out a [part](crate::sql::plan::part) of a query, as of the transaction's moment.
+    /// Executes an encoded plan fragment at the transaction's snapshot.
     Run { transaction: TransactionProgress, part: Bytes },
-    /// Keep what a statement has written here: a part of it, counted from 0.
+    /// Buffers one batch of a statement's writes in the transaction. Batches are numbered from 0.
     Keep {
         transaction: TransactionProgress,
         waiter: Waiter,
@@ -29,56 +31,67 @@ pub enum PartRequest {
         is_last: bool,
         writes: Vec<RowWrite>,
     },
-    /// Lock the rows that a statement has found here, by their tables, buckets and keys; it may share them with others.
+    /// Locks the given rows, identified by table, bucket and key, waiting if necessary. `shares`
+    /// selects shared mode. With no rows, only releases the locks of rolled-back statements.
     Lock {
         transaction: TransactionProgress,
         waiter: Waiter,
         shares: bool,
         rows: Vec<(TableId, (BucketId, Bytes))>,
     },
-    /// Lock those of these rows that can be had at once, and tell which.
+    /// Locks each of the given rows that is available immediately, and reports which were locked.
     TryLock {
         transaction: TransactionProgress,
         shares: bool,
         rows: Vec<(TableId, (BucketId, Bytes))>,
     },
-    /// Say who waits for rows here.
+    /// Returns the row lock waits at this leader, for deadlock detection.
     Waits,
-    /// End a wait, if it still is the one with this number: the transaction waits for itself.
+    /// Aborts a transaction's lock wait as a deadlock victim, if its current wait is still number
+    /// `wait`.
     Refuse { transaction: TransactionId, wait: u64 },
-    /// Be ready to commit a transaction, whatever happens; `anchor` will tell.
+    /// Prepares a transaction (phase one of two-phase commit). The primary participant `primary`
+    /// decides the outcome.
     Prepare { transaction: TransactionProgress, anchor: GroupId },
-    /// Say whether everything that a transaction has read here is as it was.
+    /// Checks that the transaction's read set on this replica set is unchanged.
     Validate { transaction: TransactionProgress },
-    /// A transaction is about to change some of these tables, which have these versions.
+    /// Announces that the transaction is about to run DDL on some of these tables, given with their
+    /// current versions.
     ExpectChange { transaction: TransactionProgress, tables: Vec<(TableId, CatalogVersion)> },
-    /// It has changed them, and goes on with these versions.
+    /// Switches the transaction to the table versions that its own DDL has created.
     Adopt { transaction: TransactionProgress, tables: Vec<(TableId, CatalogVersion)> },
-    /// As the anchor: commit. `others` have prepared.
+    /// To the primary participant: logs the commit decision. `others` are the other prepared
+    /// participants.
     Decide { transaction: TransactionId, others: Vec<GroupId> },
-    /// Carry out what was decided; or give up what is kept.
+    /// Applies the commit or abort decision (phase two), or discards the state of an unprepared
+    /// transaction.
     End { transaction: TransactionId, commit: bool },
-    /// As the anchor: say whether a transaction is committed. If nothing is decided, it never will be.
+    /// To the primary participant: returns whether the transaction committed, aborting it if it is
+    /// undecided (presumed abort).
     Outcome { transaction: TransactionId },
-    /// Let no bucket leave until a transaction has ended; answer when none is on its way.
+    /// Blocks outbound bucket migrations until the transaction ends. Responds once no migration is
+    /// in progress.
     PinBuckets { transaction: TransactionId },
-    /// Let nobody commit to these tables for a moment, nor any anchor decide.
+    /// Briefly blocks commits to these tables, or to all if none is given, and all commit
+    /// decisions, for a global snapshot.
     Freeze { transaction: TransactionId, tables: Vec<TableId> },
-    /// As the anchor: say which of these transactions are committed.
+    /// To the primary participant: returns the subset of these transactions that have committed.
     Decided { transactions: Vec<TransactionId> },
-    /// Read for a transaction as of now from here on, once those have ended that are committed elsewhere.
+    /// Pins the transaction's snapshot at the current time, after applying the prepared
+    /// transactions that have already committed on their primary.
     Fix { transaction: TransactionProgress },
-    /// Go on, and say whether nobody has since the `Freeze`.
+    /// Ends a `Freeze`. Fails if the freeze expired or leadership changed in between.
     Thaw { transaction: TransactionId },
-    /// Give buckets to another replica set.
+    /// Migrates buckets to another replica set.
     Move { buckets: Vec<BucketId>, to: GroupId },
-    /// Take rows of buckets that come, of tables as they are defined by this version.
+    /// Stores a batch of rows of incoming buckets. The rows are encoded for the schema version
+    /// `schema`.
     Arrive { schema: CatalogVersion, arrival: Arrival },
-    /// Serve buckets that have come.
+    /// Takes ownership of buckets whose rows have all been ingested.
     Own { buckets: Vec<BucketId>, from: GroupId, attempt: u64 },
 }
 
-/// Rows to be read of a table that has this version.
+/// A key or range lookup in a table, which must be at the definition `version`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lookup {
     pub table: TableId,
@@ -92,19 +105,23 @@ pub enum LookupKind {
         bucket: BucketId,
         key: Vec<u8>,
     },
-    /// What is here of a range, some rows at a time.
+    /// The next page of this replica set's rows in a key range, starting after the position
+    /// `after`.
     Range {
         source: ScanSource,
         range: KeyRange,
-        /// As in [`ScanRequest`](crate::exec::ScanRequest).
+        /// An encoded filter expression to push down, as in `ScanRequest`.
         filter: Option<Bytes>,
         after: Option<(BucketId, Vec<u8>)>,
     },
 }
 
-/// What was found: rows as they are stored, and behind which key to go on unless it is `done`. Who looks everywhere adds
-/// up the `buckets` that each replica set serves, as one that is on its way is served by nobody, and compares the `schema`,
-/// as a table may be truncated here and not there yet.
+/// The result of a [`Lookup`]: rows in storage format and, unless `done`, the position after which
+/// the scan continues.
+///
+/// A cluster-wide scan sums `buckets`, the number of buckets that each replica set serves, to
+/// detect a migrating bucket that no replica set serves. It also compares `schema`, because a table
+/// may have been truncated on only some replica sets so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
     pub rows: Vec<Bytes>,
@@ -114,11 +131,11 @@ pub struct Found {
     pub schema: CatalogVersion,
 }
 
-/// The session that waits.
+/// The session on whose behalf a request may wait for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiter {
     pub pid: i32,
-    /// `lock_timeout` in milliseconds.
+    /// The session's `lock_timeout` in milliseconds, or `None` to wait indefinitely.
     pub timeout_ms: Option<u64>,
 }
 
@@ -132,7 +149,8 @@ impl Waiter {
 }
 
 impl Lookup {
-    /// Moves a range behind what was found, if that is nothing and there is more to look at.
+    /// Advances a range lookup past `found` if that page was empty but the scan is not done.
+    /// Returns whether it advanced.
     pub fn goes_on(&mut self, found: &Found) -> bool {
         let is_sparse = found.rows.is_empty() && !found.done;
         match &mut self.what {
@@ -223,7 +241,7 @@ impl Wire for Found {
     }
 }
 
-/// Writes a tag and then fields.
+/// Writes a variant's tag followed by its fields.
 macro_rules! put {
     ($w:ident, $tag:literal $(, $field:expr)*) => {{
         $w.u8($tag);
@@ -319,7 +337,7 @@ impl Wire for PartRequest {
     }
 }
 
-/// One of each.
+/// Returns an example of every request variant.
 #[cfg(test)]
 pub fn examples(transaction: TransactionProgress) -> Vec<PartRequest> {
     let (id, buckets, other) = (transaction.id, vec![BucketId(7)], GroupId(2));

@@ -1,5 +1,5 @@
-//! Transactions: what this instance keeps of them as the leader of their rows, what they wait for, and how those with rows in
-//! several replica sets commit.
+//! Transactions: their state on a replica set's leader, lock waits and write admission, and
+//! two-phase commit across replica sets.
 
 pub mod commit;
 pub mod coordinator;

@@ -1,5 +1,5 @@
-//! Tells the leaders that keep a transaction of its own schema changes; see
-//! [`shard::transactions`](crate::shard::transactions) for what they do.
+//! Notifies a transaction's participants of the transaction's own DDL, so that the schema change
+//! does not abort it.
 
 use basalt_base::{CatalogVersion, SqlError, SqlResult, TableId, TransactionProgress};
 use basalt_session::Transaction;
@@ -10,7 +10,8 @@ use crate::rpc::pending::Answer;
 use crate::state::Shared;
 use crate::wait;
 
-/// See [`Engine::expect_change`](crate::session::Engine::expect_change).
+/// Tells every participant that `transaction` is about to run DDL on `tables`. Implements
+/// `Engine::expect_change`.
 pub async fn expect_change(
     me: &Shared,
     transaction: &Transaction,
@@ -23,7 +24,8 @@ pub async fn expect_change(
     ask_all(me, transaction, request).await
 }
 
-/// See [`Engine::adopt`](crate::session::Engine::adopt).
+/// Switches `transaction` on every participant to the table versions that its own DDL created.
+/// Implements `Engine::adopt`.
 pub async fn adopt(
     me: &Shared,
     transaction: &Transaction,
@@ -33,7 +35,8 @@ pub async fn adopt(
     ask_all(me, transaction, request).await
 }
 
-/// Asks each replica set that has a part of a transaction, again and again while it makes progress.
+/// Sends a request to each participant of `transaction` in turn, repeating it for as long as the
+/// participant reports partial progress.
 async fn ask_all(
     me: &Shared,
     transaction: &Transaction,

@@ -1,4 +1,5 @@
-//! What the leader of a replica set does for a transaction over several ([`two_phase`](super::two_phase)).
+//! The participant side of distributed transactions: a replica set leader's handlers for
+//! [`ShardRequest`]s, including two-phase commit.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,18 +30,19 @@ use crate::rpc::message::{PartRequest, ResponseKind, Waiter};
 use crate::state::{Shared, State};
 use crate::wait::{self, settled, share_turn};
 
-/// How long what is to be prepared waits for tables that a large transaction has locked, or that may not be written to:
-/// that may wait for what is prepared.
+/// How long a prepare waits for write admission, such as a large transaction's table locks. The
+/// wait is bounded because the lock holder may be waiting for this transaction on another replica
+/// set.
 const LOCK_PATIENCE: Duration = Duration::from_secs(1);
-/// How long nobody prepares for the sake of a schema change, which waits until nothing is prepared, and how long they
-/// may before the next one.
+/// How long prepares are paused for a schema change, which needs a moment with no prepared
+/// transactions. It is also the minimum interval between pauses.
 const PAUSED: Duration = Duration::from_millis(100);
-/// Between two looks whether a row is free.
+/// The interval at which a blocked request checks whether its tables are writable.
 const LOCK_PAUSE: Duration = Duration::from_millis(2);
-/// To keep a row for a transaction takes as long as to look at so many.
+/// The cost of buffering one write, in units of scanned rows.
 const ROWS_A_WRITE: usize = 4;
 
-/// Takes part in a transaction or a move, as the leader of a replica set.
+/// Executes a transaction or bucket migration request on a replica set's leader.
 pub async fn answer(me: &Shared, what: PartRequest, interrupt: &Interrupt) -> ResponseKind {
     let done = match what {
         PartRequest::Read { transaction, lookups } => {
@@ -91,7 +93,7 @@ pub async fn answer(me: &Shared, what: PartRequest, interrupt: &Interrupt) -> Re
         }
         PartRequest::Validate { transaction } => {
             let state = &mut *me.borrow_mut();
-            // What it was compared with may not be committed yet.
+            // The validation may depend on uncommitted entries, so respond only after they commit.
             state.validate(transaction).map(|()| state.newest_unsettled())
         }
         PartRequest::ExpectChange { transaction, tables } => {
@@ -155,7 +157,7 @@ fn to_lock(rows: &[(TableId, (BucketId, Bytes))]) -> Vec<Row> {
     rows.iter().map(|(table, (bucket, key))| (*table, *bucket, Key::new(key))).collect()
 }
 
-/// A statement that wants to take rows here.
+/// A request that must lock rows on this replica set, and may wait for them.
 struct Waiting<'a> {
     me: &'a Shared,
     transaction: TransactionProgress,
@@ -165,7 +167,7 @@ struct Waiting<'a> {
 }
 
 impl Waiting<'_> {
-    /// Tries to take rows until nothing is in the way.
+    /// Calls `acquire` until it reports no conflict, waiting for each conflict to clear in between.
     async fn until_free(
         &self,
         mut take: impl FnMut(&mut State) -> SqlResult<Option<InTheWay>>,
@@ -194,16 +196,17 @@ impl Waiting<'_> {
     }
 }
 
-/// What keeps a transaction from taking rows.
+/// The conflict that prevents a transaction from locking rows.
 enum InTheWay {
-    /// Another transaction has this row.
+    /// Another transaction holds the lock on this row.
     Row(Row),
-    /// This one is prepared and has written to one of them.
+    /// This prepared transaction has written one of the rows.
     Prepared(TransactionId),
-    /// Nobody may write to the table now.
+    /// Write admission currently blocks one of the tables.
     Table,
 }
 
+/// Prepares a transaction, and responds with a yes vote only once the prepare entry is committed.
 async fn prepare(
     me: &Shared,
     progress: TransactionProgress,
@@ -249,10 +252,12 @@ async fn prepare(
     }
 }
 
-/// Waits until nobody has locked the tables that a transaction has written to.
+/// Waits until the transaction `id` may prepare: its tables are not locked, the log has capacity,
+/// and prepares are not paused.
 ///
 /// # Errors
-/// `40P01` after a while: what it waits for may wait for what it has prepared elsewhere.
+/// `40P01` after a timeout, because the blocker may be waiting for this transaction on another
+/// replica set.
 async fn until_not_locked_out(
     me: &Shared,
     id: TransactionId,
@@ -291,7 +296,8 @@ async fn prepare_large(
     }
 }
 
-/// Says whether a transaction is committed, for which this replica set is the anchor.
+/// Reports, as the primary participant, whether the transaction `id` committed: `Done` if it did,
+/// and an error otherwise. An undecided transaction is aborted first (presumed abort).
 async fn outcome(me: &Shared, id: TransactionId) -> ResponseKind {
     let given_up = {
         let state = &mut *me.borrow_mut();
@@ -302,12 +308,13 @@ async fn outcome(me: &Shared, id: TransactionId) -> ResponseKind {
                 return ResponseKind::Done;
             }
             Some(Record::Prepared(_)) => {
-                basalt_runtime::sometimes!("transaction: its anchor gives it up");
+                basalt_runtime::sometimes!("transaction: presumed abort by the primary");
                 state.end_transaction(id, false, Vec::new())
             }
             None => {
-                // Without it, it cannot be prepared here any more. That it was given up may not be committed yet: the
-                // next leader could still commit it.
+                // Discard its state so that it can no longer prepare here. Respond only once the
+                // log is committed, because an uncommitted abort could be overwritten and the next
+                // leader could still commit the transaction.
                 state.transactions.close(id);
                 Ok(state.newest_unsettled())
             }
@@ -321,7 +328,8 @@ async fn outcome(me: &Shared, id: TransactionId) -> ResponseKind {
 }
 
 impl State {
-    /// Keeps a part of what a statement has written with its transaction, unless something is in the way.
+    /// Buffers one batch of a statement's writes in its transaction. Returns the conflict instead
+    /// if the batch must wait.
     fn try_keep(
         &mut self,
         progress: TransactionProgress,
@@ -340,9 +348,7 @@ impl State {
         }
         let shard = self.shard.as_ref().ok_or_else(lost)?;
         if !writes.iter().all(|write| shard.has_definition_of(write)) {
-            basalt_runtime::sometimes!(
-                "transaction: a row comes under another definition of its table"
-            );
+            basalt_runtime::sometimes!("transaction: write uses a stale table definition");
             return Err(SqlError::table_changed());
         }
         if let Some(id) = shard.ledger.in_the_way(writes, Some(progress.id)) {
@@ -358,8 +364,8 @@ impl State {
         Ok(None)
     }
 
-    /// Locks rows that a statement has found, unless something is in the way. Without any, it releases those that statements
-    /// locked which no longer count.
+    /// Locks `rows` for a transaction, or returns the conflict if it must wait. With no rows, only
+    /// releases the locks of rolled-back statements.
     fn try_lock(
         &mut self,
         progress: TransactionProgress,
@@ -382,8 +388,8 @@ impl State {
         Ok(None)
     }
 
-    /// Locks those of these rows that nobody else has, and notes that they were read; tells which. Their tables may be in the
-    /// way.
+    /// Locks each of `rows` that is available, adds it to the read set, and returns which were
+    /// locked. Returns a conflict instead if write admission blocks one of the tables.
     fn lock_free(
         &mut self,
         progress: TransactionProgress,
@@ -416,7 +422,8 @@ impl State {
         Ok(Ok(taken))
     }
 
-    /// Whether nobody else has a row, or is prepared to change it.
+    /// Returns whether `locker` could lock `row` now: no other transaction holds a conflicting lock
+    /// or has prepared a write to it.
     pub fn is_free(&self, row: &Row, who: Locker) -> bool {
         let (table, bucket, key) = row;
         let is_prepared = self.shard.as_ref().is_some_and(|shard| {
@@ -429,7 +436,8 @@ impl State {
         !is_prepared && locked.is_none()
     }
 
-    /// What keeps a transaction from taking rows, if anything does.
+    /// Returns the conflict that prevents a transaction from locking `rows` in `tables`, if any.
+    /// Fails if a row's bucket is not owned by this replica set.
     fn in_the_way(
         &self,
         progress: TransactionProgress,
@@ -447,19 +455,22 @@ impl State {
         }
         let tables: Vec<TableId> = tables.iter().copied().collect();
         let held_back = self.is_writing_held_back(&tables);
-        // A statement that has others wait may wait for the rows of this transaction.
+        // A transaction that holds row locks bypasses exclusive statements, because they may be
+        // waiting for it.
         let has_rows = progress.is_elsewhere || self.transactions.locks.held_by(progress.id) > 0;
         let held_back = held_back.filter(|why| *why != HeldBack::Statement || !has_rows);
         Ok(held_back.map(|_| InTheWay::Table))
     }
 
-    /// Whether a transaction may commit.
+    /// Validates a transaction's reads, and checks that its buffered writes are still in owned
+    /// buckets.
     ///
     /// # Errors
-    /// As [`State::check_valid`].
+    /// The errors of [`State::check_valid`].
     fn validate(&mut self, progress: TransactionProgress) -> SqlResult<()> {
         let (transactions, shard) = self.kept_transactions()?;
-        // The buckets of a prepared transaction do not leave before it has ended.
+        // A prepared transaction needs no check, because its buckets cannot migrate until it is
+        // resolved.
         let is_prepared = shard.ledger.transaction(progress.id).is_some();
         if !is_prepared && !transactions.has_writes_in_place(shard, progress.id) {
             return Err(read_changed());
@@ -471,10 +482,11 @@ impl State {
         })
     }
 
-    /// Whether what a transaction has read is as it was.
+    /// Checks that none of a transaction's reads has been overwritten.
     ///
     /// # Errors
-    /// [`SqlError::statement_outdated`] where it may go on if the statement is run again; `40001`.
+    /// [`SqlError::statement_outdated`] if restarting the current statement is enough, and
+    /// otherwise `40001`.
     fn check_valid(&mut self, id: TransactionId) -> SqlResult<()> {
         let (transactions, shard) = self.kept_transactions()?;
         match transactions.validity(shard, id) {
@@ -484,8 +496,8 @@ impl State {
         }
     }
 
-    /// Whether a transaction is in the ledger already. Its coordinator asks again where the answer was lost, or to say
-    /// that it goes on.
+    /// Returns whether the transaction `id` is already in the ledger, and if so resets its in-doubt
+    /// timer. A coordinator repeats a prepare after a lost response, or as a keepalive.
     fn goes_on_prepared(&mut self, id: TransactionId) -> bool {
         let is_known =
             self.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(id).is_some());
@@ -495,16 +507,17 @@ impl State {
         is_known
     }
 
-    /// Has nobody prepare for a short while.
+    /// Delays new prepares for [`PREPARE_PAUSE`], unless a pause is active or has just ended.
     pub fn pause_preparing(&mut self) {
         let now = self.now.mono;
         if now >= self.two_phase.paused_until + PAUSED {
-            basalt_runtime::sometimes!("transaction: nobody prepares, for a schema change");
+            basalt_runtime::sometimes!("transaction: prepares paused for a schema change");
             self.two_phase.paused_until = now + PAUSED;
         }
     }
 
-    /// Gives the position of the entry, and whether it has read more than it writes.
+    /// Validates a transaction and appends its prepare entry. Returns the index to wait for, and
+    /// whether the transaction read rows that it did not write.
     fn try_prepare(
         &mut self,
         progress: TransactionProgress,
@@ -512,14 +525,14 @@ impl State {
     ) -> SqlResult<(Option<LogIndex>, bool)> {
         let id = progress.id;
         if self.shard.as_ref().is_some_and(|shard| shard.ledger.transaction(id).is_some()) {
-            // Asked again, as the answer was lost.
+            // This is a retry after a lost response.
             return Ok((self.newest_unsettled(), true));
         }
         if !self.has_buckets() {
-            // It may be about to end.
+            // A replica set without buckets may be about to be removed.
             return Err(lost());
         }
-        // Left from when this replica set had everything.
+        // Deferred checks may remain from when this replica set owned all data.
         self.check_orphans(id, &[])?;
         let (transactions, shard) = self.kept_transactions()?;
         let writes = transactions.validate(shard, progress)?.writes_behind(None, usize::MAX);
@@ -546,7 +559,8 @@ impl State {
         Ok((Some(index), has_read))
     }
 
-    /// Ends a transaction that is prepared here, with a position to wait for.
+    /// Appends the commit or abort entry of a prepared transaction, wakes its waiters, and returns
+    /// the index to wait for.
     fn end_transaction(
         &mut self,
         id: TransactionId,
@@ -574,11 +588,15 @@ impl State {
         let shard = self.shard.as_ref().ok_or_else(lost)?;
         match shard.ledger.transaction(id) {
             Some(Record::Prepared(_)) => self.end_transaction(id, true, others),
-            // It was committed, or given up, maybe by an entry that is not committed yet.
+            // The transaction was already committed or aborted, possibly by an entry that is not
+            // committed yet.
             Some(Record::Committed { .. }) | None => Ok(self.newest_unsettled()),
         }
     }
 
+    /// Applies the outcome of the transaction `id` (phase two), and returns the log index to wait
+    /// for. On the primary, a commit instead records that all participants have applied the
+    /// decision.
     pub fn carry_out(&mut self, id: TransactionId, commit: bool) -> SqlResult<Option<LogIndex>> {
         let shard = self.shard.as_ref().ok_or_else(lost)?;
         match shard.ledger.transaction(id) {
@@ -595,9 +613,9 @@ impl State {
     }
 }
 
-/// `40P01`: transactions may wait for one another.
+/// Returns the `40P01` error for a lock timeout that may be a distributed deadlock.
 fn maybe_deadlock() -> SqlError {
     SqlError::new(SqlState::DeadlockDetected, "deadlock detected")
-        .with_detail("A table was locked for too long, and several replica sets take part.")
+        .with_detail("A distributed transaction waited too long for a table lock.")
         .with_hint("Retry the transaction.")
 }

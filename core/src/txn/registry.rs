@@ -1,6 +1,7 @@
-//! The transactions that this instance keeps as the leader of their rows: what of them concerns more than the rows.
+//! Operations on the open transactions that this instance holds as a replica set's leader.
 //!
-//! [`shard::transactions`](crate::shard::transactions) is what they are.
+//! The shard's [`Transactions`] stores their state. This module adds the parts that need the
+//! catalog, the clock or memory accounting.
 
 use std::cell::RefCell;
 
@@ -18,23 +19,24 @@ use basalt_types::schema::{Deferral, TableRef};
 
 use crate::state::State;
 
-/// Of the limit, from here on memory is short.
+/// The memory use, as a percentage of the limit, above which transactions that pin old row versions
+/// are aborted sooner.
 const SHORT_PERCENT: u64 = 75;
 
 impl State {
-    /// The transactions kept here, with the rows that they are about.
+    /// Returns the open transactions together with the local shard.
     ///
     /// # Errors
-    /// `40001`: there are no rows here.
+    /// `40001` if there is no local shard.
     pub fn kept_transactions(&mut self) -> SqlResult<(&mut Transactions, &mut ShardMember)> {
         let shard = self.shard.as_mut().ok_or_else(lost)?;
         Ok((&mut self.transactions, shard))
     }
 
-    /// Lets a statement begin as part of its transaction; gives the moment that it reads as of.
+    /// Starts a statement in its transaction, and returns the MVCC timestamp at which it reads.
     ///
     /// # Errors
-    /// `40001`: the transaction cannot go on.
+    /// `40001` if the transaction cannot continue.
     pub fn begin_statement(
         &mut self,
         progress: TransactionProgress,
@@ -45,30 +47,34 @@ impl State {
         let before = shard.store.work().units(WorkKind::Validate);
         let at =
             self.transactions.begin_statement(shard, progress, tables, (self.now.mono, memory));
-        // A refresh looks at all writes since the snapshot. Those who have waited for one large commit take turns at that.
+        // Charge the snapshot refresh to the turn, because it examines every write since the
+        // snapshot. Transactions that waited for the same large commit then refresh in separate
+        // turns.
         let compared = shard.store.work().units(WorkKind::Validate) - before;
         self.slices.looked_at.update(|rows| rows.saturating_add(compared as usize));
         at
     }
 
-    /// Fixes what a transaction reads here to this moment.
+    /// Pins a transaction's snapshot on this replica set at the current timestamp, as part of a
+    /// global snapshot.
     ///
     /// # Errors
-    /// As [`State::begin_statement`].
+    /// The errors of [`State::begin_statement`].
     pub fn fix_snapshot(&mut self, progress: TransactionProgress) -> SqlResult<()> {
         let shard = self.shard.as_mut().ok_or_else(lost)?;
         let memory = || Memory::new(self.config.limits.statement_memory, &self.workbench.memory);
         self.transactions.fix_snapshot(shard, progress, (self.now.mono, memory))
     }
 
-    /// Whether a transaction may still write: nothing it has read was written to since.
+    /// Returns whether a transaction may still write, which requires that none of its reads has
+    /// been overwritten.
     pub fn may_write(&mut self, id: TransactionId) -> bool {
         let kept = self.kept_transactions();
         kept.is_ok_and(|(transactions, shard)| transactions.may_write(shard, id))
     }
 
-    /// Gives up the transactions that cannot come to an end, those of a lead that was lost and of instances that
-    /// are offline, and those that keep too much for others.
+    /// Aborts the transactions that cannot finish, because they belong to an earlier term or an
+    /// offline instance, and those whose snapshots retain too many old row versions.
     pub fn forget_transactions(&mut self) {
         self.transactions.drop_old_pins(self.now.mono);
         if self.transactions.count() == 0 {
@@ -87,7 +93,8 @@ impl State {
         });
     }
 
-    /// Commits a transaction; its reply waits for the position.
+    /// Validates and commits a single-participant transaction. Returns the result and the log index
+    /// that must commit before it is acknowledged.
     pub fn commit_transaction(
         &mut self,
         progress: TransactionProgress,
@@ -108,7 +115,7 @@ impl State {
     ) -> SqlResult<Option<LogIndex>> {
         let (transactions, shard) = self.kept_transactions()?;
         if !transactions.has_written(progress.id) {
-            // What it has read was so at one moment.
+            // A read-only transaction needs no validation, because it read one consistent snapshot.
             return transactions.check_whole(shard, progress).map(|()| None);
         }
         let writes = transactions.validate(shard, progress)?.writes_behind(None, usize::MAX);
@@ -117,15 +124,15 @@ impl State {
             return Ok(None);
         }
         shard.check_writes(&writes, progress.id)?;
-        basalt_runtime::sometimes!("transaction: several statements commit");
+        basalt_runtime::sometimes!("transaction: multi-statement commit");
         self.commit(&writes).map(Some)
     }
 
-    /// `SET CONSTRAINTS`, as a statement of a transaction; no names stand for `ALL`.
+    /// Executes `SET CONSTRAINTS` in a local transaction. An empty `names` means `ALL`.
     ///
     /// # Errors
-    /// `23503` if they are to be judged at once and one does not hold; `42704` and `42809` for a name that is not that of a
-    /// deferrable foreign key.
+    /// `23503` if a constraint becomes immediate and is violated. `42704` or `42809` for a name
+    /// that is not a deferrable constraint.
     pub fn set_constraints(
         &mut self,
         progress: TransactionProgress,
@@ -141,11 +148,11 @@ impl State {
         self.transactions.judge(progress, judged)
     }
 
-    /// The constraints with these names.
+    /// Resolves the constraint names of a `SET CONSTRAINTS` statement.
     ///
     /// # Errors
-    /// `42704` and `42809` for a name that is not that of a deferrable constraint, `0A000` for that of a key which is
-    /// to wait for the end of the transaction.
+    /// `42704` or `42809` for a name that is not a deferrable constraint, and `0A000` for an
+    /// attempt to defer a unique or primary key constraint.
     pub fn deferrable(
         &self,
         names: &[QualifiedName],
@@ -176,7 +183,7 @@ impl State {
             return match is_deferred {
                 false => Ok(()),
                 true => Err(SqlError::unsupported(format_args!(
-                    "to judge the key \"{}\" at the end of a transaction",
+                    "deferring the key \"{}\" to the end of a transaction",
                     name.name
                 ))),
             };
@@ -190,14 +197,14 @@ impl State {
         Ok(())
     }
 
-    /// Whether the rows have a parent by now that a transaction has left without one, by these foreign keys or, if none is
-    /// named, by all. They are not forgotten: it may go back to a savepoint.
+    /// Runs a transaction's deferred checks for the foreign keys in `names`, or for all if it is
+    /// empty. The checks remain pending, because the transaction may roll back to a savepoint.
     pub fn check_orphans(&self, id: TransactionId, names: &[ConstraintName]) -> SqlResult<()> {
         let orphans = self.transactions.orphans_of(id);
         let Some(writes) = self.transactions.writes_of(id).filter(|_| !orphans.is_empty()) else {
             return Ok(());
         };
-        basalt_runtime::sometimes!("transaction: deferred foreign keys are judged");
+        basalt_runtime::sometimes!("transaction: deferred foreign key check");
         let reads = RefCell::default();
         let own = Own { writes, reads: &reads, locking: None };
         self.with_rows(Some(own), Coverage::Owned, |context| {

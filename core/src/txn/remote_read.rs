@@ -1,4 +1,5 @@
-//! Reads rows for a transaction whose client is at another instance.
+//! Row lookups and range scans that a replica set's leader serves for a distributed statement's
+//! coordinator.
 
 use basalt_base::{
     LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId, TransactionProgress, UserId,
@@ -23,23 +24,28 @@ use crate::rpc::message::{Found, Lookup, LookupKind, ResponseKind};
 use crate::state::{Shared, State};
 use crate::wait::{settled, share_turn};
 
-/// Rows and bytes of one answer, about.
+/// The approximate maximum number of rows examined for one response. [`PAGE_BYTES`] limits its
+/// size.
 const PAGE_ROWS: usize = 1_024;
 const PAGE_BYTES: usize = 1 << 20;
-/// Pages of which a filter leaves no row before the client's instance is told how far it came.
+/// The number of consecutive fully filtered pages to skip before responding with an empty page and
+/// the scan position.
 const PAGES_WITHOUT_ROWS: usize = 100;
-/// Rows that are looked at before their bytes are counted.
+/// The number of rows scanned between checks of the page size.
 const STEP_ROWS: usize = 16;
 
-/// How a transaction makes sure that rows stay as it found them.
+/// How a transaction protects the rows that it reads from concurrent changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadMode {
-    /// The transaction notes that it has read them.
+    /// The rows are added to the read set and validated at commit.
     Checked,
-    /// It locks them afterwards, if it wants them. Those that it cannot have are left out.
+    /// The rows that the statement needs are locked afterward. Range scans omit rows that are
+    /// locked by others.
     Unchecked,
 }
 
+/// Executes `lookups` in a transaction, waiting for conflicting prepared transactions to be
+/// resolved.
 pub async fn read(
     me: &Shared,
     progress: TransactionProgress,
@@ -78,10 +84,10 @@ pub async fn read(
     }
 }
 
-/// What came of an attempt to read.
+/// The outcome of one attempt to execute lookups.
 enum Looked {
     Found(Vec<Found>, Option<LogIndex>),
-    /// This one may change it, as somebody else decides.
+    /// The lookups read rows that this prepared transaction may change.
     InDoubt(TransactionId),
 }
 
@@ -142,7 +148,7 @@ impl State {
         self.looked_at_rows(looked_at);
         let observed = reader.observed();
         let reads: ReadSet = reads.into_inner();
-        // What a fixed snapshot does not have yet is written later.
+        // A global snapshot ignores prepared transactions, because they commit after it.
         if !self.transactions.has_fixed_snapshot(progress.id) {
             let all = self.transactions.reads_of(progress.id).chain([(&reads, at)]);
             if let Some(id) = shard.prepared_over(Some(progress.id), all) {
@@ -156,7 +162,8 @@ impl State {
 }
 
 impl State {
-    /// Leaves out rows that somebody else has locked: who wants to lock them would ask for them in vain.
+    /// Removes the rows that `locker` could not lock, to spare the coordinator a failed lock
+    /// request.
     fn leave_out_locked(
         &self,
         rows: &mut Vec<Bytes>,
@@ -180,7 +187,8 @@ impl State {
     }
 }
 
-/// Some rows of a range, as many as go into one answer; with how many were looked at.
+/// Scans one page of a range, applying its filter. Returns the page and the number of rows
+/// examined.
 fn page(
     reader: &StoreReader<'_>,
     request: &ScanRequest<'_>,
@@ -204,8 +212,8 @@ fn page(
     Ok((found, looked_at))
 }
 
-/// Leaves out the rows behind the first `from` for which a filter does not hold. Whoever asks applies it again: where it
-/// fails, that is told there.
+/// Removes the rows from index `from` on that do not satisfy `filter`. A row whose evaluation fails
+/// is kept, because the coordinator evaluates the filter again and reports the error.
 fn keep_wanted(rows: &mut Vec<Bytes>, from: usize, layout: &RowLayout, filter: &Expr) {
     let is_wanted = |row: &Bytes| {
         detached(STEPS_MAX, |context| {

@@ -1,4 +1,5 @@
-//! What makes those wait who want to write: other statements, a large transaction, a snapshot of all replica sets, the log.
+//! Write admission: the conditions that delay a write, such as table locks, global snapshots and
+//! replication backpressure.
 
 use std::collections::BTreeSet;
 use std::rc::{Rc, Weak};
@@ -15,33 +16,35 @@ use crate::errors::no_leader;
 use crate::state::{Shared, State};
 use crate::wait::{self, LOCK_LOOK, unless_interrupted};
 
-/// Between two looks whether writers may go on.
+/// The interval at which a delayed writer checks whether it may proceed.
 const PAUSE: Duration = Duration::from_millis(1);
-/// For how long a schema change waits for transactions that have written to its tables.
+/// How long a schema change waits for open transactions that have written to its tables.
 const WRITERS_PATIENCE: Duration = Duration::from_secs(1);
 
-/// What makes a change of rows wait.
+/// The reason that a write must wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HeldBack {
-    /// Another statement.
+    /// A long-running statement has locked one of the tables.
     Statement,
-    /// A unique index of one of its tables that is being built: it would not know of the rule yet.
+    /// A unique index is being built on one of the tables and cannot enforce uniqueness yet.
     UniqueIndex,
-    /// What was written before and is not confirmed by a majority.
+    /// Too much of the log is waiting for replication.
     Log,
-    /// A large transaction that commits and has written to one of its tables.
+    /// A large transaction is committing and has locked one of the tables.
     LargeTransaction,
-    /// Somebody takes a snapshot of all replica sets.
+    /// A global snapshot has frozen one of the tables.
     Snapshot,
 }
 
 impl HeldBack {
-    /// `55P03`, or `53200` where the log is full of what nobody confirms.
+    /// Returns the error for a write that timed out for this reason: `53200` for replication
+    /// backpressure, and `55P03` otherwise.
     pub fn error(self) -> SqlError {
         let (state, message) = match self {
-            HeldBack::Statement => {
-                (SqlState::LockNotAvailable, "a long change of the same tables is under way")
-            }
+            HeldBack::Statement => (
+                SqlState::LockNotAvailable,
+                "a long-running statement is modifying the same tables",
+            ),
             HeldBack::UniqueIndex => {
                 (SqlState::LockNotAvailable, "a unique index of the same table is being built")
             }
@@ -51,10 +54,7 @@ impl HeldBack {
             HeldBack::Snapshot => {
                 (SqlState::LockNotAvailable, "a snapshot of the same tables is being taken")
             }
-            HeldBack::Log => (
-                SqlState::OutOfMemory,
-                "too much was written that a majority of the replica set has not confirmed yet",
-            ),
+            HeldBack::Log => (SqlState::OutOfMemory, "too many writes are waiting for replication"),
         };
         SqlError::new(state, message)
             .with_detail("Nothing was done.")
@@ -63,12 +63,13 @@ impl HeldBack {
 }
 
 impl State {
-    /// What makes a statement wait, if anything does.
+    /// Returns the reason that a statement's writes must wait, or `None` if they may proceed.
     pub fn is_held_back(&self, prepared: &Prepared) -> Option<HeldBack> {
         self.is_writing_held_back(&prepared.touches.writes)
     }
 
-    /// What makes those wait who want to write to these tables, if anything does.
+    /// Returns the reason that writes to the tables `writes` must wait, or `None` if they may
+    /// proceed.
     pub fn is_writing_held_back(&self, writes: &[TableId]) -> Option<HeldBack> {
         if writes.is_empty() {
             return None;
@@ -91,36 +92,39 @@ impl State {
         others.then_some(HeldBack::Statement)
     }
 
-    /// Whether too much was written that no majority has confirmed.
+    /// Returns whether the uncommitted part of the log exceeds the backpressure limit.
     pub fn is_log_full(&self) -> bool {
         let limit = self.config.limits.uncommitted;
         let is_full = self.shard.as_ref().is_some_and(|shard| shard.uncommitted_bytes() > limit);
         if is_full {
-            basalt_runtime::sometimes!("statement: too much is unconfirmed for a write");
+            basalt_runtime::sometimes!("statement: write delayed by replication backpressure");
         }
         is_full
     }
 
-    /// Whether a large transaction commits that has locked this table, or its intents there are not resolved yet.
+    /// Returns whether `table` is locked by a committing large transaction, or still has unresolved
+    /// write intents of one.
     pub fn is_locked(&self, table: TableId) -> bool {
         self.large.contains(table)
             || self.shard.as_ref().is_some_and(|shard| shard.store.has_intents_in(table))
     }
 
-    /// Whether nobody may commit to a table now.
+    /// Returns whether a global snapshot currently blocks commits to `table`.
     pub fn is_frozen(&self, table: TableId) -> bool {
         let mut frozen = self.frozen.tables(self.now.mono);
         frozen.any(|tables| tables.is_empty() || tables.contains(&table))
     }
 
-    /// Whether nobody says how a large transaction has ended that is prepared here: its tables may stay locked for long.
+    /// Returns whether a large prepared transaction is in doubt and its primary is being queried.
+    /// Its tables may then stay locked for a long time.
     pub fn has_large_in_doubt(&self) -> bool {
         let prepared = self.shard.iter().flat_map(|shard| shard.ledger.prepared());
         let mut large = prepared.filter(|(_, prepared)| !prepared.intents.is_empty());
         large.any(|(id, _)| self.two_phase.asking.contains(&id))
     }
 
-    /// `55P03` from `deadline` on, while [that](State::has_large_in_doubt) is so.
+    /// Fails with SQLSTATE `55P03` if `deadline` has passed and [a large transaction is in
+    /// doubt](State::has_large_in_doubt).
     pub fn check_large_in_doubt(&self, deadline: Mono) -> SqlResult<()> {
         match self.now.mono >= deadline && self.has_large_in_doubt() {
             true => Err(HeldBack::LargeTransaction.error()),
@@ -128,13 +132,15 @@ impl State {
         }
     }
 
-    /// Whether a transaction that is kept here has written to a table that a large one has locked.
+    /// Returns whether the transaction `id` has buffered writes to a table that a large transaction
+    /// has locked.
     pub fn is_commit_locked_out(&self, id: TransactionId) -> bool {
         let writes = self.transactions.writes_of(id);
         writes.is_some_and(|writes| writes.tables().any(|table| self.is_locked(table.id)))
     }
 
-    /// Whether a transaction that is kept here has to wait before it commits without others.
+    /// Returns whether a single-participant commit of the transaction `id` must wait for a table
+    /// lock or a freeze.
     pub fn is_commit_held_back(&self, id: TransactionId) -> bool {
         let writes = self.transactions.writes_of(id);
         let is_frozen = |writes: &Store| writes.tables().any(|table| self.is_frozen(table.id));
@@ -142,7 +148,8 @@ impl State {
     }
 }
 
-/// A short wait of somebody who may not write.
+/// Sleeps briefly before a delayed writer checks again. The sleep is shorter during a freeze,
+/// because freezes are brief.
 pub async fn pause(me: &Shared) {
     if me.borrow().frozen.by.is_empty() {
         wait::pause(me).await;
@@ -151,9 +158,12 @@ pub async fn pause(me: &Shared) {
     }
 }
 
-/// Waits up to [`WRITERS_PATIENCE`] for the open transactions that the schema change would abort: they have written to tables
-/// that it redefines incompatibly. Until the returned guard is dropped these tables are locked against new writers, but not
-/// against transactions that hold row locks.
+/// Waits up to [`WRITER_DRAIN_TIMEOUT`] for the open transactions that `change` would abort,
+/// because they have written to tables that it redefines incompatibly.
+///
+/// Until the returned guard is dropped, these tables are locked against new writers, but not
+/// against transactions that already hold row locks. Returns `None` if there is nothing to wait
+/// for.
 pub async fn let_writers_end(me: &Shared, change: &SchemaChange) -> Option<Rc<BTreeSet<TableId>>> {
     let (tables, deadline) = {
         let state = &mut *me.borrow_mut();
@@ -178,7 +188,7 @@ pub async fn let_writers_end(me: &Shared, change: &SchemaChange) -> Option<Rc<BT
     Some(tables)
 }
 
-/// Waits until anchors may decide.
+/// Waits until no freeze is active, so that this replica set may log commit decisions.
 pub async fn until_thawed(me: &Shared) {
     loop {
         let is_frozen = {
@@ -192,10 +202,11 @@ pub async fn until_thawed(me: &Shared) {
     }
 }
 
-/// Waits until a prepared transaction has ended here, or for a short while.
+/// Waits until the prepared transaction `id` is resolved on this replica set, or for one polling
+/// interval.
 ///
 /// # Errors
-/// `57P03` behind `deadline`, where its anchor does not say how it has ended.
+/// `57P03` if `deadline` has passed and the transaction's primary is not responding.
 pub async fn wait_for_end(
     me: &Shared,
     id: TransactionId,
@@ -206,7 +217,7 @@ pub async fn wait_for_end(
         let state = &mut *me.borrow_mut();
         let Some(anchor) = state.anchor_of(id) else { return Ok(()) };
         if state.now.mono >= deadline && state.two_phase.asking.contains(&id) {
-            basalt_runtime::sometimes!("transaction: nobody says in time how it has ended");
+            basalt_runtime::sometimes!("transaction: timed out waiting for an in-doubt outcome");
             return Err(no_leader(anchor));
         }
         let (ended, resolver) = state.spawner.completion();

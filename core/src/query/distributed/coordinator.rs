@@ -1,19 +1,22 @@
-//! Statements that look at rows of several replica sets, carried out by the instance that has their client.
+//! Distributed statements, which access several replica sets and are coordinated by the session's
+//! instance.
 //!
-//! The rows come to the statement: it runs here as it would run beside them, and reads what it has been sent so far.
-//! What is missing is asked for, and then it goes on, or begins again:
+//! The coordinator runs the ordinary executor over a cache of remote rows. On a cache miss it
+//! fetches the data and then either resumes or restarts:
 //!
 //! ```text
-//!   scan      the next rows of a range           the operators wait, and go on with them
-//!   part      one that each replica set answers  the operators wait, and go on with what all have found
-//!   look up   a row by its key, in the middle    taken for missing; some slices later all of these are asked for at once,
-//!             of something                       and the statement begins anew with what it knows
+//!   scan       the next page of a range          operators suspend, then resume with the page
+//!   fragment   runs on every replica set         operators suspend, then resume with all results
+//!   lookup     a row by key, where operators     treated as absent; some slices later all misses are
+//!              cannot suspend                    fetched in one batch and the statement restarts
 //! ```
-//! Each time it begins anew it goes on for twice as many slices before it asks: what it does in vain is no more than what it
-//! has to do.
-//! Each replica set notes what was read, in a transaction that the statement begins there, or that it is part of. What it
-//! writes goes to the owners of the rows. Alone, it commits at its end; [`two_phase`] tells how, and that nobody ever sees
-//! half of it. If others were faster it runs again.
+//! Each restart runs twice as long before fetching missing rows, so wasted work never exceeds
+//! useful work.
+//!
+//! Each replica set records the reads in the statement's transaction, which is implicit in
+//! autocommit mode. Writes are buffered on the replica sets that own the rows. An autocommit
+//! statement then commits atomically with two-phase commit, and is retried after a serialization
+//! failure.
 
 use std::collections::BTreeMap;
 use std::task::Poll;
@@ -39,17 +42,19 @@ use crate::state::{Shared, State};
 use crate::txn::{commit, coordinator, deferred_fk, global_snapshot};
 use crate::wait::{self, next_turn};
 
-/// A statement of its own is run so often before its client is told that others were faster.
+/// The maximum number of retries after serialization failures before the error is returned to the
+/// client.
 const ATTEMPTS: u32 = 20;
-/// A query is run so often before it stops writers for a moment.
+/// The number of optimistic attempts before a query takes a global snapshot, or a write pins the
+/// buckets.
 const OPTIMISTIC_ATTEMPTS: u32 = 2;
-/// A statement begins anew for what was missing at most so often.
+/// The maximum number of restarts for cache misses within one attempt.
 const BEGINNINGS_MAX: u32 = 1_000;
 
-/// How long it waits for all replica sets to keep their buckets.
+/// The timeout for pinning the buckets of all replica sets.
 const PIN_PATIENCE: Duration = Duration::from_secs(3);
 
-/// Runs a statement to its end, and commits it unless it is part of a transaction.
+/// Executes a distributed statement to completion, and commits it if it is an autocommit statement.
 pub async fn run(
     me: &Shared,
     statement: Statement<'_>,
@@ -70,7 +75,8 @@ pub async fn run(
         if !is_first || !only_reads(statement.prepared) {
             let ran = run_until_valid(me, statement, transaction, interrupt, rows).await;
             if ran.as_ref().is_err_and(SqlError::is_rows_elsewhere) {
-                // It is run again when the bucket has arrived, and some replica sets may have its writes already.
+                // Discard its writes, which some replica sets may have buffered already, because it
+                // is retried after the migration.
                 transaction.restart_statement();
             }
             let outcome = ran?;
@@ -114,7 +120,7 @@ pub async fn run(
             done => return done,
         }
         interrupt.check()?;
-        basalt_runtime::sometimes!("statement: others were faster, over several replica sets");
+        basalt_runtime::sometimes!("statement: distributed retry after a conflict");
         rows.restart();
         let pause = {
             let state = &mut *me.borrow_mut();
@@ -129,8 +135,9 @@ fn only_reads(prepared: &Prepared) -> bool {
     prepared.touches.writes.is_empty() && !prepared.touches.locks_any_rows()
 }
 
-/// Runs the first statement of a transaction, which only reads, so that all it finds was so at one moment: the client may
-/// ask for nothing else, and is not to hear when it commits that others were faster.
+/// Executes a read-only first statement of a transaction so that its reads are consistent across
+/// replica sets. If it is the transaction's only statement, the commit then cannot fail with a
+/// serialization error.
 async fn run_first(
     me: &Shared,
     statement: Statement<'_>,
@@ -138,7 +145,7 @@ async fn run_first(
     interrupt: &Interrupt,
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
-    // One that will only read gets its snapshot at once, for all its statements.
+    // A `READ ONLY` transaction takes a global snapshot immediately, for all of its statements.
     let only_reads = statement.context.settings.borrow().read_only();
     let mut attempts = if only_reads { OPTIMISTIC_ATTEMPTS } else { 0 };
     loop {
@@ -163,7 +170,8 @@ async fn run_first(
     }
 }
 
-/// Runs a statement that only reads on a snapshot of all replica sets, of these tables or all: nothing can overtake it.
+/// Executes a read-only statement against a global snapshot of `tables`, or of all tables if that
+/// is empty. Concurrent writes cannot invalidate it.
 async fn run_fixed(
     me: &Shared,
     statement: Statement<'_>,
@@ -179,8 +187,8 @@ async fn run_fixed(
     run_once(me, statement, transaction, interrupt, rows).await
 }
 
-/// Asks all replica sets to keep their buckets for some seconds, then runs a change of rows: one of many rows looks at most
-/// buckets, and while many of them leave it would never find all where they were.
+/// Blocks bucket migrations for a few seconds and then executes a writing statement. A statement
+/// that writes many rows accesses most buckets, and could otherwise starve during a rebalance.
 async fn run_with_pinned_buckets(
     me: &Shared,
     statement: Statement<'_>,
@@ -192,21 +200,23 @@ async fn run_with_pinned_buckets(
         let state = me.borrow();
         (state.routes.clone(), state.now.mono + PIN_PATIENCE)
     };
-    // It only spares attempts: a replica set that does not answer may have nothing to do with the statement.
+    // Ignore failures, because pinning is only an optimization and an unreachable replica set may
+    // be irrelevant to the statement.
     drop(global_snapshot::pin_buckets(me, transaction.id(), routes.groups(), deadline).await);
     run_until_valid(me, statement, transaction, interrupt, rows).await
 }
 
-/// Whether a statement may succeed if it is run again.
+/// Returns whether `error` is a serialization failure or deadlock that a retry with the same plan
+/// may avoid.
 fn is_lost_race(error: &SqlError) -> bool {
     let may_succeed =
         matches!(error.state, SqlState::SerializationFailure | SqlState::DeadlockDetected);
-    // Where a table has changed, the statement is planned anew.
+    // A schema change requires replanning, which is up to the caller.
     may_succeed && !error.is_table_changed()
 }
 
-/// Runs a statement as part of a transaction, and again where others have changed what it has read: it may have waited
-/// for a row of theirs.
+/// Executes a statement in `transaction`, and restarts it if only its own reads were invalidated,
+/// for example after it waited for a row lock.
 async fn run_until_valid(
     me: &Shared,
     statement: Statement<'_>,
@@ -220,14 +230,15 @@ async fn run_until_valid(
             Err(error) if error.is_statement_outdated() && attempts < ATTEMPTS => attempts += 1,
             done => return done,
         }
-        basalt_runtime::sometimes!("statement: over several replica sets, it decides anew");
+        basalt_runtime::sometimes!("statement: distributed restart after stale reads");
         interrupt.check()?;
         transaction.restart_statement();
         rows.restart();
     }
 }
 
-/// Runs a statement as part of a transaction; what it has written is kept by the owners of the rows.
+/// Executes a statement once in `transaction`, locks its result rows if required, and buffers its
+/// writes on the replica sets that own the rows.
 async fn run_once(
     me: &Shared,
     statement: Statement<'_>,
@@ -246,19 +257,20 @@ async fn run_once(
     let touches = &statement.prepared.touches;
     let mut gathered = Gathered::new(&me.borrow());
     gathered.locks_rows = touches.locks_rows.is_some();
-    // Where a part gives more than one answer holds, the rows themselves are read.
+    // Prefer the plan with fragments. If a fragment's result exceeds the response limit, fall back
+    // to fetching raw rows.
     let distributed =
         if touches.locks_any_rows() { None } else { statement.prepared.distributed() };
     let mut has_parts = true;
     let time = me.borrow().now.wall.since_2000();
-    // A statement of its own has nothing to wait for.
+    // An autocommit statement uses the default constraint modes.
     let judged =
         statement.context.transaction.as_ref().map_or_else(Judged::default, |of| of.judged());
     let mut beginnings = 0;
-    let (mut outcome, orphans) = 'anew: loop {
+    let (mut outcome, orphans) = 'restart: loop {
         beginnings += 1;
         if beginnings > BEGINNINGS_MAX {
-            let message = "a statement over several replica sets asks for other rows each time";
+            let message = "distributed statement restarted too many times to fetch rows";
             return Err(SqlError::new(SqlState::StatementTooComplex, message));
         }
         rows.restart();
@@ -280,9 +292,9 @@ async fn run_once(
             if let Some(part) = gathered.wanted_part.take() {
                 match asking.gather(&gathered, part).await {
                     Err(error) if error.state == SqlState::ProgramLimitExceeded => {
-                        basalt_runtime::sometimes!("statement: a part of it gives too many rows");
+                        basalt_runtime::sometimes!("statement: fragment result too large");
                         has_parts = false;
-                        continue 'anew;
+                        continue 'restart;
                     }
                     gathered => gathered?,
                 }
@@ -290,7 +302,7 @@ async fn run_once(
             }
             if let Some(question) = access.take_question() {
                 access.ask(me, question, interrupt).await?;
-                continue 'anew;
+                continue 'restart;
             }
             let missing_values = access.missing_values();
             let is_missing_any = gathered.is_missing_any() || !missing_values.is_empty();
@@ -300,31 +312,30 @@ async fn run_once(
                     access.add_values(sequence, asking.values(sequence, count).await?);
                 }
                 asking.fill(&gathered).await?;
-                continue 'anew;
+                continue 'restart;
             }
             if let Some(page) = gathered.wanted.take() {
                 asking.turn_page(&gathered, page).await?;
                 continue;
             }
             match advanced {
-                // Nobody has the rows of a bucket that is on its way.
+                // A scan missed a migrating bucket, which no replica set serves.
                 Poll::Ready(_) if gathered.has_missed_some.get() => {
                     return Err(SqlError::rows_elsewhere());
                 }
                 Poll::Ready(_) if gathered.is_overtaken_by_moves(&me.borrow().routes) => {
-                    basalt_runtime::sometimes!(
-                        "statement: buckets moved while it looked at all rows"
-                    );
+                    basalt_runtime::sometimes!("statement: buckets moved during a full scan");
                     return Err(SqlError::rows_elsewhere());
                 }
                 Poll::Ready(Err(error)) => {
                     let error = asking.confirm(&gathered, error).await;
                     let is_first = transaction.done() == 0 && only_reads(statement.prepared);
-                    // Soon it gets a snapshot that nobody can overtake.
+                    // Report a serialization failure, so that the caller's retries escalate to a
+                    // global snapshot.
                     let goes_on = is_first && error.is_statement_outdated();
                     return Err(if goes_on { read_changed() } else { error });
                 }
-                Poll::Ready(Ok(outcome)) => break 'anew (outcome, execution.take_orphans()),
+                Poll::Ready(Ok(outcome)) => break 'restart (outcome, execution.take_orphans()),
                 Poll::Pending => {
                     if execution.waits_for_disk() {
                         wait::woken().await;
@@ -343,7 +354,7 @@ async fn run_once(
     Ok(outcome)
 }
 
-/// Frees the rows that a statement was sent, some of them a turn. Nobody waits for that.
+/// Frees a statement's cached rows, in a background task over several turns if there are many.
 fn free(me: &Shared, mut rows: BTreeMap<RowKey, Option<Bytes>>) {
     if rows.len() <= ROWS_A_TURN {
         return;

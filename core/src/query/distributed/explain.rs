@@ -1,5 +1,5 @@
-//! What `EXPLAIN` tells of a cluster whose rows lie in several replica sets: which of them a statement needs, and how often
-//! one of them has to answer before the next is asked.
+//! The distribution part of `EXPLAIN` output: the replica sets and buckets that a statement
+//! accesses, and its sequential network round trips.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +13,11 @@ use basalt_session::{Call, Done, Outcome};
 use crate::query::async_calls::{ClusterAccess, Statement};
 use crate::state::State;
 
-/// Up to so many buckets are shown by their numbers.
+/// The maximum number of buckets that are listed by number rather than counted.
 const NAMED_BUCKETS: usize = 4;
 
 impl State {
-    /// Answers an `EXPLAIN`, which needs no rows.
+    /// Executes `EXPLAIN` locally, without reading any rows.
     pub fn explain(&self, call: &Call<'_>, plan: &Explain, rows: &mut dyn RowSink) -> Outcome {
         let told = self.placement(call, &plan.of).and_then(|placement| {
             let lines = explain::lines(plan, Some(&placement));
@@ -56,7 +56,7 @@ impl State {
         })
     }
 
-    /// What a statement looks at in each replica set, as far as anybody can tell before.
+    /// Returns the buckets that a statement is predicted to access, by replica set.
     fn looks_at(&self, statement: &Statement<'_>) -> SqlResult<BTreeMap<GroupId, Looks>> {
         let (buckets, is_everywhere) = self.surveyed(statement)?;
         let mut looks: BTreeMap<GroupId, Looks> = BTreeMap::new();
@@ -72,11 +72,11 @@ impl State {
     }
 }
 
-/// What is looked at in one replica set.
+/// The buckets that a statement accesses on one replica set.
 #[derive(Debug, Default)]
 struct Looks {
     buckets: BTreeSet<BucketId>,
-    /// All that it has, so many.
+    /// The replica set's bucket count, if the statement accesses all of its buckets.
     all: Option<usize>,
 }
 
@@ -103,16 +103,17 @@ impl Looks {
     }
 }
 
-/// What follows a statement.
+/// When the explained statement would be committed and validated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Commit {
     AtOnce,
     Later,
-    /// It is the first of its transaction: what a query finds was so at one moment.
+    /// The statement is the first of its transaction, so a query's reads are validated immediately.
     LaterButChecked,
 }
 
-/// What the instance of the client asks one after the other, where it carries a statement out over `sets` replica sets.
+/// Returns the sequential round trips that the coordinator makes to execute a statement on `sets`
+/// replica sets.
 fn round_trips(of: &Prepared, sets: usize, commit: Commit) -> Vec<&'static str> {
     let distributed = of.distributed().filter(|_| !of.touches.locks_any_rows());
     let of = distributed.as_ref().unwrap_or(of);
@@ -120,7 +121,7 @@ fn round_trips(of: &Prepared, sets: usize, commit: Commit) -> Vec<&'static str> 
     let plans = of.subqueries.iter().map(|subquery| &subquery.plan).chain([&of.plan]);
     plans.filter_map(Plan::source).for_each(|source| add_reads(source, &mut trips));
     if !of.touches.writes.is_empty() && !trips.contains(&"read") {
-        // Rows with the same keys are looked for.
+        // A write first reads its keys to check for duplicates.
         trips.push("read");
     }
     let each_set = |what: &'static str| std::iter::repeat_n(what, sets);
@@ -139,7 +140,8 @@ fn round_trips(of: &Prepared, sets: usize, commit: Commit) -> Vec<&'static str> 
     trips
 }
 
-/// Adds a `gather` for each part that the replica sets carry out, and one `read` for all rows that are sent as they are.
+/// Adds one `gather` round trip per plan fragment, and a single `read` for all scans that fetch raw
+/// rows.
 fn add_reads(plan: &Physical, trips: &mut Vec<&'static str>) {
     match plan {
         Physical::Gather(_) => trips.push("gather"),

@@ -1,4 +1,5 @@
-//! Asks the replica sets for what a statement is missing, and leaves with them what it writes.
+//! The coordinator's requests to replica sets during a distributed statement: fetching rows,
+//! running fragments, locking rows and buffering writes.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +20,12 @@ use crate::state::Shared;
 use crate::txn::large_commit::rows_of_entry;
 use crate::wait::{self, next_turn, unless_interrupted};
 
-/// Rows that are sorted by their owners, or freed, in one turn.
+/// The number of rows that are partitioned by owner, or freed, per turn.
 pub const ROWS_A_TURN: usize = 5_000;
-/// Rows that are looked up in one request.
+/// The maximum number of keys in one lookup or lock request.
 const LOOKUPS_MAX: usize = 1_000;
 
-/// Who asks, and for whom.
+/// The context in which a distributed statement sends requests to replica sets.
 pub struct Asking<'a> {
     pub me: &'a Shared,
     pub transaction: &'a Transaction,
@@ -43,12 +44,14 @@ impl Asking<'_> {
             Some(Answer::Response(ResponseKind::Failed(error))) => Err(error),
             Some(Answer::Response(response)) => Ok(response),
             Some(Answer::NotDone) => Err(errors::no_leader(group)),
-            // Nothing is done before it commits.
+            // An unknown outcome is a retryable error, because nothing takes effect before the
+            // commit.
             _ => Err(lost()),
         }
     }
 
-    /// Reads rows; `is_unchecked` ones are locked before they count, and not noted as read.
+    /// Executes `lookups` on `group`. With `is_unchecked`, the rows are not added to the read set,
+    /// because they will be locked instead.
     async fn read(
         &self,
         group: GroupId,
@@ -66,11 +69,12 @@ impl Asking<'_> {
                 self.transaction.look(group);
                 Ok(found)
             }
-            _ => Err(SqlError::internal("an answer to another question")),
+            _ => Err(SqlError::internal("unexpected response type")),
         }
     }
 
-    /// Gets the next rows of a range; at its beginning the first ones of each replica set.
+    /// Fetches the next page of a range scan. At the start of a scan, fetches the first page of
+    /// every replica set concurrently.
     pub async fn turn_page(&self, gathered: &Gathered, page: PageKey) -> SqlResult<()> {
         let pages = gathered.pages_to_turn(&page);
         let read = async |page: &PageKey| {
@@ -86,7 +90,8 @@ impl Asking<'_> {
         Ok(())
     }
 
-    /// Has each replica set carry out a part of the query.
+    /// Executes the encoded plan fragment `fragment` on every replica set and caches the results.
+    /// Fails with a retryable error if the responses do not cover all buckets.
     pub async fn gather(&self, gathered: &Gathered, part: Bytes) -> SqlResult<()> {
         let run = async |group: GroupId| {
             let transaction = self.transaction.progress(group);
@@ -98,7 +103,7 @@ impl Asking<'_> {
         let (mut all, mut served) = (Vec::new(), Vec::new());
         for answer in answers {
             let ResponseKind::Part { rows, buckets, schema } = answer? else {
-                return Err(SqlError::internal("an answer to another question"));
+                return Err(SqlError::internal("unexpected response type"));
             };
             served.push((buckets, schema));
             all.push(rows);
@@ -106,12 +111,13 @@ impl Asking<'_> {
         if !gathered.is_whole(served.iter()) {
             return Err(SqlError::rows_elsewhere());
         }
-        basalt_runtime::sometimes!("statement: each replica set works out a part of it");
+        basalt_runtime::sometimes!("statement: fragment executed on every replica set");
         gathered.parts.borrow_mut().insert(part, all.into());
         Ok(())
     }
 
-    /// Gets everything that a run was missing, from each replica set at once.
+    /// Fetches all ranges and keys that the last attempt missed in the cache, and tries the row
+    /// locks that it requested.
     pub async fn fill(&self, gathered: &Gathered) -> SqlResult<()> {
         for (range, ()) in gathered.ranges.missing.take() {
             let mut page = range.clone();
@@ -137,13 +143,13 @@ impl Asking<'_> {
         }
         let tried = self.try_lock(gathered, wanted.into_keys().collect(), false).await?;
         gathered.locks.known.borrow_mut().extend(tried);
-        // They may have changed before they were locked.
+        // Discard the unchecked rows, because they may have changed before they were locked.
         gathered.unchecked_rows.known.borrow_mut().clear();
         gathered.ranges.known.borrow_mut().retain(|range, _| !range.is_unchecked);
         Ok(())
     }
 
-    /// Gets rows by their keys that a run was missing.
+    /// Fetches the keys that the last attempt missed, from all replica sets concurrently.
     async fn look_up(&self, gathered: &Gathered, is_unchecked: bool) -> SqlResult<()> {
         let rows = if is_unchecked { &gathered.unchecked_rows } else { &gathered.rows };
         let mut of_groups: BTreeMap<GroupId, Vec<(RowKey, CatalogVersion)>> = BTreeMap::new();
@@ -170,10 +176,11 @@ impl Asking<'_> {
         wait::join(reads).await.into_iter().collect()
     }
 
-    /// Locks the rows that the statement has found, if it says so, at one owner after the other.
+    /// Locks the rows that a `SELECT … FOR UPDATE` or `FOR SHARE` has returned, one replica set at
+    /// a time.
     ///
     /// # Errors
-    /// `55P03` where it is not to wait for them.
+    /// `55P03` if a row is locked and the statement specifies `NOWAIT`.
     pub async fn lock(&self, gathered: &Gathered, touches: &Touches) -> SqlResult<()> {
         let (found, shares) = (gathered.found.take(), touches.shares_rows());
         if touches.fails_if_locked {
@@ -200,9 +207,13 @@ impl Asking<'_> {
         Ok(())
     }
 
-    /// The error to report for a statement that failed with `error`. Each replica set was read at a moment of its own, so the
-    /// rows behind the error may never have existed together; and a row in conflict may be deleted by whoever has locked it.
-    /// This waits for that lock and validates all reads: if they fail, the error says to run the statement again.
+    /// Checks that a data-dependent `error` is not an artifact of concurrency, and returns the
+    /// error to report.
+    ///
+    /// Each replica set was read at its own snapshot, so the rows that caused the error may never
+    /// have coexisted, and a conflicting row may be deleted by the transaction that has locked it.
+    /// This waits for that lock and validates all reads. If either fails, it returns that failure
+    /// instead, which is normally retryable.
     pub async fn confirm(&self, gathered: &Gathered, error: SqlError) -> SqlError {
         if !error.state.is_about_data() {
             return error;
@@ -225,15 +236,14 @@ impl Asking<'_> {
         match confirmed.await {
             Ok(()) => error,
             Err(why) => {
-                basalt_runtime::sometimes!(
-                    "statement: what it fails for has changed since it looked"
-                );
+                basalt_runtime::sometimes!("statement: error invalidated by a concurrent change");
                 why
             }
         }
     }
 
-    /// Locks those of these rows that can be had at once; tells which.
+    /// Locks each of `rows` that is available immediately. Returns every row with whether it was
+    /// locked.
     async fn try_lock(
         &self,
         gathered: &Gathered,
@@ -251,14 +261,15 @@ impl Asking<'_> {
                         self.transaction.look(group);
                         tried.extend(rows.into_iter().zip(taken));
                     }
-                    _ => return Err(SqlError::internal("an answer to another question")),
+                    _ => return Err(SqlError::internal("unexpected response type")),
                 }
             }
         }
         Ok(tried)
     }
 
-    /// Leaves what the statement has written with the owners of the rows, one after the other.
+    /// Sends the statement's writes to the replica sets that own the rows, one at a time, to be
+    /// buffered in the transaction.
     pub async fn keep(&self, gathered: &Gathered, writes: Vec<RowWrite>) -> SqlResult<()> {
         let mut of_groups: BTreeMap<GroupId, Vec<RowWrite>> = BTreeMap::new();
         for (count, write) in writes.into_iter().enumerate() {
@@ -284,15 +295,15 @@ impl Asking<'_> {
         Ok(())
     }
 
-    /// The next values of a sequence.
+    /// Fetches the next `count` values of `sequence` from the replica set that owns it.
     pub async fn values(&self, sequence: TableId, count: usize) -> SqlResult<Vec<i64>> {
         let next = |name: &str| format!("SELECT nextval({name}) FROM generate_series(1, {count})");
         let deadline = self.me.borrow().patience_ends();
         loop {
             match ask_sequence(self.me, (sequence, &next), deadline, self.interrupt).await {
-                // Values that nobody gets do no harm.
+                // Retrying is safe, because sequences may have gaps.
                 Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
-                    basalt_runtime::sometimes!("statement: asks for values of a sequence again");
+                    basalt_runtime::sometimes!("statement: sequence fetch retried");
                     wait::pause(self.me).await;
                 }
                 values => return values,

@@ -1,7 +1,8 @@
-//! Parts of queries that the leader of a replica set carries out for the instance that has their client.
+//! Execution of plan fragments on a replica set's leader, on behalf of a distributed statement's
+//! coordinator.
 //!
-//! A [part](crate::sql::plan::part) reads as of the transaction's moment here, in slices like any statement, and what it
-//! has read is noted for the transaction. Its rows travel in one answer.
+//! A fragment reads at the transaction's local snapshot, in time slices like any statement, and its
+//! reads are added to the transaction's read set. Its output is returned in a single response.
 
 use std::cell::RefCell;
 use std::task::Poll;
@@ -27,7 +28,8 @@ use crate::state::{Shared, State};
 use crate::txn::write_admission::wait_for_end;
 use crate::wait::{self, next_turn, settled, share_turn};
 
-/// Carries out a part of a query for a transaction.
+/// Executes an encoded plan fragment in a transaction, waiting for conflicting prepared
+/// transactions to be resolved.
 pub async fn run(
     me: &Shared,
     progress: TransactionProgress,
@@ -62,20 +64,20 @@ enum Ended {
         schema: CatalogVersion,
         observed: LogIndex,
     },
-    /// This one may change what was read, as somebody else decides.
+    /// The fragment read rows that this prepared transaction may change.
     InDoubt(TransactionId),
 }
 
-/// What a part reads, from its first slice to its last.
+/// The snapshot that a fragment reads, and the versions that must not change while it runs.
 struct View {
     progress: TransactionProgress,
     table: TableId,
     at: Timestamp,
     _hold: Hold,
     term: Option<Term>,
-    /// What [`Store::shape_of`](crate::storage::Store::shape_of) gave for the table at the beginning.
+    /// The table's definition version (`Store::shape_of`) when the fragment started.
     table_version: Option<u64>,
-    /// Changes of the ownership of buckets by then.
+    /// The bucket ownership change count when the fragment started.
     moves: u64,
 }
 
@@ -110,7 +112,7 @@ async fn run_once(
                 }
                 next_turn(me).await;
                 if slice_rows < basalt_exec::slice::SLICE_ROWS {
-                    // A small slice stands for a long one.
+                    // With a reduced slice size, let time pass to simulate a full slice.
                     wait::pause(me).await;
                 }
             }
@@ -146,7 +148,8 @@ impl State {
         Ok((part, view))
     }
 
-    /// The shard, as long as what a part reads is there.
+    /// Returns the local shard, after checking that the term, the transaction, the table definition
+    /// and bucket ownership are unchanged since the fragment started.
     fn part_shard(&self, view: &View) -> SqlResult<&ShardMember> {
         let shard = self.shard.as_ref().filter(|shard| shard.leading() == view.term);
         let shard =

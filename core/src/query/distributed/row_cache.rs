@@ -1,4 +1,5 @@
-//! Rows of several replica sets, as far as a statement has been sent them.
+//! The coordinator's cache of the remote rows that a distributed statement has fetched, and a
+//! reader over it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,34 +22,41 @@ use crate::rpc::message::{Found, Lookup, LookupKind};
 use crate::rpc::row_codec::ResultRows;
 use crate::state::State;
 
-/// What a statement has been sent, and what it is missing.
+/// The remote rows that a distributed statement has fetched, and the cache misses that it still
+/// needs.
 pub struct Gathered {
     pub groups: Vec<GroupId>,
     owners: Rc<Routes>,
     pub rows: Fetched<RowKey, Option<Bytes>, CatalogVersion>,
-    /// Rows that are to be [locked](Gathered::locks) before they count.
+    /// The rows fetched outside the read set, which are valid only once they are
+    /// [locked](RemoteRowCache::locks).
     pub unchecked_rows: Fetched<RowKey, Option<Bytes>, CatalogVersion>,
-    /// Whether the statement locks the rows that it finds, and those that it has found.
+    /// Whether the statement locks the rows that it returns. If so, they are collected in
+    /// `rows_to_lock`.
     pub locks_rows: bool,
     pub found: RefCell<Vec<FoundRow>>,
-    /// See [`Reader::note_conflict`].
+    /// The existing row that caused a uniqueness violation. See [`Reader::note_conflict`].
     pub in_conflict: RefCell<Option<FoundRow>>,
-    /// Whether each row that the statement tried to lock at once was free.
+    /// The result of each non-blocking row lock attempt, for `SKIP LOCKED`.
     pub locks: Fetched<FoundRow, bool>,
-    /// Ranges that were asked for in the middle of something, with all of their rows.
+    /// The ranges fetched in full, for operators that cannot suspend in the middle of a scan.
     pub ranges: Fetched<PageKey, Vec<Bytes>>,
-    /// What each part of the query gives at each replica set, as far as it is known, and one that is still wanted.
+    /// The results of each encoded plan fragment, one per replica set.
     pub parts: RefCell<BTreeMap<Bytes, Rc<[ResultRows]>>>,
+    /// The fragment that execution is suspended on, if any.
     pub wanted_part: Cell<Option<Bytes>>,
-    /// Rows of scans that have not come to them yet.
+    /// The fetched pages that their scans have not consumed yet.
     pages: RefCell<BTreeMap<PageKey, Page>>,
+    /// The page that execution is suspended on, if any.
     pub wanted: Cell<Option<PageKey>>,
     versions: RefCell<BTreeMap<TableId, CatalogVersion>>,
-    /// Buckets that there are, and that each replica set served when it was last asked for all of its rows, with the
-    /// version of its tables.
+    /// The total number of buckets. A full scan is complete only if the counts in `served` add up
+    /// to it.
     all_buckets: u16,
+    /// The bucket count and schema version that each replica set last reported in a full scan.
     served: RefCell<BTreeMap<GroupId, (u16, CatalogVersion)>>,
-    /// A scan came to its end without the rows of buckets that are on their way, or in the middle of a change of tables.
+    /// Whether a scan ended without the rows of a migrating bucket, or saw different schema
+    /// versions.
     pub has_missed_some: Cell<bool>,
 }
 
@@ -79,8 +87,8 @@ impl Gathered {
         self.owners.owner(bucket)
     }
 
-    /// Whether buckets have changed owners during a scan of all rows: it may have read some rows twice and missed others,
-    /// even where as many buckets came as left.
+    /// Returns whether buckets have changed owners during a full scan. The scan may then have read
+    /// some rows twice and missed others, even if the bucket counts add up.
     pub fn is_overtaken_by_moves(&self, routes: &Routes) -> bool {
         !self.served.borrow().is_empty() && !self.owners.have_owners_of(routes)
     }
@@ -92,7 +100,7 @@ impl Gathered {
             || self.locks.is_missing_any()
     }
 
-    /// The replica sets that a scan reads, one after the other.
+    /// Returns the replica sets that a scan reads, in scan order.
     fn groups_of(&self, page: &PageKey) -> Vec<GroupId> {
         match page.source {
             _ if page.is_global => vec![self.owner(BucketId::GLOBAL)],
@@ -104,7 +112,8 @@ impl Gathered {
         }
     }
 
-    /// What to ask for where a scan needs its next page: at its beginning, the first one of each replica set.
+    /// Returns the pages to fetch when a scan needs `page`. At the start of a scan, these are the
+    /// first pages of all its replica sets.
     pub fn pages_to_turn(&self, page: &PageKey) -> Vec<PageKey> {
         if page.position != SpreadPosition::default() {
             return vec![page.clone()];
@@ -113,18 +122,20 @@ impl Gathered {
         (0..self.groups_of(page).len()).map(first).collect()
     }
 
-    /// Who has the next rows of a scan, and what to ask for.
+    /// Returns the replica set that has `page`, and the lookup that fetches it.
     pub fn lookup_of(&self, page: &PageKey) -> SqlResult<(GroupId, Lookup)> {
         let SpreadPosition { set, after } = page.position.clone();
         let groups = self.groups_of(page);
-        let group = *groups.get(set).ok_or_else(|| SqlError::internal("a scan behind its end"))?;
+        let group =
+            *groups.get(set).ok_or_else(|| SqlError::internal("scan position is past the end"))?;
         let (source, range, filter) = (page.source, page.range.clone(), page.filter.clone());
         let version = self.versions.borrow().get(&page.table).copied().unwrap_or_default();
         let what = LookupKind::Range { source, range, filter, after };
         Ok((group, Lookup { table: page.table, version, what }))
     }
 
-    /// As [`Gathered::next_of`]; at the end of a scan of everything, sees whether that was all.
+    /// Returns the scan position after `found`, or `None` at the end. At the end of a full scan,
+    /// also checks that it covered all buckets.
     pub fn go_on(&self, page: &PageKey, group: GroupId, found: &Found) -> Option<SpreadPosition> {
         let next = self.next_of(page, found);
         let is_of_one_set = match page.source {
@@ -136,14 +147,15 @@ impl Gathered {
             let mut served = self.served.borrow_mut();
             served.insert(group, (found.buckets, found.schema));
             if next.is_none() && !self.is_whole(served.values()) {
-                basalt_runtime::sometimes!("statement: a bucket that it reads is on its way");
+                basalt_runtime::sometimes!("statement: scan missed a migrating bucket");
                 self.has_missed_some.set(true);
             }
         }
         next
     }
 
-    /// Whether these replica sets, by the buckets that they serve and the version of their tables, have all rows together.
+    /// Returns whether the given replica sets' bucket counts and schema versions show that they
+    /// together hold all rows at one schema version.
     pub fn is_whole<'s>(
         &self,
         served: impl Iterator<Item = &'s (u16, CatalogVersion)> + Clone,
@@ -154,7 +166,7 @@ impl Gathered {
             && has_one_schema
     }
 
-    /// Where a scan goes on behind what was found; `None` at its end.
+    /// Returns the scan position after `found`, or `None` at the end of the scan.
     fn next_of(&self, page: &PageKey, found: &Found) -> Option<SpreadPosition> {
         let set = page.position.set;
         if found.after.is_some() && !found.done {
@@ -172,10 +184,10 @@ impl Gathered {
 
 pub type RowKey = (TableId, BucketId, Vec<u8>);
 
-/// Table, bucket and key of a row.
+/// The table, bucket and key of a row.
 pub type FoundRow = (TableId, (BucketId, Bytes));
 
-/// Where a scan is.
+/// The identity of one page of a distributed scan: the scan's parameters and its position.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PageKey {
     table: TableId,
@@ -183,22 +195,22 @@ pub struct PageKey {
     is_global: bool,
     range: KeyRange,
     filter: Option<Bytes>,
-    /// Its rows are to be locked before they count.
+    /// Whether the scan bypasses the read set, because its rows will be locked.
     pub is_unchecked: bool,
     pub position: SpreadPosition,
 }
 
-/// Where a scan of several replica sets goes on.
+/// The position of a scan over several replica sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SpreadPosition {
-    /// The number of the replica set, among those that the scan reads one after the other.
+    /// The index of the current replica set in the scan order.
     set: usize,
-    /// The last key looked at there, with its bucket; `None` at the beginning.
+    /// The bucket and key of the last row examined in that replica set, or `None` at its start.
     after: Option<(BucketId, Vec<u8>)>,
 }
 
 impl SpreadPosition {
-    /// Reads what [`SpreadPosition::store`] has left in the position of a scan.
+    /// Decodes a position that [`DistributedScanPosition::store`] has encoded in `position`.
     fn load(position: &ScanPosition) -> SpreadPosition {
         let Some((set, key)) = &position.after else { return SpreadPosition::default() };
         let after = key
@@ -207,8 +219,8 @@ impl SpreadPosition {
         SpreadPosition { set: usize::from(set.0), after }
     }
 
-    /// Moves a scan here. Its position has a bucket and a key: the number of the replica set stands in the place of the
-    /// bucket, and the bucket begins the key.
+    /// Encodes this position in the executor's `position`. The replica set's index takes the place
+    /// of the bucket, and the real bucket is prefixed to the key.
     fn store(self, position: &mut ScanPosition) {
         let key = self.after.map(|(bucket, key)| [&bucket.0.to_be_bytes(), &*key].concat());
         position.after = Some((BucketId(self.set as u16), key.unwrap_or_default()));
@@ -220,7 +232,8 @@ struct Page {
     next: Option<SpreadPosition>,
 }
 
-/// What a statement was sent by key, and the keys it is missing, each with what the request has to say about it.
+/// A cache of fetched values that records its misses, each with the metadata `M` needed to fetch
+/// it.
 pub struct Fetched<K, V, M = ()> {
     pub known: RefCell<BTreeMap<K, V>>,
     pub missing: RefCell<BTreeMap<K, M>>,
@@ -233,7 +246,7 @@ impl<K, V, M> Default for Fetched<K, V, M> {
 }
 
 impl<K: Ord, V: Clone, M> Fetched<K, V, M> {
-    /// The value of a key. `None`: it is noted as missing.
+    /// Returns the cached value of `key`, or records a miss and returns `None`.
     fn get(&self, key: K, about: M) -> Option<V> {
         let known = self.known.borrow().get(&key).cloned();
         if known.is_none() {
@@ -247,9 +260,9 @@ impl<K: Ord, V: Clone, M> Fetched<K, V, M> {
     }
 }
 
-/// Reads what was gathered, and notes what is missing.
+/// A [`Reader`] that serves rows from a [`RemoteRowCache`] and records cache misses.
 pub struct SpreadReader<'a> {
-    /// For what is computed from the ring.
+    /// The local reader, used for system tables and bucket counts.
     pub around: StoreReader<'a>,
     pub gathered: &'a Gathered,
 }
@@ -313,7 +326,8 @@ impl Reader for SpreadReader<'_> {
         }
         let wanted = gathered.wanted.take();
         if wanted.as_ref() == Some(&key) {
-            // Whoever asks cannot wait: it is in the middle of something.
+            // The same page was requested again, so the operator cannot suspend. Record a miss for
+            // the whole range.
             gathered.ranges.missing.borrow_mut().insert(key, ());
             position.done = true;
             return Ok(0);
@@ -352,7 +366,8 @@ impl Reader for SpreadReader<'_> {
 
     fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
         let row = (table.id, (bucket, Bytes::copy_from_slice(key)));
-        // One that is not known yet counts as free: a LIMIT may want no more.
+        // Assume that an untried row is lockable, so that a `LIMIT` stops the scan and no surplus
+        // rows are locked.
         Ok(self.gathered.locks.get(row, ()).unwrap_or(true))
     }
 

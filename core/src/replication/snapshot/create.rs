@@ -1,4 +1,5 @@
-//! Takes a snapshot: scans a group's state in slices into a file, marks it in the log, and forgets what it covers.
+//! Snapshot creation: scans a group's state into a file in time slices, marks it in the WAL, and
+//! compacts the log.
 
 use std::time::Duration;
 
@@ -17,17 +18,17 @@ use crate::membership::phase::Phase;
 use crate::state::{Shared, State};
 use crate::wait;
 
-/// Pause after a snapshot that failed: the disk is full, perhaps.
+/// The delay before retrying a failed snapshot, for example on a full disk.
 const AFTER_FAILURE: Duration = Duration::from_secs(1);
-/// A leader that is short of memory transfers leadership each time so many snapshots in a row have failed. Where all members fare
-/// alike, the lead changes no more often than that.
+/// The number of consecutive snapshot failures after which a leader under memory pressure transfers
+/// leadership. It also limits how often leadership moves if all replicas have the same problem.
 const FAILURES_BEFORE_TRANSFER: u32 = 5;
 
-/// Takes a snapshot of a group and cuts its log.
+/// Creates a snapshot of `group` and compacts its log. A failure is logged and retried later.
 pub async fn take(me: Shared, group: GroupId) {
     if let Err(damage) = write_snapshot(&me, group).await {
-        // The log stays as it is; with more room on the disk a later attempt works.
-        tracing::warn!(%group, %damage, "no snapshot was taken");
+        // The log is unchanged, and a later attempt can succeed once there is disk space.
+        tracing::warn!(%group, %damage, "could not create snapshot");
         me.borrow_mut().snapshot_failed(group);
     }
     me.borrow_mut().snapshots.taking.remove(&group);
@@ -48,7 +49,8 @@ async fn write_snapshot(me: &Shared, group: GroupId) -> Result<(), SnapshotDamag
         },
         Err(damage) => Err(damage),
     };
-    // Whatever came of it, rows that were kept for this scan alone may go.
+    // Release the scan's MVCC pin regardless of the result, so that old row versions can be
+    // collected.
     if basalt_runtime::canary!(LeakGcPin) {
         std::mem::forget(scan);
     } else {
@@ -58,13 +60,14 @@ async fn write_snapshot(me: &Shared, group: GroupId) -> Result<(), SnapshotDamag
     writer.finish().await?;
     me.borrow_mut().snapshot_taken(group, position);
     if let Err(damage) = sweep(me, group).await {
-        tracing::warn!(%group, %damage, "files of old snapshots could not be removed");
+        tracing::warn!(%group, %damage, "could not remove obsolete snapshot files");
         me.borrow_mut().snapshots.unswept.insert(group);
     }
     Ok(())
 }
 
-/// Writes all that a scan finds; `false` if another snapshot is to take its place, the leader's or one that is newer.
+/// Writes all chunks of `scan`. Returns `false` if the snapshot was superseded by the leader's, or
+/// became outdated.
 async fn write_chunks(
     me: &Shared,
     writer: &mut SnapshotWriter,
@@ -90,7 +93,8 @@ async fn write_chunks(
     Ok(true)
 }
 
-/// The next slice of a scan; `None` if a snapshot of the leader is to take this shard's place.
+/// Scans the next time slice. Returns `None` if the shard's state has been or is about to be
+/// replaced by the leader's snapshot.
 fn next_slice(me: &Shared, scan: &mut SnapshotScan, limits: SliceLimits) -> Option<ScanStep> {
     let state = me.borrow();
     let shard = state.shard.as_ref().filter(|shard| scan.is_of(&shard.store))?;
@@ -107,7 +111,8 @@ fn slice_limits(me: &Shared) -> SliceLimits {
     SliceLimits { bytes: me.borrow().config.limits.snapshot_chunk, ..SliceLimits::default() }
 }
 
-/// Removes a group's files that nobody needs, once the log tells so too.
+/// Removes a group's obsolete snapshot files, after waiting for the WAL marks that make them
+/// obsolete to be durable.
 async fn sweep(me: &Shared, group: GroupId) -> Result<(), SnapshotDamage> {
     wait::log_is_durable(me).await;
     let (disk, needed) = {
@@ -120,16 +125,19 @@ async fn sweep(me: &Shared, group: GroupId) -> Result<(), SnapshotDamage> {
     }
 }
 
-/// After somebody who was sent a snapshot; none is taken meanwhile.
+/// Removes a group's obsolete snapshot files without creating a snapshot, for example after a
+/// transfer. No snapshot of the group starts meanwhile.
 pub async fn sweep_alone(me: Shared, group: GroupId) {
     if let Err(damage) = sweep(&me, group).await {
-        tracing::warn!(%group, %damage, "files of old snapshots stay until another is taken");
+        tracing::warn!(%group, %damage, "could not remove obsolete snapshot files");
     }
     me.borrow_mut().snapshots.taking.remove(&group);
 }
 
 impl State {
-    /// Fixes what a snapshot of `group` will show.
+    /// Captures the state of `group` at its applied index. Returns the file metadata, the Raft
+    /// metadata and, for a replica set, the row scan. Returns `None` if the group cannot be
+    /// snapshotted now.
     fn begin_snapshot(
         &mut self,
         group: GroupId,
@@ -159,11 +167,12 @@ impl State {
         Some((meta, raft::SnapshotMeta { index, term, membership }, Some(scan)))
     }
 
-    /// Plans the next attempt, and transfers leadership where writes are refused for want of memory: a log that cannot be cut
-    /// stays in it, and another member may have room.
+    /// Schedules a retry after a failed snapshot. After repeated failures under memory pressure,
+    /// transfers leadership, because the uncompacted log stays in memory and another replica may
+    /// have capacity.
     fn snapshot_failed(&mut self, group: GroupId) {
         self.snapshots.not_before.insert(group, self.now.mono + AFTER_FAILURE);
-        // There may be files that nobody needs, in whose place the next attempt has room.
+        // Removing obsolete files may free enough disk space for the next attempt.
         self.snapshots.unswept.insert(group);
         let failures = self.snapshots.failures.entry(group).or_default();
         *failures += 1;
@@ -173,12 +182,13 @@ impl State {
             && let Some(member) = self.group_mut(group).filter(|member| member.is_leader())
             && let Some(successor) = member.successor()
         {
-            tracing::warn!(%group, "memory is full and the log cannot be cut: another member is to lead");
+            tracing::warn!(%group, "memory is full and log compaction is failing: transferring leadership");
             member.transfer_leader(successor);
         }
     }
 
-    /// A snapshot is durable: marks it in the log and forgets what it covers.
+    /// Registers a durable snapshot: marks it in the WAL, compacts the in-memory log, and makes the
+    /// previous snapshot the fallback.
     fn snapshot_taken(&mut self, group: GroupId, position: raft::SnapshotMeta) {
         self.snapshots.failures.remove(&group);
         let Some(member) = self.group(group) else { return };
@@ -198,9 +208,10 @@ impl State {
         self.counting.metrics.snapshots_written += 1;
     }
 
-    /// How far the log of a group may be cut in memory that a snapshot covers up to `covered`.
+    /// Returns the index up to which a group's in-memory log may be compacted, given a snapshot at
+    /// `covered` and the needs of its followers.
     pub fn may_cut(&self, member: &Group, covered: LogIndex) -> LogIndex {
-        let needs = match basalt_runtime::buggify!("snapshots: cut for all") {
+        let needs = match basalt_runtime::buggify!("snapshots: compaction ignores followers") {
             true => Vec::new(),
             false => self.snapshots.receivers.needs(member),
         };
@@ -209,8 +220,8 @@ impl State {
         progress::may_cut(&needs, (member.node().first_index(), covered), bytes, limit)
     }
 
-    /// The snapshots that recovery would ask for, and those that followers are being sent; `None` if this
-    /// instance looks after no files any more.
+    /// Returns the indexes of the snapshots that recovery or a transfer still needs, or `None` if
+    /// no files may be removed because the instance has stopped.
     fn snapshots_needed(&self, group: GroupId) -> Option<Vec<LogIndex>> {
         let member = self.group(group).filter(|_| self.phase != Phase::Stopped)?;
         let older = self.snapshots.older.get(&group).copied();

@@ -1,4 +1,4 @@
-//! What the file of a snapshot says, and how it is loaded.
+//! The encoding of a snapshot's state, and loading of snapshot files during recovery.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, LogIndex, Timestamp, Wire};
@@ -13,22 +13,23 @@ use bytes::Bytes;
 use crate::state::Shared;
 use crate::wait::next_turn;
 
-/// Bytes of a snapshot that are read at once at a start: nobody else waits for the disk.
+/// The size of one read from a snapshot file during recovery, in bytes. It is large because there
+/// is no competing disk I/O.
 const PIECE_BYTES: usize = 4 << 20;
 
-/// Loads the ring's snapshot at a position that a mark in the log names.
+/// Loads the ring's snapshot at `index`, which a mark in the WAL refers to.
 pub async fn load_ring(disk: &DiskHandle, index: LogIndex) -> Result<RingState, SnapshotDamage> {
     let mut reader =
         SnapshotReader::open(disk.clone(), (GroupId::RING, index), PIECE_BYTES).await?;
     let first = first_chunk(&mut reader).await;
-    // A damaged one is closed as well.
+    // Close the file before reporting any read error.
     let closed = reader.close().await;
     let state = RingState::decode_snapshot(SnapshotMeta::from_chunk(&first?)?.state)?;
     closed?;
     Ok(state)
 }
 
-/// Loads a replica set's snapshot at a position that a mark in the log names.
+/// Loads a replica set's snapshot at `index`, which a mark in the WAL refers to.
 pub async fn load_shard(
     me: &Shared,
     group: GroupId,
@@ -60,7 +61,8 @@ async fn read_shard(
     Ok((store, position))
 }
 
-/// Puts as many rows into the indexes as one turn has time for, once all are loaded; `false` if there may be more.
+/// Builds indexes for one time slice's worth of loaded rows. Returns `true` when the indexes are
+/// complete.
 pub fn fill_some(me: &Shared, load: &mut SnapshotLoad, store: &mut Store) -> bool {
     let rows = me.borrow().config.limits.slice_rows;
     load.fill_indexes(store, rows.max(1))
@@ -69,7 +71,7 @@ pub fn fill_some(me: &Shared, load: &mut SnapshotLoad, store: &mut Store) -> boo
 async fn first_chunk(reader: &mut SnapshotReader) -> Result<Bytes, SnapshotDamage> {
     match reader.next_chunk().await? {
         Some(chunk) => Ok(chunk),
-        None => Err(SnapshotDamage::Corrupt("a snapshot without chunks".into())),
+        None => Err(SnapshotDamage::Corrupt("snapshot has no chunks".into())),
     }
 }
 
@@ -86,7 +88,8 @@ pub fn begin_load(
     Ok((load, store, position))
 }
 
-/// What a shard keeps besides rows, as a snapshot's state.
+/// Encodes a shard's state other than its rows: the timestamp, schema version, table definitions,
+/// ledger and closed tables.
 pub fn encode_position(position: &ShardPosition, tables: &[TableRef]) -> Bytes {
     let mut w = Writer::new();
     w.u64(position.applied_at.0);
@@ -104,7 +107,7 @@ fn decode_position(bytes: Bytes) -> CodecResult<(ShardPosition, Vec<TableRef>)> 
     let schema = CatalogVersion(r.varint()?);
     let tables = r.list(|r| Ok(TableRef::new(TableDef::read(r)?)))?;
     let ledger = Wire::read(&mut r)?;
-    // Snapshots of older versions end here.
+    // Snapshots written by older versions end here.
     let closed: Vec<_> = if r.left() > 0 { Wire::read(&mut r)? } else { Vec::new() };
     r.finish()?;
     let closed = closed.into_iter().collect();

@@ -1,6 +1,7 @@
-//! Fetches the snapshot that a leader offers, and puts it in the place of what is there.
+//! The follower side of a snapshot transfer: fetching the snapshot that a leader offers, and
+//! installing it.
 //!
-//! Raft takes nothing from a leader of an earlier term: what one has offered is given up as soon as a later term is
+//! Raft ignores messages from earlier terms, so a fetch is abandoned as soon as a later term is
 //! known.
 
 use std::time::Duration;
@@ -19,12 +20,14 @@ use crate::rpc::message::{Body, SnapshotChunk, SnapshotPull};
 use crate::state::{Shared, State};
 use crate::wait;
 
-/// How long a follower waits for a chunk before it asks again, and the longest for which it asks nothing.
+/// The timeout after which a follower requests a chunk again. It is also the maximum interval
+/// between pulls.
 const CHUNK_PATIENCE: Duration = Duration::from_secs(1);
-/// Times a follower asks for one chunk.
+/// The maximum number of times that a follower requests one chunk.
 const CHUNK_TRIES: usize = 3;
 
-/// The leader offers a snapshot: fetch it, then let raft take the message.
+/// Handles a leader's snapshot offer: fetches the snapshot in a task, and only then passes the
+/// offer `message` to Raft.
 pub fn offered(
     shared: &Shared,
     state: &mut State,
@@ -36,9 +39,7 @@ pub fn offered(
     let term = message.term();
     if let Some(fetch) = state.snapshots.fetching.get_mut(&group) {
         if term > fetch.term {
-            basalt_runtime::sometimes!(
-                "snapshots: a later leader offers one while another is fetched"
-            );
+            basalt_runtime::sometimes!("snapshots: fetch superseded by a later leader's offer");
             fetch.next = Some((offer, message));
             state.snapshots.waiting.remove(&group);
         }
@@ -46,7 +47,7 @@ pub fn offered(
     }
     let Some(member) = state.group_mut(group) else { return };
     if offer.index <= member.committed() || term < member.term() {
-        // Raft answers that it needs nothing, or not from this leader.
+        // Let Raft respond, because the snapshot is unnecessary or the leader is stale.
         member.message(now, message);
         return;
     }
@@ -65,7 +66,7 @@ pub fn offered(
                     member.message(now, message);
                 }
             }
-            Err(damage) => tracing::warn!(%group, %damage, "the snapshot could not be fetched"),
+            Err(damage) => tracing::warn!(%group, %damage, "could not fetch snapshot"),
         }
         let state = &mut *me.borrow_mut();
         let fetch = state.snapshots.fetching.remove(&group);
@@ -83,16 +84,16 @@ async fn fetch(
 ) -> Result<Staged, SnapshotDamage> {
     let disk = me.borrow().disk.clone();
     while me.borrow().snapshots.taking.contains_key(&group) {
-        basalt_runtime::sometimes!("snapshots: a fetch waits for the end of the own snapshot");
+        basalt_runtime::sometimes!("snapshots: fetch waits for a local snapshot");
         wait::pause(me).await;
     }
     let first = match pull(me, group, index, 0, from).await? {
         Some(first) => first,
-        None => return Err(SnapshotDamage::Corrupt("a snapshot without chunks".into())),
+        None => return Err(SnapshotDamage::Corrupt("snapshot has no chunks".into())),
     };
     let meta = SnapshotMeta::from_chunk(&first)?;
     if meta.group != group || meta.index != index {
-        return Err(SnapshotDamage::Corrupt("another snapshot than was offered".into()));
+        return Err(SnapshotDamage::Corrupt("snapshot does not match the offer".into()));
     }
     let mut writer = SnapshotWriter::create(disk, &meta).await?;
     let staged = match fetch_rest(me, &mut writer, &meta, &first, from).await {
@@ -140,7 +141,8 @@ async fn fetch_rest(
     }
 }
 
-/// Loads all rows; gives the pull that was answered with the end.
+/// Fetches, loads and writes all row chunks. Returns a keepalive pull for the position of the end
+/// of the file.
 async fn fetch_rows(
     me: &Shared,
     writer: &mut SnapshotWriter,
@@ -158,8 +160,8 @@ async fn fetch_rows(
     Ok(SnapshotPull { group, index, chunk, count: 0 })
 }
 
-/// Puts the rows into their indexes. That may take long, and a leader takes a follower that asks for nothing for one that
-/// has stopped: so it is told of progress behind the end.
+/// Builds the indexes of the loaded rows. This can take long, so it sends keepalive pulls with
+/// increasing chunk numbers, without which the leader would consider the transfer stalled.
 async fn fill_indexes(
     me: &Shared,
     load: &mut SnapshotLoad,
@@ -184,7 +186,8 @@ async fn fill_indexes(
     Ok(())
 }
 
-/// One chunk; `None` after the last.
+/// Returns the chunk numbered `chunk`, requesting it and retrying as necessary, or `None` at the
+/// end of the file.
 async fn pull(
     me: &Shared,
     group: GroupId,
@@ -203,17 +206,18 @@ async fn pull(
             Some(arrived) if arrived.data.is_empty() => break,
             Some(arrived) => return Ok(Some(arrived.data)),
             None => {
-                // While other chunks arrive, this one may be queued behind them.
+                // While other chunks are arriving, this one may only be queued after them.
                 let fetching = &me.borrow().snapshots.fetching;
                 is_lost = fetching.get(&group).is_none_or(|fetch| !fetch.is_arriving);
                 tries += usize::from(is_lost);
             }
         }
     }
-    Err(SnapshotDamage::Corrupt(format!("chunk {chunk} did not come")))
+    Err(SnapshotDamage::Corrupt(format!("chunk {chunk} was not received")))
 }
 
-/// Waits for the first chunk of a pull; the completion ends without a value when it does not come in time.
+/// Returns a completion for the first chunk of `pull`. It ends without a value after
+/// [`CHUNK_TIMEOUT`].
 fn wait_for_chunk(me: &Shared, pull: SnapshotPull) -> Completion<SnapshotChunk> {
     let state = &mut *me.borrow_mut();
     let (completion, resolver) = state.spawner.completion();
@@ -235,8 +239,8 @@ fn wait_for_chunk(me: &Shared, pull: SnapshotPull) -> Completion<SnapshotChunk> 
 }
 
 impl State {
-    /// The first chunk of a pull, if it has arrived. If not, sends the pull, unless the chunk was asked for before and is not
-    /// taken to be lost.
+    /// Returns the first chunk of `pull` if it is buffered. Otherwise sends the pull, unless the
+    /// chunk has already been requested and `is_lost` is not set.
     fn take_or_ask(
         &mut self,
         pull: SnapshotPull,
@@ -246,7 +250,7 @@ impl State {
         let now = self.now.mono;
         let fetch = self.snapshots.fetching.get_mut(&pull.group)?;
         let is_due = is_lost || !fetch.asked.contains(&pull.chunk);
-        // What came twice is dropped.
+        // Drop duplicates of chunks that were already consumed.
         fetch.early.retain(|chunk, _| *chunk >= pull.chunk);
         fetch.asked.start = pull.chunk;
         fetch.is_arriving = false;
@@ -255,21 +259,21 @@ impl State {
             fetch.asked.end = pull.chunk.saturating_add(pull.count.into());
             pull.count
         } else if now.since(fetch.asked_at) >= CHUNK_PATIENCE {
-            // The leader takes a follower that asks for nothing for one that has stopped.
+            // Send a keepalive, because the leader treats a follower that stops pulling as stalled.
             0
         } else {
             return early;
         };
         fetch.asked_at = now;
         let body = Body::SnapshotPull(SnapshotPull { count, ..pull });
-        if basalt_runtime::buggify!("snapshots: a chunk asked for twice") {
+        if basalt_runtime::buggify!("snapshots: duplicate pull") {
             self.send(from.clone(), Lane::Bulk, body.clone());
         }
         self.send(from.clone(), Lane::Bulk, body);
         early
     }
 
-    /// An error once the leader that offered the snapshot being fetched is known to be replaced.
+    /// Fails if the leader that offered the snapshot being fetched is known to have been replaced.
     fn check_wanted(&self, group: GroupId) -> Result<(), SnapshotDamage> {
         let (fetch, member) = (self.snapshots.fetching.get(&group), self.group(group));
         let is_wanted = fetch
@@ -278,11 +282,11 @@ impl State {
         if is_wanted {
             return Ok(());
         }
-        Err(SnapshotDamage::Corrupt("its leader was replaced".into()))
+        Err(SnapshotDamage::Corrupt("the sending leader was replaced".into()))
     }
 
-    /// Lets go of fetched states that nobody took over. Raft does so in the round in which it gets the leader's
-    /// message, or never: the leader of a later term has sent what made it needless.
+    /// Discards fetched snapshots that Raft did not install. Raft installs a snapshot in the round
+    /// in which it receives the offer, or never, if a later leader has made it unnecessary.
     pub fn drop_staged(&mut self) {
         for (group, (_, staged)) in std::mem::take(&mut self.snapshots.staged) {
             self.snapshots.unswept.insert(group);
@@ -290,7 +294,7 @@ impl State {
         }
     }
 
-    /// Frees a fetched state little by little.
+    /// Frees a fetched snapshot's rows incrementally.
     fn free_staged(&mut self, staged: Staged) {
         if let (Staged::Shard(fetched), Some(shard)) = (staged, &mut self.shard) {
             let (store, _) = *fetched;
@@ -298,10 +302,11 @@ impl State {
         }
     }
 
-    /// Puts a fetched state in place, in the turn in which raft takes the snapshot over.
+    /// Installs the fetched state if `ready` contains a snapshot. Stops the instance if no matching
+    /// state is staged.
     pub fn take_over_snapshot(&mut self, group: GroupId, ready: &Ready) {
         let Some(meta) = &ready.snapshot else { return };
-        // The log begins with this one.
+        // The log now starts at this snapshot, so there is no fallback.
         self.snapshots.older.remove(&group);
         self.snapshots.failures.remove(&group);
         self.snapshots.unswept.insert(group);
@@ -318,7 +323,7 @@ impl State {
                 }
             }
             _ => self.stop(StopReason::Unusable(format!(
-                "group {group} took over a snapshot at {} that was never loaded",
+                "group {group} installed a snapshot at {} that was never loaded",
                 meta.index
             ))),
         }

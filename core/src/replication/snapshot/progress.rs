@@ -1,11 +1,11 @@
-//! Followers that are sent a snapshot, as the leader sees them.
+//! The leader's tracking of followers that are receiving a snapshot.
 //!
 //! ```text
-//!   raft offers one ─> asks for chunk 0, 1, … ─> has it ─> has all that a snapshot covers by now: forgotten
-//!          └──────────── asks no more ──┴─> raft is told, and offers the newest
+//!   Raft offers one ─> pulls chunk 0, 1, … ─> installed ─> caught up with the newest snapshot: untracked
+//!          └──────────── stops pulling ──┴─> failure reported to Raft, which offers the newest snapshot
 //! ```
-//! Until one is forgotten, the log in memory is kept from where it will go on, up to twice the bound of
-//! followers that are a little behind.
+//! While a follower is tracked, the in-memory log is retained from the index at which it will
+//! resume, up to twice the size that is retained for ordinary lagging followers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,21 +15,21 @@ use basalt_consensus::group::Group;
 use basalt_consensus::raft::Progress;
 use basalt_runtime::Mono;
 
-/// A follower that has begun to ask for chunks and asks for nothing more for so long is offered a snapshot
-/// again.
+/// The time without a pull after which a started snapshot transfer counts as failed, so that a
+/// snapshot is offered again.
 pub const PULL_PATIENCE: Duration = Duration::from_secs(5);
-/// So is one that has not begun, or could not be sent what it asked for: the offer was lost, perhaps, or the
-/// file cannot be read.
+/// The timeout for a transfer that has not started or whose chunk could not be sent. The offer may
+/// have been lost, or the file may be unreadable.
 const OFFER_PATIENCE: Duration = Duration::from_secs(1);
 
-/// A follower in need of a snapshot.
+/// The transfer progress of a follower that needs a snapshot.
 struct Receiver {
     offered: LogIndex,
-    /// When it was offered, or when a pull last showed progress.
+    /// When the snapshot was offered, or when a pull last showed progress.
     progress: Mono,
-    /// Behind the highest chunk at which a pull has begun.
+    /// One past the highest chunk number at which a pull has started.
     next_chunk: u32,
-    /// Raft knows, or is being told: it is sent entries then.
+    /// Whether the follower has installed the snapshot, so that Raft sends it log entries again.
     has_it: bool,
 }
 
@@ -44,16 +44,16 @@ impl Receiver {
     }
 }
 
-/// What a look at a group found.
+/// The result of polling a group's snapshot transfers.
 #[derive(Default)]
 pub struct Seen {
-    /// Raft is to be told that they have their snapshot, or not.
+    /// The followers whose transfers must be reported to Raft, each with whether it succeeded.
     pub reports: Vec<(InstanceId, bool)>,
-    /// Somebody needs a snapshot no more that was kept for it.
+    /// Whether a follower no longer needs a snapshot file that was retained for it.
     pub somebody_left: bool,
 }
 
-/// The receivers of all groups that are led here.
+/// The snapshot transfers of all groups that this instance leads.
 #[derive(Default)]
 pub struct Receivers {
     all: BTreeMap<(GroupId, InstanceId), Receiver>,
@@ -65,7 +65,8 @@ impl Receivers {
         self.all.range(range).map(|((_, id), receiver)| (*id, receiver))
     }
 
-    /// A chunk is asked for, by anybody who may say anything.
+    /// Records a follower's pull of `chunk`. The request is untrusted, so it counts only if it
+    /// matches the offered snapshot and advances.
     pub fn asks(&mut self, group: GroupId, id: InstanceId, index: LogIndex, chunk: u32, now: Mono) {
         let Some(receiver) = self.all.get_mut(&(group, id)) else { return };
         if receiver.offered == index && chunk >= receiver.next_chunk {
@@ -74,7 +75,7 @@ impl Receivers {
         }
     }
 
-    /// What was asked for could not be sent.
+    /// Resets a follower's progress after a requested chunk could not be sent.
     pub fn was_sent_nothing(&mut self, group: GroupId, id: InstanceId, index: LogIndex, now: Mono) {
         if let Some(receiver) = self.all.get_mut(&(group, id))
             && receiver.offered == index
@@ -83,7 +84,8 @@ impl Receivers {
         }
     }
 
-    /// Follows what raft knows of a group's members.
+    /// Synchronizes the tracked transfers with Raft's view of `group`, and detects completed and
+    /// stalled ones.
     pub fn look(&mut self, group: GroupId, member: Option<&Group>, now: Mono) -> Seen {
         let mut seen = Seen::default();
         let Some(member) = member.filter(|member| member.is_leader()) else {
@@ -100,9 +102,7 @@ impl Receivers {
                 seen.somebody_left = true;
             }
             if has_it {
-                basalt_runtime::sometimes!(
-                    "snapshots: a heartbeat tells of one that was taken over"
-                );
+                basalt_runtime::sometimes!("snapshots: installation learned from a heartbeat");
                 seen.reports.push((id, true));
             } else if receiver.has_stopped(now) {
                 seen.reports.push((id, false));
@@ -115,8 +115,8 @@ impl Receivers {
         seen
     }
 
-    /// Forgets the followers that stopped, went silent, or have all that the newest snapshot covers: the log is no
-    /// longer kept for them.
+    /// Stops tracking followers that have stalled, become inactive, or caught up with the newest
+    /// snapshot, so that the log is no longer retained for them.
     fn forget(&mut self, group: GroupId, member: &Group, seen: &mut Seen) {
         let covered = member.node().snapshot().index;
         let receiving: BTreeMap<InstanceId, bool> =
@@ -136,7 +136,8 @@ impl Receivers {
         seen.somebody_left |= self.all.len() < before;
     }
 
-    /// From where on the followers of a group need its log.
+    /// Returns the log positions from which the group's active followers and snapshot receivers
+    /// will resume.
     pub fn needs(&self, member: &Group) -> Vec<Need> {
         let known = self.of(member.id()).map(|(id, receiver)| (id, receiver.offered));
         let offered = member.node().snapshot_receivers().map(|(id, offered, _)| (id, offered));
@@ -149,18 +150,21 @@ impl Receivers {
     }
 }
 
-/// A follower's need of a log.
+/// A follower's requirement on log retention.
 #[derive(Clone, Copy, Debug)]
 pub struct Need {
-    /// The position from which it goes on; 0 if that is not known: its leader is new, or it is.
+    /// The index after which the follower needs entries, or 0 if that is unknown because the leader
+    /// or the follower is new.
     pub behind: LogIndex,
-    /// It is sent a snapshot, or was and is not forgotten.
+    /// Whether the follower is tracked as a snapshot receiver.
     pub is_receiver: bool,
 }
 
-/// How far a log of so many `bytes` may be cut in memory that begins at `first` and that a snapshot covers up
-/// to `covered`. While the log has at most twice the `limit`, in bytes, it is kept for everybody who can go on
-/// from an entry in it; up to four times, for those who are sent a snapshot.
+/// Returns the index up to which an in-memory log may be compacted. The log starts at `first`, has
+/// a size of `bytes`, and is covered by a snapshot up to `covered`.
+///
+/// Entries are retained for any follower that can still resume from the log while its size is at
+/// most twice `limit`, and for snapshot receivers while it is at most four times `limit`.
 pub fn may_cut(
     needs: &[Need],
     (first, covered): (LogIndex, LogIndex),
@@ -170,7 +174,7 @@ pub fn may_cut(
     let gone = LogIndex(first.0 - 1);
     let counts = |need: &&Need| {
         let bound = if need.is_receiver { 4 * limit } else { 2 * limit };
-        // Who is known to be further behind is not served from here.
+        // A follower that needs already compacted entries gains nothing from retention.
         let is_served = need.behind >= gone || need.behind == LogIndex(0);
         is_served && bytes <= bound
     };
@@ -186,21 +190,25 @@ mod tests {
     fn a_log_is_kept_for_those_it_serves_and_within_bounds() {
         let need = |behind, is_receiver| Need { behind: LogIndex(behind), is_receiver };
         let (near, far, sent) = (need(95, false), need(50, false), need(60, true));
-        // A log from 41 on, with a snapshot at 90.
+        // The log starts at index 41, and a snapshot covers it up to 90.
         let cut =
             |needs: &[Need], bytes| may_cut(needs, (LogIndex(41), LogIndex(90)), bytes, 100).0;
         assert_eq!(cut(&[near], 10), 90);
-        assert_eq!(cut(&[near, far], 200), 50, "one that is a little behind");
+        assert_eq!(cut(&[near, far], 200), 50, "retained for a lagging follower");
         assert_eq!(cut(&[near, far], 201), 90, "up to a bound");
         assert_eq!(cut(&[near, far, sent], 200), 50);
-        assert_eq!(cut(&[near, far, sent], 201), 60, "one that is sent a snapshot counts longer");
+        assert_eq!(cut(&[near, far, sent], 201), 60, "a snapshot receiver has a higher bound");
         assert_eq!(cut(&[near, sent], 400), 60);
         assert_eq!(cut(&[near, sent], 401), 90);
         assert_eq!(cut(&[near, need(39, true), need(20, false)], 10), 90, "too far behind");
-        assert_eq!(cut(&[near, need(40, true)], 10), 40, "just not too far");
-        assert_eq!(cut(&[near, need(0, false)], 200), 40, "one of which nothing is known yet");
+        assert_eq!(cut(&[near, need(40, true)], 10), 40, "exactly at the start of the log");
+        assert_eq!(cut(&[near, need(0, false)], 200), 40, "follower with unknown progress");
         assert_eq!(cut(&[near, need(0, false)], 201), 90);
         assert_eq!(cut(&[], 10), 90);
-        assert_eq!(may_cut(&[], (LogIndex(96), LogIndex(90)), 10, 100).0, 95, "never back");
+        assert_eq!(
+            may_cut(&[], (LogIndex(96), LogIndex(90)), 10, 100).0,
+            95,
+            "never before the start"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Sends the chunks of a snapshot to a follower that pulls them.
+//! The leader side of a snapshot transfer: serving chunks to a follower that pulls them.
 
 use basalt_base::{GroupId, LogIndex};
 use basalt_runtime::{Lane, PeerAddr};
@@ -11,10 +11,11 @@ use crate::rpc::message::{Body, SnapshotChunk, SnapshotPull};
 use crate::state::{Shared, State};
 use crate::wait;
 
-/// Bytes of a file that are read at once: two chunks. While they are, the log waits for the disk.
+/// The size of one read from a snapshot file, in bytes, which is about two chunks. It is small
+/// because WAL writes wait for the disk meanwhile.
 const PIECE_BYTES: usize = 512 << 10;
 
-/// Answers a follower that pulls.
+/// Serves a follower's pull: records its progress and sends the requested chunks.
 pub async fn send_chunks(me: Shared, to: PeerAddr, pull: SnapshotPull) {
     let key = (pull.group, pull.index, to.clone());
     let (disk, open, place, receiver) = {
@@ -29,13 +30,13 @@ pub async fn send_chunks(me: Shared, to: PeerAddr, pull: SnapshotPull) {
         }
         let snapshots = &mut state.snapshots;
         if !snapshots.answering.insert(key.clone()) {
-            basalt_runtime::sometimes!("snapshots: a chunk asked for again while it is read");
+            basalt_runtime::sometimes!("snapshots: pull repeated while being served");
             return;
         }
         let (open, place) = (snapshots.readers.remove(&key), snapshots.places.remove(&key));
         (state.disk.clone(), open, place, receiver)
     };
-    // Files nobody reads from any more: an open one keeps its place on the disk.
+    // Collect the readers to close, because an open file keeps its disk space even after deletion.
     let mut done = Vec::new();
     let (chunk, read) = match seek(&disk, &pull, (open, place), &mut done).await {
         Ok(Some(reader)) => send_all_but_last(&me, &key, &pull, reader, &mut done).await,
@@ -52,7 +53,7 @@ pub async fn send_chunks(me: Shared, to: PeerAddr, pull: SnapshotPull) {
             }
             Ok(None) => None,
             Err(damage) => {
-                tracing::warn!(group = %pull.group, index = %pull.index, %damage, "no chunk to send");
+                tracing::warn!(group = %pull.group, index = %pull.index, %damage, "could not read snapshot chunk");
                 state.found_unreadable(pull.group, pull.index);
                 if let Some(id) = receiver {
                     state.snapshots.receivers.was_sent_nothing(pull.group, id, pull.index, now);
@@ -60,7 +61,7 @@ pub async fn send_chunks(me: Shared, to: PeerAddr, pull: SnapshotPull) {
                 Some(Bytes::new())
             }
         };
-        // Before the last chunk leaves: it brings the next pull.
+        // Clear the flag before sending the last chunk, because that chunk triggers the next pull.
         state.snapshots.answering.remove(&key);
         state.send_chunk(&to, &pull, chunk, data);
     }
@@ -69,10 +70,12 @@ pub async fn send_chunks(me: Shared, to: PeerAddr, pull: SnapshotPull) {
     }
 }
 
-/// A chunk, with the reader that is behind it and the position at which its pull began; `None` behind the last.
+/// The result of reading a chunk: the reader positioned after it, the position at which the pull
+/// began, and the data. `None` at the end of the file.
 type Read = Result<Option<(SnapshotReader, ChunkPosition, Bytes)>, SnapshotDamage>;
 
-/// Sends the chunks of a pull, one a turn. Returns the last one instead, or the first that is not there, with its number.
+/// Sends the chunks of a pull, one per turn, except the last. Returns the number and read result of
+/// the last chunk, or of the first that could not be read.
 async fn send_all_but_last(
     me: &Shared,
     key: &ReaderKey,
@@ -99,8 +102,8 @@ async fn send_all_but_last(
     }
 }
 
-/// A reader whose next chunk is the first one asked for: the one that is open, or a new one; `None` behind the last chunk.
-/// Readers that are of no use any more go to `done`.
+/// Returns a reader positioned at the first requested chunk, reusing the open one if possible, or
+/// `None` if that chunk is past the end. Readers that must be closed are added to `to_close`.
 async fn seek(
     disk: &DiskHandle,
     pull: &SnapshotPull,
@@ -121,7 +124,7 @@ async fn seek(
     let snapshot = (pull.group, pull.index);
     let mut reader = SnapshotReader::open_at(disk.clone(), snapshot, PIECE_BYTES, place).await?;
     if wanted >= reader.chunks() {
-        // Who asks for the end anew has had all that is before.
+        // The follower already has all earlier chunks, so there is no need to read them.
         done.push(reader);
         return Ok(None);
     }
@@ -134,13 +137,14 @@ async fn seek(
     Ok(Some(reader))
 }
 
-/// What cannot be closed is open until the process ends; there is nobody to tell.
+/// Closes a snapshot reader. Errors are ignored, because the only consequence is a leaked file
+/// descriptor.
 pub async fn close(reader: SnapshotReader) {
     let _ = reader.close().await;
 }
 
 impl State {
-    /// Sends chunk number `chunk` of the snapshot that is pulled; `None` says that it is behind the last.
+    /// Sends the chunk numbered `chunk`, or the end-of-file marker if `data` is `None`.
     fn send_chunk(&mut self, to: &PeerAddr, pull: &SnapshotPull, chunk: u32, data: Option<Bytes>) {
         let (group, index) = (pull.group, pull.index);
         let (last, data) = (data.is_none(), data.unwrap_or_default());
@@ -148,10 +152,11 @@ impl State {
         self.send(to.clone(), Lane::Bulk, body);
     }
 
-    /// The file of a snapshot could not be read.
+    /// Records that a snapshot file could not be read. If it is the group's newest snapshot, a
+    /// replacement will be created.
     fn found_unreadable(&mut self, group: GroupId, index: LogIndex) {
         if self.group(group).is_some_and(|member| member.node().snapshot().index == index) {
-            basalt_runtime::sometimes!("snapshots: the newest one cannot be read");
+            basalt_runtime::sometimes!("snapshots: newest snapshot is unreadable");
             self.counting.metrics.snapshots_unreadable += 1;
             self.snapshots.unreadable.insert(group, index);
         }

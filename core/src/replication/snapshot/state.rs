@@ -1,4 +1,4 @@
-//! The snapshots that are being taken, sent and fetched, and those that a start would need.
+//! The state of Raft snapshots that are being created, sent, fetched or retained for recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -14,32 +14,34 @@ use basalt_storage::snapshot::{ChunkPosition, SnapshotReader};
 use super::progress::Receivers;
 use crate::rpc::message::SnapshotChunk;
 
-/// Snapshots under way on this instance.
+/// The snapshot activity of this instance, by Raft group.
 #[derive(Default)]
 pub struct Snapshots {
-    /// One is being written, or files that nobody needs are being removed.
+    /// The groups for which a snapshot is being written or obsolete files are being removed.
     pub taking: BTreeMap<GroupId, ()>,
-    /// After a failure, when the next one may be tried.
+    /// The earliest time for the next attempt after a failed snapshot.
     pub not_before: BTreeMap<GroupId, Mono>,
-    /// Consecutive failed attempts.
+    /// The number of consecutive failed snapshot attempts.
     pub failures: BTreeMap<GroupId, u32>,
     pub fetching: BTreeMap<GroupId, Fetch>,
-    /// The one whose log is kept on disk besides the newest.
+    /// The index of the fallback snapshot, after which the WAL is retained in case the newest
+    /// snapshot is corrupt.
     pub older: BTreeMap<GroupId, LogIndex>,
-    /// The newest one of a group that this member knows, if it, or one that was newer, could not be read.
+    /// The index of the group's current snapshot, if that or a newer one could not be read, so that
+    /// a new one must be created.
     pub unreadable: BTreeMap<GroupId, LogIndex>,
     pub staged: BTreeMap<GroupId, (LogIndex, Staged)>,
     pub waiting: BTreeMap<GroupId, (LogIndex, u32, Resolver<SnapshotChunk>)>,
-    /// Open for who pulls.
+    /// The snapshot files that are open for pulling followers.
     pub readers: BTreeMap<ReaderKey, OpenReader>,
-    /// Pulls that are being answered.
+    /// The pulls that are being served.
     pub answering: BTreeSet<ReaderKey>,
-    /// Where readers were that are closed: some of them.
+    /// A bounded cache of the read positions of closed readers.
     pub places: BTreeMap<ReaderKey, ChunkPosition>,
     pub receivers: Receivers,
-    /// Groups of which there may be files that nobody needs any more.
+    /// The groups that may have obsolete snapshot files.
     pub unswept: BTreeSet<GroupId>,
-    /// When to see again what is due.
+    /// The time of the next check for due snapshot work.
     pub next_look: Mono,
 }
 
@@ -49,7 +51,7 @@ impl Snapshots {
         self.next_look
     }
 
-    /// What recovery has loaded of a group.
+    /// Records the snapshot that recovery loaded for `group`.
     pub fn loaded(&mut self, group: GroupId, loaded: &Loaded) {
         self.older.extend(loaded.older.map(|older| (group, older)));
         if loaded.newest_is_damaged {
@@ -57,22 +59,24 @@ impl Snapshots {
         }
     }
 
-    /// Being taken or fetched.
+    /// Returns the number of snapshot operations in progress: creations, fetches and waits for
+    /// chunks.
     pub fn under_way(&self) -> usize {
         self.taking.len() + self.fetching.len() + self.waiting.len()
     }
 
-    /// Fetched, and not yet taken over.
+    /// Returns the number of snapshots that have been fetched but not installed.
     pub fn staged(&self) -> usize {
         self.staged.len()
     }
 
-    /// Files open for followers that pull.
+    /// Returns the number of snapshot files that are open for followers.
     pub fn readers(&self) -> usize {
         self.readers.len()
     }
 
-    /// Keeps a file open for who pulls it; what is to be closed instead.
+    /// Caches an open reader. If the cache is full, evicts the least recently used reader and
+    /// returns it for closing.
     pub fn keep_open(&mut self, key: ReaderKey, open: OpenReader) -> Option<SnapshotReader> {
         let full = self.readers.len() >= OPEN_READERS;
         let idle = self.readers.iter().filter(|_| full).min_by_key(|(_, open)| open.used);
@@ -81,14 +85,15 @@ impl Snapshots {
         idle.and_then(|key| self.give_up_reader(&key))
     }
 
-    /// Takes out a reader that is to be closed. Who asks for more goes on where it was.
+    /// Removes a reader from the cache and returns it for closing. Its position is remembered for
+    /// later pulls.
     pub fn give_up_reader(&mut self, key: &ReaderKey) -> Option<SnapshotReader> {
         let open = self.readers.remove(key)?;
         self.keep_place(key.clone(), open.place);
         Some(open.reader)
     }
 
-    /// Remembers the read position of a closed file.
+    /// Remembers the read position of a closed reader.
     pub fn keep_place(&mut self, key: ReaderKey, place: ChunkPosition) {
         if self.places.len() >= PLACES_KEPT {
             self.places.pop_first();
@@ -96,8 +101,9 @@ impl Snapshots {
         self.places.insert(key, place);
     }
 
-    /// A chunk arrived. Only the leader that offered the snapshot counts: another member's file of the same index may be cut
-    /// into other chunks.
+    /// Delivers a received chunk to the fetch in progress. Only chunks from the leader that offered
+    /// the snapshot are accepted, because another replica's file for the same index may have
+    /// different chunk boundaries.
     pub fn arrived(&mut self, from: &PeerAddr, chunk: SnapshotChunk) {
         let Some(fetch) = self.fetching.get_mut(&chunk.group) else { return };
         if fetch.from != *from || fetch.index != chunk.index {
@@ -114,9 +120,9 @@ impl Snapshots {
     }
 }
 
-/// A snapshot on its way here.
+/// The state of a snapshot that is being fetched from a leader.
 pub struct Fetch {
-    /// The term in which its leader offered it.
+    /// The term in which the leader offered the snapshot.
     pub term: Term,
     index: LogIndex,
     from: PeerAddr,
@@ -124,48 +130,50 @@ pub struct Fetch {
     pub asked_at: Mono,
     /// Whether any chunk has arrived since the wait for the next one began.
     pub is_arriving: bool,
-    /// The chunks that were asked for and are still to be loaded.
+    /// The chunks that have been requested but not yet loaded.
     pub asked: Range<u32>,
-    /// Those of them that have arrived.
+    /// The requested chunks that arrived before they were needed.
     pub early: BTreeMap<u32, SnapshotChunk>,
-    /// What the leader of a later term offers, to be fetched instead.
+    /// An offer from the leader of a later term, which supersedes this fetch.
     pub next: Option<(raft::SnapshotMeta, raft::Message)>,
 }
 
 impl Fetch {
-    /// Begins to fetch the snapshot at `index` that the leader at `from` has offered in `term`.
+    /// Returns the initial state for fetching the snapshot at `index`, offered in `term` by the
+    /// leader at `from`.
     pub fn new(term: Term, index: LogIndex, from: PeerAddr, now: Mono) -> Fetch {
         let (asked, early) = (0..0, BTreeMap::new());
         Fetch { term, index, from, asked_at: now, is_arriving: false, asked, early, next: None }
     }
 }
 
-/// What a snapshot brought, ready to take the place of what is there.
+/// The state loaded from a fetched snapshot, ready to be installed.
 pub enum Staged {
     Ring(Box<RingState>),
     Shard(Box<(Store, ShardPosition)>),
 }
 
-/// Which snapshot, and who is sent it.
+/// The group and index of a snapshot, and the address of the follower that is pulling it.
 pub type ReaderKey = (GroupId, LogIndex, PeerAddr);
 
-/// A snapshot's file that a follower is being sent.
+/// An open snapshot file that is being sent to a follower.
 pub struct OpenReader {
     pub reader: SnapshotReader,
-    /// Where the chunks begin that were sent last, should one get lost on its way.
+    /// The start of the last batch of chunks sent, for rewinding if one of them is lost.
     pub place: ChunkPosition,
     pub used: Mono,
 }
 
-/// Readers kept open for followers that pull.
+/// The maximum number of readers kept open for followers.
 const OPEN_READERS: usize = 8;
 const PLACES_KEPT: usize = 64;
 
-/// A snapshot that recovery has loaded.
+/// A description of the snapshot that recovery loaded for a group.
 pub struct Loaded {
     pub index: LogIndex,
-    /// The log holds everything behind this one too, which is sound as far as is known.
+    /// The index of the oldest snapshot that is presumed intact and from which the WAL can also be
+    /// replayed.
     pub older: Option<LogIndex>,
-    /// There is a newer one, which could not be read.
+    /// Whether a newer snapshot exists but could not be read.
     pub newest_is_damaged: bool,
 }
