@@ -1,4 +1,5 @@
-//! What a parsed statement is: sqlparser's tree where it has one, our own where it has none.
+//! The AST of a parsed statement. It wraps sqlparser's AST where possible, and defines Basalt's own
+//! types for the remaining statements.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -12,50 +13,52 @@ use sqlparser::ast;
 use super::names::QualifiedName;
 use super::{LikeClause, Source};
 
-/// One statement and the bytes of the query text it came from.
+/// A parsed statement and its location in the query text.
 #[derive(Clone, Debug)]
 pub struct Parsed {
     pub stmt: Stmt,
-    /// Without the semicolon and surrounding blanks.
+    /// The statement's byte range, without the semicolon and surrounding whitespace.
     pub range: Range<usize>,
 }
 
 impl Parsed {
-    /// What the places in the statement are places of: `text`, which it came from, from its start on.
+    /// Returns the statement's part of the query `text`, which is the text that the spans in its
+    /// AST refer to.
     pub fn source<'a>(&self, text: &'a str) -> Source<'a> {
         Source::new(text.get(self.range.clone()).unwrap_or(""))
     }
 }
 
-/// A statement.
+/// A parsed statement, classified by how it is executed.
 #[derive(Clone, Debug)]
 pub enum Stmt {
-    /// A query, a change of rows, or an `EXPLAIN` of one.
+    /// A query, a DML statement, or an `EXPLAIN` of either.
     Sql(Box<ast::Statement>),
-    /// A change of the schema.
+    /// A DDL statement parsed by sqlparser.
     Ddl(Box<DdlStmt>),
-    /// A change of the schema that our own grammar reads.
+    /// A DDL statement parsed by Basalt's own grammar.
     Definition(Box<Definition>, DdlOptions),
-    /// What the session does by itself.
+    /// A statement that the session executes itself, without the planner.
     Session(SessionStmt),
-    /// Users, roles and their rights.
+    /// A statement that manages users, roles or privileges.
     Access(AccessStmt),
     AlterSystem(AlterSystem),
     Copy(Box<CopyStmt>),
 }
 
-/// sqlparser's DDL tree and the clauses it does not know.
+/// A DDL statement parsed by sqlparser, with the additional clauses that Basalt parses itself.
 #[derive(Clone, Debug)]
 pub struct DdlStmt {
     pub base: ast::Statement,
-    /// The LIKE clauses of a `CREATE TABLE`.
+    /// The `LIKE` elements of a `CREATE TABLE`.
     pub likes: Vec<LikeClause>,
     pub engine: Option<Engine>,
     pub distribution: Option<DistributedClause>,
     pub options: DdlOptions,
 }
 
-/// A change of the schema that sqlparser does not know, or not well enough.
+/// A DDL statement that Basalt parses itself, because sqlparser supports it incompletely or not at
+/// all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Definition {
     Schema(SchemaDefinition),
@@ -74,7 +77,8 @@ pub enum Definition {
         sequence: QualifiedName,
         stmt: SequenceStmt,
     },
-    /// `ALTER TABLE … ALTER column SET GENERATED …`, `SET` of an option of its sequence, and `RESTART`.
+    /// `ALTER TABLE … ALTER column` with `SET GENERATED …`, `SET` of a sequence option, or
+    /// `RESTART`.
     AlterIdentity {
         name: QualifiedName,
         if_exists: bool,
@@ -86,7 +90,7 @@ pub enum Definition {
     CreateTableAs(CreateTableAsStmt),
     RefreshMaterializedView {
         name: QualifiedName,
-        /// Not `WITH NO DATA`.
+        /// False if `WITH NO DATA` was specified.
         with_data: bool,
     },
     Comment(CommentStmt),
@@ -110,14 +114,14 @@ pub enum Definition {
     Function(FunctionStmt),
 }
 
-/// A function of a user with the types of its parameters, if they are told.
+/// The name of a user-defined function, and its parameter types if they were specified.
 pub type FunctionName = (QualifiedName, Option<Vec<ast::DataType>>);
 
-/// A statement about a function of a user.
+/// A DDL statement for user-defined functions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FunctionStmt {
     Create(Box<CreateFunctionStmt>),
-    /// Each with the types of its parameters, where they are told.
+    /// `DROP FUNCTION`.
     Drop {
         functions: Vec<FunctionName>,
         if_exists: bool,
@@ -143,24 +147,26 @@ pub struct CreateFunctionStmt {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParameterStmt {
-    /// Empty for one without a name.
+    /// The parameter's name, or an empty string if it is unnamed.
     pub name: String,
     pub ty: ast::DataType,
-    /// Its place in the statement's text.
+    /// The byte range of the default expression in the statement text.
     pub default: Option<Range<usize>>,
 }
 
-/// `RETURNS`.
+/// The return type of a function, from its `RETURNS` clause or its output parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReturnsStmt {
     Type { is_set: bool, ty: ast::DataType },
     Columns { is_set: bool, columns: Vec<(String, ast::DataType)> },
 }
 
+/// The body of a SQL function, as written in `CREATE FUNCTION`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FunctionText {
     String(String),
-    /// An expression or a statement, by its place in the statement's text.
+    /// A `RETURN` expression or `BEGIN ATOMIC` statement, given by its byte range in the statement
+    /// text.
     Query {
         text: Range<usize>,
         body: FunctionBody,
@@ -171,11 +177,11 @@ pub enum FunctionText {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommentStmt {
     pub on: CommentOn,
-    /// `None`: `IS NULL`.
+    /// The comment text, or `None` for `IS NULL`, which removes the comment.
     pub text: Option<String>,
 }
 
-/// What a comment is about.
+/// The object of a `COMMENT ON` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommentOn {
     Object(ObjectKind, QualifiedName),
@@ -187,18 +193,18 @@ pub enum CommentOn {
     Function(FunctionName),
     Role(String),
     Extension(String),
-    /// There is one, whatever it is called.
+    /// The only database. The name in the statement is ignored.
     Database,
 }
 
-/// A statement about a type of a user.
+/// A DDL statement for a user-defined type or domain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TypeStmt {
     /// `CREATE TYPE … AS ENUM`.
     CreateEnum {
         name: QualifiedName,
         labels: Vec<String>,
-        /// It stands in a `DO` that says so.
+        /// Whether the statement came from a `DO` block that ignores `duplicate_object`.
         if_not_exists: bool,
     },
     CreateComposite {
@@ -229,7 +235,8 @@ pub enum TypeChange {
     AddValue {
         label: String,
         if_not_exists: bool,
-        /// Another label, and whether the new one comes `BEFORE` it.
+        /// The neighboring label, with true for `BEFORE` and false for `AFTER`. `None` appends the
+        /// new label.
         next_to: Option<(bool, String)>,
     },
     RenameValue {
@@ -242,10 +249,10 @@ pub enum TypeChange {
     Domain(Box<DomainChange>),
 }
 
-/// An action that only `ALTER DOMAIN` has.
+/// An action that is specific to `ALTER DOMAIN`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DomainChange {
-    /// `None` drops it.
+    /// `SET DEFAULT`, or `DROP DEFAULT` if `None`.
     SetDefault(Option<ast::Expr>),
     SetNullable(bool),
     AddCheck {
@@ -268,10 +275,10 @@ pub struct CreateViewStmt {
     pub name: QualifiedName,
     pub or_replace: bool,
     pub is_temporary: bool,
-    /// Fewer than the query has, or none: the others keep their names.
+    /// Names for the leading output columns. Any remaining columns keep their names from the query.
     pub columns: Vec<String>,
     pub query: Box<ast::Query>,
-    /// The bytes of the query in the statement's text.
+    /// The byte range of the query in the statement text.
     pub text: Range<usize>,
 }
 
@@ -281,28 +288,29 @@ pub struct CreateTableAsStmt {
     pub name: QualifiedName,
     pub if_not_exists: bool,
     pub unlogged: bool,
-    /// `TEMP`, and what `ON COMMIT` says.
+    /// The `ON COMMIT` action if the table is temporary, and `None` otherwise.
     pub temporary: Option<ast::OnCommit>,
-    /// Fewer than the query has, or none: the others keep their names.
+    /// Names for the leading output columns. Any remaining columns keep their names from the query.
     pub columns: Vec<String>,
     pub query: Box<ast::Query>,
-    /// The bytes of the query in the statement's text.
+    /// The byte range of the query in the statement text.
     pub text: Range<usize>,
-    /// Bytes in the midst of the query that are no part of it: `INTO name`.
+    /// For `SELECT … INTO`, the byte range of the `INTO` clause, which must be cut from the query
+    /// text.
     pub into: Option<Range<usize>>,
     pub is_view: bool,
-    /// Not `WITH NO DATA`.
+    /// False if `WITH NO DATA` was specified.
     pub with_data: bool,
 }
 
-/// What `CREATE SEQUENCE` and `ALTER SEQUENCE` say of a sequence.
+/// The options of `CREATE SEQUENCE` or `ALTER SEQUENCE`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SequenceStmt {
-    /// Behind `AS`.
+    /// The type specified with `AS`.
     pub data_type: Option<ast::DataType>,
-    /// All but the type.
+    /// The numeric options and `CYCLE`. The type is in `data_type` instead.
     pub options: SequenceOptions,
-    /// `Some(None)`: `OWNED BY NONE`.
+    /// The `OWNED BY` column. `None` if the clause is absent, and `Some(None)` for `OWNED BY NONE`.
     pub owned_by: Option<Option<ColumnName>>,
 }
 
@@ -324,7 +332,7 @@ pub enum SequenceChange {
     SetSchema(String),
 }
 
-/// A column with its table.
+/// A column name qualified by its table and optionally its schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColumnName {
     pub schema: Option<String>,
@@ -335,7 +343,7 @@ pub struct ColumnName {
 /// `CREATE SCHEMA` and `ALTER SCHEMA`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SchemaDefinition {
-    /// No owner: who asks.
+    /// `CREATE SCHEMA`. If `owner` is `None`, the current user owns the schema.
     Create {
         name: String,
         owner: Option<RoleName>,
@@ -351,7 +359,7 @@ pub enum SchemaDefinition {
     },
 }
 
-/// A role, as `OWNER TO` names it.
+/// A role specification, as in `OWNER TO` or `AUTHORIZATION`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoleName {
     /// `CURRENT_USER`, `CURRENT_ROLE`, `SESSION_USER`.
@@ -359,29 +367,34 @@ pub enum RoleName {
     Named(String),
 }
 
-/// `DISTRIBUTED …`.
+/// The distribution clause of `CREATE TABLE`: `DISTRIBUTED GLOBALLY` or
+/// `DISTRIBUTED BY (…) [IN TIER name]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DistributedClause {
     Globally,
     By { columns: Vec<ast::Ident>, tier: Option<String> },
 }
 
-/// `WAIT APPLIED …` and `OPTION (TIMEOUT = seconds)`.
+/// The options that can follow any DDL statement: `WAIT APPLIED …` and
+/// `OPTION (TIMEOUT = seconds)`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DdlOptions {
-    /// Where not told, the statement waits for the others for a moment.
+    /// The `WAIT APPLIED` mode. If `None`, the statement waits only briefly for the other
+    /// instances.
     pub wait: Option<WaitApplied>,
     pub timeout: Option<Duration>,
 }
 
-/// Where a schema change must be in force before the statement answers.
+/// The instances that must apply a schema change before the statement completes: all of them, or
+/// only the local one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitApplied {
     Globally,
     Locally,
 }
 
-/// Statements about the session: transactions, settings, prepared statements.
+/// A statement that acts on the session, such as transaction control, `SET`, or a prepared
+/// statement or cursor command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionStmt {
     Begin {
@@ -421,15 +434,16 @@ pub enum SessionStmt {
     },
     ResetAll,
     Discard(DiscardWhat),
-    /// `None` is `ALL`.
+    /// `DEALLOCATE`. A `name` of `None` means `ALL`.
     Deallocate {
         name: Option<String>,
     },
-    /// `None` is `ALL`.
+    /// `CLOSE`. A `name` of `None` means `ALL`.
     Close {
         name: Option<String>,
     },
-    /// Places are bytes of the statement's text.
+    /// `PREPARE`. The ranges in this and the following variants are byte ranges in the statement
+    /// text.
     Prepare {
         name: String,
         types: Vec<ast::DataType>,
@@ -438,7 +452,7 @@ pub enum SessionStmt {
     Execute {
         name: String,
         arguments: Vec<Range<usize>>,
-        /// `EXPLAIN` and its options, if they stand before it.
+        /// The byte range of a leading `EXPLAIN` and its options, if present.
         explain: Option<Range<usize>>,
     },
     Declare {
@@ -446,67 +460,68 @@ pub enum SessionStmt {
         options: CursorOptions,
         query: Range<usize>,
     },
-    /// `FETCH`, or `MOVE` which gives no rows.
+    /// `FETCH`, or `MOVE`, which repositions the cursor without returning rows.
     Fetch {
         name: String,
         fetch: Fetch,
         moves: bool,
     },
-    /// `LOCK TABLE`; the mode in upper case.
+    /// `LOCK TABLE`. `mode` holds the lock mode's keywords in uppercase.
     Lock {
         tables: Vec<QualifiedName>,
         mode: String,
-        /// Without `NOWAIT`.
+        /// False if `NOWAIT` was specified.
         waits: bool,
     },
     Listen {
         channel: String,
     },
-    /// `None`: `*`.
+    /// `UNLISTEN`. A `channel` of `None` means `*`.
     Unlisten {
         channel: Option<String>,
     },
     Notify {
         channel: String,
-        /// Empty for none.
+        /// The payload, or an empty string if none was specified.
         payload: String,
     },
     CreateExtension {
         name: String,
         if_not_exists: bool,
     },
-    /// `VACUUM`, `ANALYZE` and the like: versions, statistics, indexes and the log take care of themselves.
+    /// A maintenance command such as `VACUUM` or `ANALYZE`. It has no effect, because row versions,
+    /// statistics, indexes and the WAL are maintained automatically.
     Maintenance(Maintenance),
-    /// `SET CONSTRAINTS …`
+    /// `SET CONSTRAINTS`.
     SetConstraints {
-        /// None: `ALL`.
+        /// The constraint names. Empty means `ALL`.
         names: Vec<QualifiedName>,
         is_deferred: bool,
     },
 }
 
-/// What `DECLARE` says of a cursor.
+/// The options of `DECLARE … CURSOR`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CursorOptions {
-    /// `SCROLL` or `NO SCROLL`.
+    /// True for `SCROLL`, false for `NO SCROLL`, and `None` if unspecified.
     pub scrolls: Option<bool>,
     pub is_binary: bool,
-    /// `WITH HOLD`
+    /// Whether `WITH HOLD` was specified.
     pub is_held: bool,
 }
 
-/// Where a cursor goes; `i64::MAX` is `ALL`.
+/// The direction and count of `FETCH` or `MOVE`. A count of `i64::MAX` means `ALL`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fetch {
-    /// So many rows on, or back for a negative number.
+    /// This many rows forward, or backward if negative.
     Forward(i64),
-    /// To this row, from 1, or from -1 counted from the end.
+    /// The row at this 1-based position, counted from the end if negative.
     Absolute(i64),
-    /// To the row that is so many from here.
+    /// The row at this offset from the current one.
     Relative(i64),
 }
 
-/// The modes of `BEGIN` and `SET TRANSACTION`; `None` where not given.
+/// The modes of `BEGIN` or `SET TRANSACTION`. A field is `None` if the mode was not specified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TransactionModes {
     pub isolation: Option<Isolation>,
@@ -515,7 +530,7 @@ pub struct TransactionModes {
 }
 
 impl TransactionModes {
-    /// These, and `others` where they say nothing.
+    /// Returns these modes, with unspecified ones taken from `others`.
     pub fn or(self, others: TransactionModes) -> TransactionModes {
         TransactionModes {
             isolation: self.isolation.or(others.isolation),
@@ -539,11 +554,11 @@ pub enum SetScope {
     Local,
 }
 
-/// The value of a `SET`, as text.
+/// The value in a `SET` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SetValue {
     Default,
-    /// Each value unquoted; several for list settings such as `search_path`.
+    /// The unquoted values. List settings such as `search_path` can have several.
     Values(Vec<String>),
 }
 
@@ -571,21 +586,23 @@ pub struct CopyStmt {
     pub is_from: bool,
     pub place: CopyPlace,
     pub options: Vec<CopyOption>,
-    /// Which rows are taken, and the bytes of that in the statement's text.
+    /// The `WHERE` condition of `COPY FROM`, and its byte range in the statement text.
     pub condition: Option<(ast::Expr, Range<usize>)>,
 }
 
+/// The table or query whose rows `COPY` transfers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Copied {
     Table {
         name: QualifiedName,
-        /// None: all.
+        /// The column list. Empty means all columns.
         columns: Vec<String>,
     },
-    /// The bytes of a statement in the statement's text.
+    /// `COPY (query) TO`, with the byte range of the query in the statement text.
     Query(Range<usize>),
 }
 
+/// The external source or destination of `COPY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CopyPlace {
     /// `STDIN` or `STDOUT`.
@@ -594,7 +611,7 @@ pub enum CopyPlace {
     Program,
 }
 
-/// An option of `COPY`, by its present name.
+/// A `COPY` option. Options in the legacy syntax are converted to their current names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyOption {
     pub name: String,
@@ -606,12 +623,12 @@ pub struct CopyOption {
 pub enum CopyValue {
     None,
     Text(String),
-    /// `*`
+    /// `*`, meaning all columns.
     All,
     Columns(Vec<String>),
 }
 
-/// Users, roles and rights.
+/// A statement that manages users, roles or privileges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccessStmt {
     CreateUser { name: String, if_not_exists: bool, options: UserOptions },
@@ -624,29 +641,30 @@ pub enum AccessStmt {
     DefaultPrivileges(DefaultPrivileges),
 }
 
-/// `ALTER DEFAULT PRIVILEGES`: rights on what will be made.
+/// `ALTER DEFAULT PRIVILEGES`, which grants or revokes privileges on objects created in the future.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DefaultPrivileges {
-    /// Who will make it; nobody stands for the user itself.
+    /// The roles whose new objects are affected (`FOR ROLE`). Empty means the current user.
     pub makers: Vec<String>,
-    /// Where; nowhere stands for everywhere.
+    /// The schemas that are affected (`IN SCHEMA`). Empty means all schemas.
     pub schemas: Vec<String>,
     pub grant: Grant,
     pub revoke: bool,
 }
 
-/// What `CREATE USER` and `ALTER USER` may say about a user.
+/// The options of `CREATE USER`, `CREATE ROLE` or `ALTER USER`. A field is `None` if the option was
+/// not specified.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct UserOptions {
     pub password: Option<String>,
-    /// `PASSWORD NULL`.
+    /// Whether `PASSWORD NULL` was specified.
     pub no_password: bool,
     pub method: Option<AuthMethod>,
     pub login: Option<bool>,
     pub superuser: Option<bool>,
-    /// `CREATEROLE`.
+    /// True for `CREATEROLE` and false for `NOCREATEROLE`.
     pub creates_roles: Option<bool>,
-    /// `IN ROLE`: what a new user is a member of.
+    /// The roles that a new user becomes a member of (`IN ROLE`).
     pub roles: Vec<String>,
 }
 
@@ -671,7 +689,7 @@ impl std::fmt::Debug for UserOptions {
 pub enum UserChange {
     Options(UserOptions),
     Rename(String),
-    /// `SET name = …`: what its new sessions begin with.
+    /// `SET name = …`, which sets a default for the user's new sessions.
     Set {
         name: String,
         value: SetValue,
@@ -685,20 +703,20 @@ pub enum AuthMethod {
     Md5,
 }
 
-/// `GRANT` or `REVOKE`.
+/// The contents of a `GRANT` or `REVOKE` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     pub rights: Rights,
-    /// Users or roles.
+    /// The names of the users or roles that gain or lose the privileges.
     pub grantees: Vec<String>,
-    /// `GRANTED BY`.
+    /// The role named in `GRANTED BY`, if any.
     pub by: Option<String>,
 }
 
-/// What is granted.
+/// The subject of a `GRANT` or `REVOKE`: role memberships or privileges on objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rights {
-    /// Membership of roles.
+    /// Membership in these roles.
     Roles(Vec<String>),
     Privileges {
         privileges: Vec<Privilege>,
@@ -706,6 +724,8 @@ pub enum Rights {
     },
 }
 
+/// A privilege in `GRANT` or `REVOKE`. `SELECT` maps to `Read`, and `INSERT`, `UPDATE`, `DELETE`
+/// and `TRUNCATE` all map to `Write`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Privilege {
     All,
@@ -719,7 +739,7 @@ pub enum Privilege {
     Usage,
 }
 
-/// What a privilege is about.
+/// The objects on which a privilege is granted or revoked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Objects {
     AllTables,
@@ -729,26 +749,26 @@ pub enum Objects {
     Users(Vec<String>),
     Roles(Vec<String>),
     Schemas(Vec<String>),
-    /// The tables that are in these schemas now.
+    /// `ALL TABLES IN SCHEMA`: the tables that currently exist in these schemas.
     TablesIn(Vec<String>),
-    /// The sequences that are in these schemas now.
+    /// `ALL SEQUENCES IN SCHEMA`: the sequences that currently exist in these schemas.
     SequencesIn(Vec<String>),
-    /// `ON DATABASE`: there is one.
+    /// `ON DATABASE`. The name is ignored, because there is only one database.
     Database,
-    /// What everyone may use, and nobody can be kept from.
+    /// Objects that every user may use, and for which access cannot be revoked.
     Common(CommonObjects),
-    /// For [`DefaultPrivileges`].
+    /// A class of future objects, in [`DefaultPrivileges`].
     DefaultAcl(DefaultAclKind),
 }
 
-/// What everyone may use.
+/// The objects in a `GRANT` or `REVOKE` that every user may always use: functions and types.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommonObjects {
     Functions(Vec<QualifiedName>),
     /// All functions in these schemas.
     FunctionsIn(Vec<String>),
     Types(Vec<QualifiedName>),
-    /// Functions that will be made, or types.
+    /// Future functions or types, in [`DefaultPrivileges`].
     DefaultAcl,
 }
 
@@ -760,7 +780,7 @@ pub enum AlterSystem {
     ResetAll { scope: SystemScope },
 }
 
-/// Which tiers `ALTER SYSTEM` is about.
+/// The tiers to which an `ALTER SYSTEM` statement applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SystemScope {
     Cluster,

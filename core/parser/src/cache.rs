@@ -1,8 +1,8 @@
-//! Texts that this thread has read lately.
+//! A thread-local cache of parsed statements, keyed by text.
 //!
-//! What the parser makes of a text depends on the text alone, so it does not matter who asked first, nor
-//! whether the answer is still here. A statement that is planned anew because the schema changed, or on an
-//! instance that has just started, is not read again.
+//! Parsing depends only on the text, so the cache never needs invalidation and does not affect
+//! determinism. It avoids reparsing a statement that is replanned after a schema change or on a
+//! newly started instance.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -12,9 +12,10 @@ use basalt_base::SqlResult;
 
 use super::{Parsed, parse_only};
 
-/// Longer texts hardly come again.
+/// The longest text to cache, in bytes. Longer statements rarely repeat.
 const TEXT_BYTES_MAX: usize = 2_048;
-/// Most bytes of all texts together; a tree takes up to a hundred times as much.
+/// The maximum total size of the cached texts, in bytes. An AST can be a hundred times larger than
+/// its text.
 const ALL_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Default)]
@@ -24,8 +25,8 @@ struct Known {
 }
 
 impl Known {
-    /// The statement that was read. When there is no room left, all others go: the few that are used all the
-    /// time are soon back.
+    /// Caches `parsed` unless its text is too long, and returns it. A full cache is cleared
+    /// completely, because the few frequently used statements are soon cached again.
     fn keep(&mut self, text: &str, parsed: Parsed) -> Rc<Parsed> {
         let parsed = Rc::new(parsed);
         if text.len() <= TEXT_BYTES_MAX {
@@ -43,7 +44,7 @@ thread_local! {
     static KNOWN: RefCell<Known> = RefCell::default();
 }
 
-/// As [`parse_only`], which reads the text unless it is known.
+/// Like [`parse_only`], but returns the cached result if the text was parsed recently.
 pub fn parse_once(text: &str) -> SqlResult<Option<Rc<Parsed>>> {
     if let Some(parsed) = KNOWN.with_borrow(|known| known.texts.get(text).cloned()) {
         return Ok(Some(parsed));

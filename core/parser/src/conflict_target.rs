@@ -1,6 +1,8 @@
-//! `ON CONFLICT (lower(email)) WHERE closed IS NULL`: of the target sqlparser knows columns only.
+//! Parsing of `ON CONFLICT` targets with expressions or a predicate, such as
+//! `ON CONFLICT (lower(email)) WHERE closed IS NULL`.
 //!
-//! Any other one is taken out of the tokens and put into a field of the tree that only ClickHouse's grammar fills, as
+//! sqlparser accepts only a column list. Any other target is removed from the token stream, parsed
+//! separately, and stored in an AST field that only the ClickHouse dialect uses, as
 //! [`overriding`](super::overriding) does.
 
 use std::ops::Range;
@@ -15,7 +17,7 @@ use super::parser_of;
 use crate::lexer::is_word;
 use crate::span::Source;
 
-/// What the unique index is on that is meant.
+/// The key expressions and optional predicate from which `ON CONFLICT` infers its unique index.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Inference {
     pub keys: Vec<Expr>,
@@ -25,7 +27,8 @@ pub struct Inference {
 const KEYS: &str = "conflict keys";
 const PREDICATE: &str = "conflict predicate";
 
-/// The tokens without the target, and the target, if it is more than columns.
+/// Removes an `ON CONFLICT` target from `tokens` and parses it, unless it is a plain column list.
+/// Returns the remaining tokens and the removed target, if any.
 pub fn taken_out(
     mut tokens: Vec<TokenWithSpan>,
     source: &Source<'_>,
@@ -70,7 +73,8 @@ fn read<T>(
     if cursor.at_end() { Ok(value) } else { Err(cursor.unexpected()) }
 }
 
-/// Where the keys of a target are, without their parentheses, and the whole target up to `DO`.
+/// Locates a top-level `ON CONFLICT` target. Returns the token range of its keys, without the
+/// parentheses, and the range of the whole target up to `DO`.
 fn target(tokens: &[TokenWithSpan]) -> Option<(Range<usize>, Range<usize>)> {
     let visible = |from: usize| {
         (from..tokens.len()).find(|at| !matches!(tokens[*at].token, Token::Whitespace(_)))
@@ -100,7 +104,7 @@ fn target(tokens: &[TokenWithSpan]) -> Option<(Range<usize>, Range<usize>)> {
         }
         if depth == 0 && is_word(token, "DO") {
             let close = close?;
-            // Blanks behind the keys are no condition.
+            // Whitespace between the keys and `DO` is not a predicate.
             let next = visible(close + 1)?;
             let end = if next == at { close + 1 } else { at };
             return Some((open + 1..close, open..end));
@@ -109,7 +113,8 @@ fn target(tokens: &[TokenWithSpan]) -> Option<(Range<usize>, Range<usize>)> {
     None
 }
 
-/// Puts the target into the tree of its INSERT. Error: 0A000 where that is not the statement itself.
+/// Stores the target in the AST of an `INSERT`. Returns `0A000` if `statement` is not a top-level
+/// `INSERT`.
 pub fn put_into(statement: &mut Statement, inference: Inference) -> SqlResult<()> {
     let Statement::Insert(insert) = statement else {
         let what = "ON CONFLICT with an expression or a condition in anything but a plain INSERT";
@@ -122,7 +127,7 @@ pub fn put_into(statement: &mut Statement, inference: Inference) -> SqlResult<()
     Ok(())
 }
 
-/// The target that was taken out, if there was one.
+/// Returns the target that [`attach`] stored in `insert`, if any.
 pub fn of(insert: &Insert) -> Option<Inference> {
     let settings = insert.settings.as_ref()?;
     let value = |key: &str| settings.iter().find(|s| s.key.value == key).map(|s| &s.value);

@@ -1,4 +1,5 @@
-//! Reading tokens for our own grammar, beside sqlparser's parser and over the same tokens.
+//! A token cursor for Basalt's own grammar. It wraps sqlparser's parser, so both can consume the
+//! same token stream.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use super::error;
 use super::names::{QualifiedName, fold, object_name};
 use crate::span::Source;
 
-/// A place in the tokens of a query text.
+/// A position in the token stream of a statement, with methods to peek at and consume tokens.
 pub struct Cursor<'a> {
     parser: Parser<'a>,
     tokens: &'a [TokenWithSpan],
@@ -27,7 +28,7 @@ impl<'a> Cursor<'a> {
         Cursor { parser, tokens, source }
     }
 
-    /// The token that comes next; blanks and comments are skipped.
+    /// Returns the next token without consuming it, skipping whitespace and comments.
     pub fn next(&self) -> &TokenWithSpan {
         self.parser.peek_token_ref()
     }
@@ -36,7 +37,7 @@ impl<'a> Cursor<'a> {
         self.next().token == Token::EOF
     }
 
-    /// Where the next token is in the text, in bytes.
+    /// Returns the byte offset of the next token in the text.
     pub fn offset(&self) -> usize {
         match self.next().token {
             Token::EOF => self.source.text().len(),
@@ -44,18 +45,20 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// The error that names the next token.
+    /// Returns a syntax error at the next token.
     pub fn unexpected(&self) -> SqlError {
         error::unexpected(self.source, self.next())
     }
 
-    /// `0A000` for the clause of a statement that the next word begins.
+    /// Returns a `0A000` error that names `statement` and the clause starting at the next keyword,
+    /// or a syntax error if the next token is not a word.
     pub fn unsupported_clause(&self, statement: &str) -> SqlError {
         let Token::Word(word) = &self.next().token else { return self.unexpected() };
         SqlError::unsupported(format_args!("{statement} … {}", word.value.to_ascii_uppercase()))
     }
 
-    /// Runs one of sqlparser's own functions here.
+    /// Runs a sqlparser function at the current position and converts its error to PostgreSQL's
+    /// form.
     pub fn foreign<T>(
         &mut self,
         read: impl FnOnce(&mut Parser<'a>) -> Result<T, ParserError>,
@@ -66,12 +69,13 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Whether the next words are these, in upper case; reads nothing.
+    /// Returns whether the next tokens are the unquoted keywords `words`, ignoring case. Consumes
+    /// nothing.
     pub fn sees(&self, words: &[&str]) -> bool {
         self.sees_behind(0, words)
     }
 
-    /// As [`Cursor::sees`], behind the next `count` tokens.
+    /// Like [`Cursor::peek_keywords`], but skips `count` tokens first.
     pub fn sees_behind(&self, count: usize, words: &[&str]) -> bool {
         words.iter().enumerate().all(|(n, word)| {
             matches!(&self.parser.peek_nth_token_ref(count + n).token, Token::Word(w)
@@ -79,12 +83,13 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    /// The token behind the next `count`.
+    /// Returns the token `count` positions after the next one, without consuming anything.
     pub fn token_behind(&self, count: usize) -> &Token {
         &self.parser.peek_nth_token_ref(count).token
     }
 
-    /// How many tokens the name behind the next `count` has, if it is one.
+    /// Returns the number of tokens in the dotted name that starts `count` tokens ahead, assuming
+    /// that a name starts there.
     pub fn name_length(&self, count: usize) -> usize {
         let mut length = 1;
         while self.parser.peek_nth_token_ref(count + length).token == Token::Period {
@@ -93,7 +98,7 @@ impl<'a> Cursor<'a> {
         length
     }
 
-    /// Reads these words if they come next.
+    /// Consumes the keyword sequence `words` if it comes next, and returns whether it did.
     pub fn words(&mut self, words: &[&str]) -> bool {
         if !self.sees(words) {
             return false;
@@ -104,7 +109,7 @@ impl<'a> Cursor<'a> {
         true
     }
 
-    /// Reads one word if it comes next.
+    /// Consumes the keyword `word` if it comes next, and returns whether it did.
     pub fn word(&mut self, word: &str) -> bool {
         self.words(&[word])
     }
@@ -113,7 +118,7 @@ impl<'a> Cursor<'a> {
         if self.word(word) { Ok(()) } else { Err(self.unexpected()) }
     }
 
-    /// Reads a token if it comes next.
+    /// Consumes `token` if it comes next, and returns whether it did.
     pub fn token(&mut self, token: &Token) -> bool {
         self.parser.consume_token(token)
     }
@@ -133,17 +138,17 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// An identifier in its stored spelling.
+    /// Parses an identifier and returns it case-folded and truncated, as the catalog stores it.
     pub fn name(&mut self) -> SqlResult<String> {
         self.ident().map(|ident| fold(&ident))
     }
 
-    /// `name`, `schema.name` or `database.schema.name`.
+    /// Parses `name`, `schema.name` or `database.schema.name`.
     pub fn qualified_name(&mut self) -> SqlResult<QualifiedName> {
         object_name(&self.foreign(|parser| parser.parse_object_name(false))?)
     }
 
-    /// `name, name, …`.
+    /// Parses a comma-separated list of one or more identifiers.
     pub fn names(&mut self) -> SqlResult<Vec<String>> {
         let mut names = vec![self.name()?];
         while self.token(&Token::Comma) {
@@ -152,7 +157,7 @@ impl<'a> Cursor<'a> {
         Ok(names)
     }
 
-    /// A string literal.
+    /// Parses a string literal, or returns a syntax error.
     pub fn string(&mut self) -> SqlResult<String> {
         match self.optional_string() {
             Some(text) => Ok(text),
@@ -160,7 +165,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// A string literal, if one comes next.
+    /// Consumes and returns a string literal if one comes next.
     pub fn optional_string(&mut self) -> Option<String> {
         let text = match &self.next().token {
             Token::SingleQuotedString(text) | Token::EscapedStringLiteral(text) => text.clone(),
@@ -171,12 +176,12 @@ impl<'a> Cursor<'a> {
         Some(text)
     }
 
-    /// Whether a number comes next, with a sign or without.
+    /// Returns whether the next token is a number or a sign.
     pub fn sees_number(&self) -> bool {
         matches!(self.next().token, Token::Number(..) | Token::Minus | Token::Plus)
     }
 
-    /// The digits of a number, if one comes next.
+    /// Consumes an unsigned number if one comes next, and returns its text.
     pub fn optional_number(&mut self) -> Option<String> {
         let Token::Number(digits, _) = &self.next().token else { return None };
         let digits = digits.clone();
@@ -184,7 +189,7 @@ impl<'a> Cursor<'a> {
         Some(digits)
     }
 
-    /// A number of seconds, which may have decimals.
+    /// Parses a possibly fractional number of seconds as a duration.
     pub fn seconds(&mut self) -> SqlResult<Duration> {
         let Token::Number(digits, _) = &self.next().token else { return Err(self.unexpected()) };
         let seconds = digits.parse().ok().filter(|seconds| *seconds <= f64::from(u32::MAX));
@@ -195,7 +200,7 @@ impl<'a> Cursor<'a> {
         Ok(seconds)
     }
 
-    /// Skips to the end of the statement.
+    /// Consumes all tokens up to the next semicolon or the end of the input.
     pub fn skip_statement(&mut self) {
         while !self.at_end() && self.next().token != Token::SemiColon {
             self.parser.advance_token();

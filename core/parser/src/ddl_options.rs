@@ -1,4 +1,5 @@
-//! The clauses behind a DDL statement that sqlparser does not know.
+//! Parsing of the Basalt-specific clauses at the end of a DDL statement: `USING`, `DISTRIBUTED`,
+//! `WAIT APPLIED` and `OPTION`.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use sqlparser::tokenizer::Token;
 use super::cursor::Cursor;
 use crate::ast::{DdlOptions, DdlStmt, DistributedClause, WaitApplied};
 
-/// Whether a statement changes the schema, and so may have a tail.
+/// Returns whether `statement` is DDL, which may be followed by Basalt-specific clauses.
 pub fn is_ddl(statement: &Statement) -> bool {
     matches!(
         statement,
@@ -23,7 +24,7 @@ pub fn is_ddl(statement: &Statement) -> bool {
     )
 }
 
-/// Reads the tail behind `base`.
+/// Parses the Basalt-specific clauses that follow the DDL statement `base`.
 pub fn parse(cursor: &mut Cursor<'_>, base: Statement) -> SqlResult<DdlStmt> {
     let mut ddl = DdlStmt {
         base,
@@ -44,7 +45,8 @@ pub fn parse(cursor: &mut Cursor<'_>, base: Statement) -> SqlResult<DdlStmt> {
     Ok(ddl)
 }
 
-/// What may stand behind every change of the schema.
+/// Parses the optional `WAIT APPLIED` and `OPTION (TIMEOUT = …)` clauses, which any DDL statement
+/// accepts.
 pub fn options(cursor: &mut Cursor<'_>) -> SqlResult<DdlOptions> {
     let mut options = DdlOptions::default();
     if cursor.words(&["WAIT", "APPLIED"]) {

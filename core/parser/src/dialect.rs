@@ -1,24 +1,26 @@
-//! How sqlparser reads our text: its PostgreSQL, with PostgreSQL's precedence of operators.
+//! Basalt's sqlparser dialect: sqlparser's PostgreSQL dialect, corrected to use PostgreSQL's
+//! operator precedence.
 //!
-//! From `gram.y` of PostgreSQL 15, loosest first; what binds tighter takes its operands first:
+//! The levels come from `gram.y` in PostgreSQL 15, from lowest to highest precedence:
 //!
-//! | level | operators | associates |
+//! | level | operators | associativity |
 //! |---|---|---|
 //! | OR, AND, NOT | | left, left, right |
 //! | IS | `IS …`, `ISNULL`, `NOTNULL` | none |
 //! | comparison | `<` `>` `=` `<=` `>=` `<>` | none |
 //! | pattern | `BETWEEN` `IN` `LIKE` `ILIKE` `SIMILAR` | none |
-//! | other | every operator that is on no other level, before its operand too; `OPERATOR(…)` | left |
+//! | other | all other infix and prefix operators, `OPERATOR(…)` | left |
 //! | sum, product, power | `+` `-`, `*` `/` `%`, `^` | left |
 //! | AT, COLLATE | | left |
-//! | sign | `+` `-` before an operand | right |
+//! | sign | unary `+` `-` | right |
 //! | subscript, cast, field | `[…]`, `::`, `.` | left |
 //!
-//! So `-2 ^ 2` is 4, and `~1 + 1` is `~(1 + 1)`. Where a level does not associate, `a = b = c` is a
-//! syntax error, unless the end of the left operand is plain to see: `a IS NULL IS NULL`.
+//! Thus `-2 ^ 2` is 4, and `~1 + 1` is `~(1 + 1)`. On a nonassociative level, `a = b = c` is a
+//! syntax error, unless the left operand ends unambiguously, as in `a IS NULL IS NULL`.
 //!
-//! What is printed of a tree must read as the same tree, since column defaults are kept as text. So an
-//! operand that begins with an operator is put in parentheses: sqlparser prints `- -2` as `--2`.
+//! A printed AST must parse back to the same AST, because column defaults are stored as text. The
+//! operand of a prefix operator is therefore parenthesized if it also begins with one. Otherwise
+//! sqlparser would print `- -2` as `--2`, which starts a comment.
 
 use std::any::TypeId;
 
@@ -28,23 +30,24 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Token, Word};
 
-/// The dialect of every text.
+/// The sqlparser dialect used for all SQL text.
 #[derive(Debug)]
 pub struct BasaltDialect {
-    /// Whether `a JOIN b JOIN c ON … ON …` is read, as PostgreSQL does: sqlparser goes one call deeper
-    /// for each JOIN that waits for its ON, and bounds that by nothing.
+    /// Whether to accept `a JOIN b JOIN c ON … ON …`, as PostgreSQL does. sqlparser recurses
+    /// without a limit for each `JOIN` whose `ON` is still pending, so this is enabled only for
+    /// statements with few joins.
     pub nests_joins: bool,
 }
 
 static BASE: PostgreSqlDialect = PostgreSqlDialect {};
 
-/// As tight as COLLATE: sqlparser has no name for it.
+/// The precedence of `COLLATE`, for which sqlparser exports no constant.
 const COLLATE: u8 = 120;
-/// The precedence of a word that is no operator.
+/// The precedence of a keyword that is not an operator.
 const NONE: u8 = 0;
 
-/// Words that PostgreSQL takes for no table's alias: `DELETE FROM t NOT` is an error, and not a `t` called "not". (It
-/// has ISNULL, too, which is no word of its own here.)
+/// Keywords that PostgreSQL does not accept as a table alias, so that `DELETE FROM t NOT` is a
+/// syntax error. `ISNULL` is missing because sqlparser has no such keyword.
 const RESERVED: &[Keyword] = &[
     Keyword::ALL,
     Keyword::ANALYZE,
@@ -146,7 +149,8 @@ const RESERVED: &[Keyword] = &[
     Keyword::WITH,
 ];
 
-/// Names that sqlparser keeps for clauses of other databases.
+/// Words that are ordinary identifiers in PostgreSQL, but that sqlparser reserves for other
+/// dialects.
 const NAMES: &[Keyword] = &[
     Keyword::CLUSTER,
     Keyword::CONNECT,
@@ -173,12 +177,14 @@ macro_rules! as_postgresql {
 }
 
 impl Dialect for BasaltDialect {
-    /// sqlparser asks for this where it asks whether the dialect is PostgreSQL's.
+    /// Returns the type id of the PostgreSQL dialect, so that sqlparser's PostgreSQL-specific
+    /// parsing applies.
     fn dialect(&self) -> TypeId {
         BASE.dialect()
     }
 
-    /// No operators but those sqlparser knows: [`super::tokens`] makes them whole.
+    /// Limits the tokenizer to the operators that sqlparser knows. Adjacent operator characters are
+    /// rejoined after tokenizing.
     fn is_custom_operator_part(&self, _: char) -> bool {
         false
     }
@@ -219,7 +225,8 @@ impl Dialect for BasaltDialect {
             Token::AtSign => (UnaryOperator::PGAbs, other),
             Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
             Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
-            // sqlparser would take `NOT EXISTS (…)` for one operand.
+            // sqlparser would parse `NOT EXISTS (…)` as a single operand, ignoring the precedence
+            // of `NOT`.
             Token::Word(word) if is_word(word, "NOT") && next_is_exists(parser) => {
                 (UnaryOperator::Not, self.prec_value(Precedence::UnaryNot))
             }
@@ -329,11 +336,11 @@ impl Dialect for BasaltDialect {
 }
 
 impl BasaltDialect {
-    /// `None`: as sqlparser has it.
+    /// Returns the precedence of a keyword in operator position, or `None` to use sqlparser's.
     fn precedence_of_word(&self, word: &Word, parser: &Parser) -> Option<u8> {
         match word.keyword {
             Keyword::OPERATOR => Some(self.prec_value(Precedence::PgOther)),
-            // Operators of other databases, names in this one.
+            // These are operators in other dialects but identifiers in PostgreSQL.
             Keyword::DIV
             | Keyword::GLOB
             | Keyword::MATCH
@@ -341,7 +348,7 @@ impl BasaltDialect {
             | Keyword::REGEXP
             | Keyword::RLIKE
             | Keyword::XOR => Some(NONE),
-            // A column's constraint.
+            // `NOT NULL` after an expression is a column constraint.
             Keyword::NOT => match &parser.peek_nth_token_ref(1).token {
                 Token::Word(next) if next.keyword == Keyword::NULL => Some(NONE),
                 _ => None,
@@ -351,7 +358,7 @@ impl BasaltDialect {
     }
 }
 
-/// A level whose operators do not associate.
+/// A precedence level whose operators are nonassociative.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
     Is,
@@ -359,7 +366,7 @@ enum Level {
     Pattern,
 }
 
-/// The level of the operator that comes next.
+/// Returns the nonassociative level of the next operator, or `None` if it is not on such a level.
 fn level_of_next(parser: &Parser) -> Option<Level> {
     match &parser.peek_token_ref().token {
         Token::Eq | Token::Neq | Token::Lt | Token::LtEq | Token::Gt | Token::GtEq => {
@@ -379,15 +386,16 @@ fn level_of_next(parser: &Parser) -> Option<Level> {
     }
 }
 
-/// An operator before ANY or ALL.
+/// An operator followed by `ANY`, `SOME` or `ALL`.
 struct Quantified {
     operator: String,
     quantifier: Keyword,
     over_query: bool,
 }
 
-/// The operator that comes next with the quantifier behind it, and how many tokens they are: `LIKE ANY (…)`, `@> ALL (…)`.
-/// `None` for comparisons, which are all that sqlparser reads there.
+/// Recognizes a quantified operator such as `LIKE ANY (…)` or `@> ALL (…)` without consuming it.
+/// Returns the number of tokens before the parenthesis, and the operator. Returns `None` for plain
+/// comparisons, which sqlparser handles itself.
 fn quantified_operator(parser: &Parser) -> Option<(usize, Quantified)> {
     let token = |nth: usize| &parser.peek_nth_token_ref(nth).token;
     let word = |nth: usize| match token(nth) {
@@ -419,7 +427,7 @@ fn quantified_operator(parser: &Parser) -> Option<(usize, Quantified)> {
 }
 
 impl Quantified {
-    /// The condition, of which the right side comes next.
+    /// Parses the right operand and returns the complete `ANY` or `ALL` expression.
     fn of(self, parser: &mut Parser, left: &Expr, precedence: u8) -> Result<Expr, ParserError> {
         let right = if self.over_query {
             parser.parse_subexpr(precedence)?
@@ -438,8 +446,9 @@ impl Quantified {
     }
 }
 
-/// `BETWEEN SYMMETRIC`, whose bounds may stand in any order, and `BETWEEN ASYMMETRIC`, the default: sqlparser has neither.
-/// Like PostgreSQL, the first looks at its operands twice.
+/// Parses `BETWEEN SYMMETRIC` and `BETWEEN ASYMMETRIC`, which sqlparser lacks. Returns `None` if
+/// neither comes next. As in PostgreSQL, the symmetric form expands to two `BETWEEN` tests, which
+/// duplicates its operands.
 fn between_with_word(parser: &mut Parser, left: &Expr) -> Option<Result<Expr, ParserError>> {
     let is_next = |nth: usize, keyword| matches!(&parser.peek_nth_token_ref(nth).token, Token::Word(word) if word.keyword == keyword);
     let negated = is_next(0, Keyword::NOT);
@@ -466,7 +475,8 @@ fn between_with_word(parser: &mut Parser, left: &Expr) -> Option<Result<Expr, Pa
     }))
 }
 
-/// The level of an operator whose last operand ends where `expr` ends.
+/// Returns the nonassociative level of the top operator of `expr` if `expr` ends with an operand of
+/// that operator. Another operator of the same level must not follow.
 fn open_level(expr: &Expr) -> Option<Level> {
     use BinaryOperator as B;
     match expr {
@@ -481,7 +491,8 @@ fn open_level(expr: &Expr) -> Option<Level> {
     }
 }
 
-/// The operand of an operator that is printed right before it.
+/// Parenthesizes the operand of a prefix operator if it begins with a prefix operator itself, so
+/// that the printed text parses back correctly.
 fn printable(operand: Expr) -> Expr {
     if begins_with_sign(&operand) { Expr::Nested(Box::new(operand)) } else { operand }
 }
@@ -500,14 +511,14 @@ fn begins_with_sign(mut expr: &Expr) -> bool {
     }
 }
 
-/// Whether a word is `keyword`, given in upper case, without quotes.
+/// Returns whether `word` is the unquoted `keyword`, ignoring case.
 fn is_word(word: &Word, keyword: &str) -> bool {
     word.quote_style.is_none() && word.value.eq_ignore_ascii_case(keyword)
 }
 
-/// The operand that comes next, where a glance tells what sqlparser would make of it: a constant, or a
-/// name that stands alone. sqlparser first tries whether it is a type before a constant, and makes an error
-/// message in words when it is not.
+/// Parses the next operand on a fast path if it is a literal or a simple identifier, and returns
+/// `None` otherwise. sqlparser would first try to parse it as a typed literal and format an error
+/// message when that fails.
 fn plain_operand(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     let next = parser.peek_token_ref();
     match &next.token {
@@ -526,8 +537,8 @@ fn plain_operand(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     }
 }
 
-/// Whether what stands before is neither a function, nor a type before a constant. What a period stands
-/// behind may be one: `s.t[] '{}'`.
+/// Returns whether `token` shows that the preceding word is a simple identifier, rather than a
+/// function name or the type of a typed literal. A period does not, because of `s.t[] '{}'`.
 fn ends_name(token: &Token) -> bool {
     matches!(
         token,

@@ -1,8 +1,8 @@
-//! From sqlparser's errors to PostgreSQL's.
+//! Conversion of sqlparser's errors to PostgreSQL's syntax errors.
 //!
-//! sqlparser says `Expected: …, found: x at Line: 1, Column: 8`; PostgreSQL says
-//! `syntax error at or near "x"` with the position of `x`. The place is read back from the text of
-//! the error, the token from the place.
+//! sqlparser reports `Expected: …, found: x at Line: 1, Column: 8`, whereas PostgreSQL reports
+//! `syntax error at or near "x"` with the position of `x`. The location is parsed from sqlparser's
+//! message and used to find the offending token.
 
 use basalt_base::{SqlError, SqlState};
 use sqlparser::parser::ParserError;
@@ -10,7 +10,7 @@ use sqlparser::tokenizer::{Location, Token, TokenWithSpan, TokenizerError};
 
 use crate::span::Source;
 
-/// `syntax error at or near "x"`, or `at end of input` when `token` is the end.
+/// Returns `syntax error at or near "x"` for `token`, or `syntax error at end of input` for EOF.
 pub fn unexpected(source: &Source<'_>, token: &TokenWithSpan) -> SqlError {
     let text = source.slice(token.span);
     if token.token == Token::EOF || text.is_empty() {
@@ -24,7 +24,8 @@ pub fn unexpected(source: &Source<'_>, token: &TokenWithSpan) -> SqlError {
     }
 }
 
-/// The error of a part of `text` that starts at byte `start`, with its position in the whole.
+/// Converts the position of an error from the substring of `text` that starts at byte `start` to
+/// the whole of `text`.
 pub fn moved(mut error: SqlError, text: &str, start: usize) -> SqlError {
     if let Some(position) = &mut error.fields.position {
         let before = text.get(..start).map_or(0, |text| text.chars().count());
@@ -33,12 +34,13 @@ pub fn moved(mut error: SqlError, text: &str, start: usize) -> SqlError {
     error
 }
 
-/// The error for text too long or nested too deeply to be planned.
+/// Returns the `54001` error for a statement that is too long or too deeply nested.
 pub fn too_complex(hint: &str) -> SqlError {
     SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded").with_hint(hint)
 }
 
-/// What the parser complained of; `tokens` are the statement's, `next` the one it stopped at.
+/// Converts a sqlparser parser error. `tokens` are the statement's tokens, and `next` is the token
+/// at which parsing stopped, which is reported if the message has no usable location.
 pub fn from_parser(
     source: &Source<'_>,
     tokens: &[TokenWithSpan],
@@ -56,7 +58,7 @@ pub fn from_parser(
     unexpected(source, found.unwrap_or(next))
 }
 
-/// What the tokenizer complained of.
+/// Converts a sqlparser tokenizer error to PostgreSQL's wording and position.
 pub fn from_tokenizer(source: &Source<'_>, error: &TokenizerError) -> SqlError {
     let what = tokenizer_words(&error.message);
     let near = source.text().get(source.byte(error.location)..).unwrap_or("");
@@ -91,7 +93,7 @@ fn tokenizer_words(message: &str) -> &'static str {
     }
 }
 
-/// Reads ` at Line: 3, Column: 8` from the end of a message.
+/// Parses the trailing ` at Line: 3, Column: 8` of a sqlparser error message.
 fn place_in(message: &str) -> Option<Location> {
     let (_, place) = message.rsplit_once(" at Line: ")?;
     let (line, column) = place.split_once(", Column: ")?;

@@ -1,4 +1,5 @@
-//! Statements read by our own grammar, chosen by their first words.
+//! Basalt's own grammar, for statements that sqlparser does not parse as PostgreSQL does. A
+//! statement is recognized by its leading keywords.
 
 mod acl;
 mod comment;
@@ -24,7 +25,8 @@ use super::cursor::Cursor;
 use crate::ast::Stmt;
 use crate::ddl_options;
 
-/// Reads a statement of ours, or nothing if the first words are not ours.
+/// Parses the next statement with Basalt's own grammar. Returns `None`, without consuming tokens,
+/// if the statement is left to sqlparser.
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
     if let Some(what) = ["CREATE", "DROP"].into_iter().find(|verb| cursor.sees(&[verb, "DATABASE"]))
     {
@@ -67,7 +69,8 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
     Ok(system::parse(cursor)?.map(Stmt::AlterSystem))
 }
 
-/// Where a statement is that is part of another one: a query or, where `changes`, a change of rows.
+/// Parses an embedded query, or also a DML statement if `allows_dml` is set, and returns its byte
+/// range in the text.
 fn query_text(cursor: &mut Cursor<'_>, changes: bool) -> SqlResult<Range<usize>> {
     let start = cursor.offset();
     let begins = |words: &[&str]| words.iter().any(|word| cursor.sees(&[word]));

@@ -1,15 +1,16 @@
-//! The tokens of a text, as PostgreSQL's lexer has them.
+//! Tokenization that matches PostgreSQL's lexer.
 //!
-//! sqlparser cuts `a!=-1` into the operators it knows. PostgreSQL reads all signs up to something else
-//! as one operator, but for a `+` or `-` at its end if it holds none of `` ~ ! @ # % ^ & | ? ` ``
-//! (the manual, 4.1.3). So signs that touch are put together and cut anew:
+//! sqlparser splits `a!=-1` into operators that it knows. PostgreSQL reads a run of operator
+//! characters as one operator, except that a trailing `+` or `-` is split off unless the run
+//! contains one of `` ~ ! @ # % ^ & | ? ` `` (PostgreSQL manual, section 4.1.3). Adjacent operator
+//! tokens are therefore joined and split again by that rule:
 //!
 //! ```text
 //! a>=-1     a  >=  -  1
 //! a!=-1     a  !=-  1        an operator that does not exist
 //! ```
 //!
-//! And `a ISNULL`, which sqlparser does not know, is spelled out as `a IS NULL`.
+//! `a ISNULL`, which sqlparser does not support, is also rewritten to `a IS NULL`.
 
 use basalt_base::SqlResult;
 use sqlparser::keywords::Keyword;
@@ -19,10 +20,11 @@ use super::{DIALECT, error};
 use crate::span::Source;
 
 const SIGNS: &[u8] = b"+-*/<>=~!@#%^&|?`";
-/// Signs that keep a `+` or `-` at the end of their operator.
+/// The characters that allow a multicharacter operator to end in `+` or `-`.
 const KEEPING: [char; 10] = ['~', '!', '@', '#', '%', '^', '&', '|', '?', '`'];
 
-/// All tokens, blanks and comments too. Error: 42601 where a token does not end.
+/// Tokenizes a text, keeping whitespace and comments. Returns `42601` for an invalid or
+/// unterminated token.
 pub fn tokens(source: &Source<'_>) -> SqlResult<Vec<TokenWithSpan>> {
     let mut tokens = Vec::with_capacity(source.text().len().min(USUAL_BYTES_MAX) / BYTES_A_TOKEN);
     Tokenizer::new(&DIALECT, source.text())
@@ -32,11 +34,12 @@ pub fn tokens(source: &Source<'_>) -> SqlResult<Vec<TokenWithSpan>> {
     Ok(with_is_null(with_whole_operators(tokens, source)))
 }
 
-/// For the first guess of how many tokens a text has: blanks are tokens, too.
+/// The estimated number of bytes per token, used to size the token buffer. It is low because
+/// whitespace counts as tokens.
 const BYTES_A_TOKEN: usize = 2;
 const USUAL_BYTES_MAX: usize = 4 << 10;
 
-/// The tokens with signs that touch cut anew.
+/// Splits each run of adjacent operator tokens again according to PostgreSQL's rules.
 fn with_whole_operators(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWithSpan> {
     let touch = |pair: &[TokenWithSpan]| {
         pair[0].span.end == pair[1].span.start && pair.iter().all(|token| is_sign(&token.token))
@@ -61,8 +64,8 @@ fn with_whole_operators(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<
     whole
 }
 
-/// The tokens with `IS NULL` for each ISNULL that is an operator. The dialect could read it too, but
-/// has to copy its operand for that.
+/// Replaces each `ISNULL` operator with `IS NULL`. Handling it in the dialect instead would require
+/// cloning its operand.
 fn with_is_null(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let places = isnull_places(&tokens);
     if places.is_empty() {
@@ -84,8 +87,8 @@ fn with_is_null(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     result
 }
 
-/// Where ISNULL is an operator. PostgreSQL has it as a name only of functions and types, of labels
-/// behind AS, and behind a period.
+/// Returns the token indexes at which `ISNULL` is an operator. PostgreSQL treats it as an
+/// identifier only as a function or type name, after `AS`, or after a period.
 fn isnull_places(tokens: &[TokenWithSpan]) -> Vec<usize> {
     let mut places = Vec::new();
     let mut may_be_name = false;
@@ -110,11 +113,12 @@ fn isnull_places(tokens: &[TokenWithSpan]) -> Vec<usize> {
     places
 }
 
-/// Puts another token in the place of one that sqlparser would read, or print, wrongly.
+/// Replaces a token that sqlparser would parse or print incorrectly.
 fn replace(token: &mut Token) {
     match token {
         Token::DoubleEq => *token = unknown("=="),
-        // It guesses which quotes in a string are doubled already, but not in E'…'.
+        // When printing a plain string, sqlparser guesses which quotes are already doubled. It
+        // prints `E'…'` strings correctly.
         Token::SingleQuotedString(text) | Token::NationalStringLiteral(text)
             if text.contains('\'') =>
         {
@@ -124,7 +128,8 @@ fn replace(token: &mut Token) {
     }
 }
 
-/// Cuts the tokens from `from` on, signs that touch if there are several, as PostgreSQL does.
+/// Splits `tokens[from..]`, a run of adjacent operator tokens, as PostgreSQL would. A single token
+/// is left unchanged.
 fn cut_anew(tokens: &mut Vec<TokenWithSpan>, from: usize, source: &Source<'_>) {
     let [first, .., last] = &tokens[from..] else { return };
     let mut start = first.span.start;
@@ -141,7 +146,8 @@ fn cut_anew(tokens: &mut Vec<TokenWithSpan>, from: usize, source: &Source<'_>) {
     }
 }
 
-/// Signs that touch, cut into operators.
+/// Splits a run of operator characters into operators by PostgreSQL's rule for trailing `+` and
+/// `-`.
 fn operators(signs: &str) -> Vec<&str> {
     if signs.contains(KEEPING) {
         return vec![signs];
@@ -159,7 +165,8 @@ fn token_of(operator: &str) -> Token {
     }
 }
 
-/// An operator that neither has. (sqlparser takes `==` for `=`.)
+/// Returns a token for an operator that neither sqlparser nor PostgreSQL defines. This includes
+/// `==`, which sqlparser would treat as `=`.
 fn unknown(operator: &str) -> Token {
     Token::CustomBinaryOperator(operator.to_owned())
 }
@@ -175,7 +182,7 @@ fn is_sign(token: &Token) -> bool {
     }
 }
 
-/// Whether a token is this word, in upper case, without quotes.
+/// Returns whether `token` is the unquoted keyword `expected`, ignoring case.
 pub fn is_word(token: &TokenWithSpan, wanted: &str) -> bool {
     matches!(&token.token, Token::Word(word)
         if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(wanted))

@@ -1,20 +1,21 @@
-//! From text to statements.
+//! The SQL parser: turns query text into statements.
 //!
-//! sqlparser has no engines, no distribution, no tiers, and takes `SHOW` and `SET` as MySQL does.
-//! So a statement is read in three steps: statements that start with words of ours by our own
-//! small grammar ([`own`]), everything else by sqlparser, then our clauses behind a DDL statement
-//! ([`tail`]):
+//! sqlparser does not support storage engines, distribution or tiers, and parses `SHOW` and `SET`
+//! as MySQL does. A statement is therefore parsed in up to three steps. Basalt's own small grammar
+//! ([`own`]) handles the statements that it recognizes by their leading keywords. sqlparser handles
+//! all others. Finally, [`tail`] parses Basalt's clauses at the end of a DDL statement:
 //!
 //! ```text
 //! CREATE TABLE w (id int PRIMARY KEY)  USING memtx DISTRIBUTED BY (id)
-//! └──────────── sqlparser ───────────┘ └──────────── tail ───────────┘
+//! └──────────── sqlparser ───────────┘ └──────── DDL options ────────┘
 //! ```
 //!
-//! Its operators are PostgreSQL's: [`tokens`] cuts them, [`dialect`] says which binds tighter.
+//! Operators follow PostgreSQL's rules: [`tokens`] tokenizes them and [`dialect`] defines their
+//! precedence.
 //!
-//! A text with several statements is cut into [`pieces`] first, and read piece by piece. Text from
-//! outside can neither panic nor overflow the stack: the tokens are checked first
-//! ([`check_depth`]), and sqlparser bounds its own recursion.
+//! A text with several statements is first split at semicolons, and each statement is parsed
+//! separately. No input can cause a panic or a stack overflow, because [`check_depth`] inspects the
+//! tokens first and sqlparser limits its own recursion.
 
 pub mod ast;
 mod cache;
@@ -54,26 +55,31 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use cursor::Cursor;
 use dialect::BasaltDialect;
 
-/// The longest query text, in bytes.
+/// The maximum length of a query text, in bytes.
 pub const TEXT_BYTES_MAX: usize = 16 << 20;
-/// Operators that may be pending at one place: bounds the depth of the tree, which is left-deep.
+/// The maximum number of operators on one path through an expression, which bounds the depth of the
+/// left-deep AST.
 pub const OPERATORS_MAX: usize = 2_000;
-/// Nesting of statements, expressions and queries that the parser goes into. sqlparser moves to a
-/// larger stack for expressions and queries, but not for `EXPLAIN EXPLAIN …`, which takes 17 KiB a
-/// level of a thread's 2 MiB.
+/// sqlparser's recursion limit for statements, expressions and queries. sqlparser grows its stack
+/// for expressions and queries, but not for `EXPLAIN EXPLAIN …`, which uses 17 KiB per level of a
+/// thread's 2 MiB stack.
 const RECURSION_MAX: usize = 104;
-/// Parentheses open at one place: more than the parser goes into, so none need be tried.
+/// The maximum parenthesis depth. It exceeds the recursion limit, so deeper input can be rejected
+/// without parsing it.
 const NESTING_MAX: usize = 2 * RECURSION_MAX;
 
-/// Tokens that a text may have once each BETWEEN SYMMETRIC has doubled them.
+/// The maximum number of tokens in a statement, assuming that each `BETWEEN SYMMETRIC` doubles
+/// them.
 const SYMMETRIC_TOKENS_MAX: u128 = 1 << 22;
-/// JOINs of a text in which one may wait for its ON behind others, without parentheses.
+/// The maximum number of joins in a statement for which unparenthesized nested joins
+/// (`a JOIN b JOIN c ON … ON …`) are accepted.
 const NESTED_JOINS_MAX: usize = 8;
 
 static DIALECT: BasaltDialect = BasaltDialect { nests_joins: true };
 static DIALECT_OF_MANY_JOINS: BasaltDialect = BasaltDialect { nests_joins: false };
 
-/// The statements of a query text, none of them read yet. Error: 54001 for a text that is too long.
+/// Returns an iterator over the unparsed statements of a query text, or `54001` if the text is too
+/// long.
 pub fn pieces(text: &str) -> SqlResult<Pieces<'_>> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(error::too_complex("The query text is longer than 16 MiB."));
@@ -81,12 +87,13 @@ pub fn pieces(text: &str) -> SqlResult<Pieces<'_>> {
     Ok(Pieces::new(text))
 }
 
-/// All statements of a query text, in order; none for blanks, comments and semicolons.
+/// Parses all statements of a query text, in order. Empty statements are skipped.
 pub fn parse(text: &str) -> SqlResult<Vec<Parsed>> {
     pieces(text)?.map(|piece| parse_piece(text, piece)).collect()
 }
 
-/// The only statement of a query text; `None` for blanks and comments. Error: 42601 for several.
+/// Parses a text that contains at most one statement. Returns `None` if it is empty, and `42601` if
+/// it has several.
 pub fn parse_only(text: &str) -> SqlResult<Option<Parsed>> {
     let mut pieces = pieces(text)?;
     let Some(piece) = pieces.next() else { return Ok(None) };
@@ -98,7 +105,7 @@ pub fn parse_only(text: &str) -> SqlResult<Option<Parsed>> {
     Ok(Some(parsed))
 }
 
-/// The statement of a piece of `text`. Errors have their positions in the whole text.
+/// Parses the statement at `span` in `text`. Error positions are relative to the whole text.
 pub fn parse_piece(text: &str, piece: Piece) -> SqlResult<Parsed> {
     let Piece { range, end, closed } = piece;
     let stmt = statement_of(&text[range.start..end], closed);
@@ -106,7 +113,8 @@ pub fn parse_piece(text: &str, piece: Piece) -> SqlResult<Parsed> {
     Ok(Parsed { stmt, range })
 }
 
-/// The statement that `text` begins with and, where `closed`, ends with a semicolon.
+/// Parses `text` as exactly one statement, which must end with a semicolon if and only if
+/// `has_semicolon` is set.
 fn statement_of(text: &str, closed: bool) -> SqlResult<Stmt> {
     let source = Source::new(text);
     let tokens = table_query::spelled_out(lexer::tokens(&source)?, &source)?;
@@ -137,7 +145,7 @@ fn statement_of(text: &str, closed: bool) -> SqlResult<Stmt> {
     Err(refused(cursor.unexpected()))
 }
 
-/// The only expression of a text, as stored for a column default.
+/// Parses `text` as a single expression, such as a stored column default.
 pub fn parse_expression(text: &str) -> SqlResult<sqlparser::ast::Expr> {
     let source = Source::new(text);
     let tokens = lexer::tokens(&source)?;
@@ -146,7 +154,8 @@ pub fn parse_expression(text: &str) -> SqlResult<sqlparser::ast::Expr> {
     if cursor.at_end() { Ok(expression) } else { Err(cursor.unexpected()) }
 }
 
-/// The name in a text, as `nextval('s.t')` has it. Error: 42602 for what is no name.
+/// Parses `text` as a possibly qualified name, as in `nextval('s.t')`. Returns `42602` if it is not
+/// a valid name.
 pub fn parse_name(text: &str) -> SqlResult<names::QualifiedName> {
     let invalid =
         || SqlError::new(SqlState::InvalidName, format!("invalid name syntax: \"{text}\""));
@@ -157,14 +166,16 @@ pub fn parse_name(text: &str) -> SqlResult<names::QualifiedName> {
     if !cursor.at_end() {
         return Err(invalid());
     }
-    // Its place is not one of the statement's.
+    // Clear the span, because it does not refer to the statement's text.
     Ok(names::QualifiedName { span: sqlparser::tokenizer::Span::empty(), ..name })
 }
 
-/// A parser that no text can make recurse too deeply. Error: 54001 for a tree that would be too deep.
+/// Creates a parser for `tokens` whose recursion is bounded. Returns `54001` if the AST would be
+/// too deep or too large.
 fn parser_of(tokens: &[TokenWithSpan]) -> SqlResult<Parser<'static>> {
     check_depth(tokens)?;
-    // Each may double what there is to read.
+    // Each `BETWEEN SYMMETRIC` duplicates its operands, so nesting them grows the AST
+    // exponentially.
     let symmetric = tokens.iter().filter(|t| keyword_of(&t.token) == Keyword::SYMMETRIC).count();
     if symmetric > 0 && (tokens.len() as u128) << symmetric.min(64) > SYMMETRIC_TOKENS_MAX {
         return Err(error::too_complex("The statement has too many BETWEEN SYMMETRIC."));
@@ -187,7 +198,7 @@ fn parse_one(cursor: &mut Cursor<'_>) -> SqlResult<Stmt> {
     if let Some(stmt) = grammar::parse(cursor)? {
         return Ok(stmt);
     }
-    // Boxed at once: it is large, and moved often.
+    // Box the statement immediately, because it is large and is moved several times.
     let statement = cursor.foreign(|parser| parser.parse_statement().map(Box::new))?;
     if ddl_options::is_ddl(&statement) {
         return Ok(Stmt::Ddl(Box::new(ddl_options::parse(cursor, *statement)?)));
@@ -195,12 +206,12 @@ fn parse_one(cursor: &mut Cursor<'_>) -> SqlResult<Stmt> {
     Ok(Stmt::Sql(statement))
 }
 
-/// Refuses text whose tree would be deeper than what recursive code can walk.
+/// Rejects input (`54001`) whose AST would be too deep for recursive code to traverse.
 ///
-/// sqlparser reads `1 + 1 + 1 …` in a loop, so its recursion limit does not see the depth of the
-/// left-deep tree it builds. Each operator token may add one level to the tree at its level of
-/// parentheses, on top of the deepest of what stands there in parentheses; a comma starts over, but
-/// not for set operations, which have lists as operands:
+/// sqlparser parses `1 + 1 + 1 …` in a loop, so its recursion limit does not bound the depth of the
+/// resulting left-deep tree. This function computes an upper bound from the tokens. Within one pair
+/// of parentheses, each operator may add one level on top of the deepest nested group. A comma
+/// resets the count, except for set operations, whose operands contain commas:
 ///
 /// ```text
 /// f((a + b + c) + d, x)                 2 + 1 operators are on one path: a, b, c, d
@@ -214,7 +225,7 @@ fn check_depth(tokens: &[TokenWithSpan]) -> SqlResult<()> {
         let level = levels.last_mut().expect("one level is always open");
         match &token.token {
             Token::LParen | Token::LBracket => {
-                // `a[1][1] …` goes deeper, too.
+                // Chained subscripts such as `a[1][1] …` also deepen the tree.
                 let operators = usize::from(token.token == Token::LBracket);
                 level.operators += operators;
                 pending += operators;
@@ -251,15 +262,15 @@ fn check_depth(tokens: &[TokenWithSpan]) -> SqlResult<()> {
     Ok(())
 }
 
-/// What was read of one level of parentheses.
+/// The depth counters for one level of parentheses in [`check_depth`].
 #[derive(Default)]
 struct Level {
     set_operations: usize,
-    /// Other operators since the last comma.
+    /// The number of operators since the last comma, excluding set operations.
     operators: usize,
-    /// The depth of the deepest parentheses since the last comma.
+    /// The depth of the deepest parenthesized group since the last comma.
     deepest: usize,
-    /// The depth of what comes before the last comma, without set operations.
+    /// The greatest depth of the list items before the last comma, excluding set operations.
     before: usize,
 }
 
@@ -272,7 +283,7 @@ impl Level {
         self.set_operations + self.operators
     }
 
-    /// The depth under the set operations.
+    /// Returns the depth of the deepest operand below this level's set operations.
     fn depth_of_operand(&self) -> usize {
         self.before.max(self.operators + self.deepest)
     }
@@ -283,7 +294,8 @@ impl Level {
     }
 }
 
-/// MINUS is sqlparser's, which takes it for EXCEPT.
+/// Returns whether `token` is a set operator. This includes `MINUS`, which sqlparser accepts as a
+/// synonym for `EXCEPT`.
 fn is_set_operation(token: &Token) -> bool {
     matches!(
         keyword_of(token),

@@ -1,6 +1,8 @@
-//! `LIKE name` among the columns of a `CREATE TABLE`. sqlparser knows it only alone, and without most of its options.
+//! Parsing of `LIKE name` elements in the column list of `CREATE TABLE`.
 //!
-//! The elements are taken out of the tokens; each notes how many columns stand before it.
+//! sqlparser accepts `LIKE` only as the sole element, and without most options. The elements are
+//! therefore removed from the token stream and parsed separately, each with its position among the
+//! columns.
 
 use std::ops::Range;
 
@@ -12,19 +14,19 @@ use super::names::{QualifiedName, next_name, object_name};
 use crate::lexer::is_word;
 use crate::span::Source;
 
-/// `LIKE name [INCLUDING …] [EXCLUDING …]`.
+/// A parsed `LIKE name [INCLUDING …] [EXCLUDING …]` element.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LikeClause {
     pub name: QualifiedName,
-    /// How many columns are declared before it.
+    /// The number of column definitions that precede the element.
     pub position: usize,
     pub including: Including,
 }
 
-/// What comes along with the columns.
+/// The properties that `LIKE` copies in addition to the column names and types.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Including {
-    /// `CHECK`.
+    /// Whether `CHECK` constraints are copied.
     pub constraints: bool,
     pub defaults: bool,
     pub generated: bool,
@@ -32,12 +34,13 @@ pub struct Including {
     pub indexes: bool,
 }
 
-/// What `INCLUDING` and `EXCLUDING` take that tables here do not have.
+/// The `INCLUDING` and `EXCLUDING` options that are accepted but have no effect.
 const WITHOUT_EFFECT: [&str; 4] = ["COMMENTS", "COMPRESSION", "STATISTICS", "STORAGE"];
-/// What an element begins with that is no column.
+/// The keywords that start a table constraint rather than a column definition.
 const CONSTRAINTS: [&str; 6] = ["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN", "EXCLUDE"];
 
-/// The tokens without the clauses, and the clauses. Error: `42601` for what none may have.
+/// Removes the `LIKE` elements from the tokens of a `CREATE TABLE`, and returns the remaining
+/// tokens and the parsed elements. Returns `42601` for a malformed element.
 pub fn taken_out(
     tokens: Vec<TokenWithSpan>,
     source: &Source<'_>,
@@ -68,7 +71,8 @@ pub fn taken_out(
     Ok(([&tokens[..list.start], &kept, &tokens[list.end..]].concat(), likes))
 }
 
-/// Where the elements of a `CREATE TABLE` are, without the parentheses around them.
+/// Returns the token range of the element list of a `CREATE TABLE`, without its parentheses, or
+/// `None` for any other statement.
 fn elements(tokens: &[TokenWithSpan]) -> Option<Range<usize>> {
     let first = tokens.iter().find(|token| !is_blank(token))?;
     if !is_word(first, "CREATE") {
@@ -99,7 +103,8 @@ fn is_blank(token: &TokenWithSpan) -> bool {
     matches!(token.token, Token::Whitespace(_))
 }
 
-/// Reads a clause behind its first word, up to the token behind it.
+/// Parses a `LIKE` element after its keyword. `tokens` must end with one extra token after the
+/// element.
 fn clause<'t>(
     tokens: &mut std::iter::Peekable<impl Iterator<Item = &'t TokenWithSpan>>,
     position: usize,

@@ -1,4 +1,4 @@
-//! Identifiers as PostgreSQL stores them.
+//! Identifier handling that follows PostgreSQL: case folding, truncation and qualified names.
 
 use std::iter::Peekable;
 
@@ -6,10 +6,11 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-/// The longest identifier, in bytes (`NAMEDATALEN` - 1). Longer ones are cut.
+/// The maximum length of an identifier in bytes (`NAMEDATALEN` - 1). Longer ones are truncated.
 pub const NAME_BYTES_MAX: usize = 63;
 
-/// The stored spelling: lower case unless quoted, at most [`NAME_BYTES_MAX`] bytes.
+/// Returns an identifier as the catalog stores it: in lowercase unless quoted, and truncated to
+/// [`NAME_BYTES_MAX`] bytes.
 pub fn fold(ident: &Ident) -> String {
     let name = match ident.quote_style {
         Some(_) => ident.value.clone(),
@@ -18,7 +19,7 @@ pub fn fold(ident: &Ident) -> String {
     cut(name)
 }
 
-/// Cuts a name to [`NAME_BYTES_MAX`] bytes, between characters.
+/// Truncates a name to at most [`NAME_BYTES_MAX`] bytes at a character boundary.
 pub fn cut(mut name: String) -> String {
     if name.len() > NAME_BYTES_MAX {
         let end = (0..=NAME_BYTES_MAX).rev().find(|at| name.is_char_boundary(*at)).unwrap_or(0);
@@ -27,7 +28,8 @@ pub fn cut(mut name: String) -> String {
     name
 }
 
-/// `42601` for what sqlparser takes as a name though it is a string: `'t'`.
+/// Rejects a single-quoted string such as `'t'` (`42601`), which sqlparser accepts as an
+/// identifier.
 pub fn no_string(ident: &Ident) -> SqlResult<()> {
     if ident.quote_style != Some('\'') {
         return Ok(());
@@ -35,7 +37,7 @@ pub fn no_string(ident: &Ident) -> SqlResult<()> {
     Err(SqlError::new(SqlState::SyntaxError, format!("syntax error at or near \"{ident}\"")))
 }
 
-/// A possibly qualified name, with the place of its first part.
+/// An optionally schema-qualified name, with the source span of its first part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QualifiedName {
     pub schema: Option<String>,
@@ -44,13 +46,13 @@ pub struct QualifiedName {
 }
 
 impl QualifiedName {
-    /// A name without a schema that stands nowhere in the text.
+    /// Creates an unqualified name with an empty source span.
     pub fn plain(name: &str) -> QualifiedName {
         let span = sqlparser::tokenizer::Span::empty();
         QualifiedName { schema: None, name: name.to_owned(), span }
     }
 
-    /// As PostgreSQL prints it in messages.
+    /// Formats the name as PostgreSQL does in messages: `schema.name` or `name`, without quotes.
     pub fn display(&self) -> String {
         match &self.schema {
             Some(schema) => format!("{schema}.{}", self.name),
@@ -59,7 +61,8 @@ impl QualifiedName {
     }
 }
 
-/// Takes a name with its qualifiers from tokens without blanks. Error: a token that is no name.
+/// Parses a dotted name from a token stream without whitespace. On failure, returns the token that
+/// is not a word.
 pub fn next_name<'t>(
     tokens: &mut Peekable<impl Iterator<Item = &'t TokenWithSpan>>,
 ) -> Result<ObjectName, &'t TokenWithSpan> {
@@ -74,7 +77,8 @@ pub fn next_name<'t>(
     Ok(ObjectName::from(parts))
 }
 
-/// Reads `name`, `schema.name` or `database.schema.name`.
+/// Converts `name`, `schema.name` or `database.schema.name` to a case-folded [`QualifiedName`]. The
+/// database is ignored.
 pub fn object_name(name: &ObjectName) -> SqlResult<QualifiedName> {
     let mut parts = Vec::with_capacity(name.0.len());
     for part in &name.0 {

@@ -1,7 +1,7 @@
-//! `INSERT … OVERRIDING SYSTEM VALUE`, which sqlparser does not know.
+//! Parsing of `INSERT … OVERRIDING {SYSTEM | USER} VALUE`, which sqlparser does not support.
 //!
-//! The words are taken out of the tokens, and what they say is put into a field of the tree that only ClickHouse's
-//! grammar fills: the settings of an INSERT.
+//! The clause is removed from the token stream and stored in the `settings` of the `INSERT`, an AST
+//! field that only the ClickHouse dialect uses.
 
 use basalt_base::{SqlError, SqlResult};
 use sqlparser::ast::{Expr, Ident, Insert, Setting, Statement, Value};
@@ -9,18 +9,19 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::lexer::is_word;
 
-/// Whose values the identity columns of an INSERT get.
+/// The `OVERRIDING` clause of an `INSERT`, which selects the source of identity column values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Overriding {
-    /// `SYSTEM VALUE`: those given, also where the column is `GENERATED ALWAYS`.
+    /// `SYSTEM VALUE`: use the supplied values, even for a `GENERATED ALWAYS` column.
     System,
-    /// `USER VALUE`: those of the sequence, whatever is given.
+    /// `USER VALUE`: ignore the supplied values and use the sequence.
     User,
 }
 
 const KEY: &str = "overriding";
 
-/// The tokens without the clause, and what it says.
+/// Removes an `OVERRIDING` clause from `tokens`. Returns the remaining tokens and the clause, if
+/// any.
 pub fn taken_out(mut tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, Option<Overriding>) {
     let Some(begin) = tokens.iter().position(|token| is_word(token, "OVERRIDING")) else {
         return (tokens, None);
@@ -40,7 +41,8 @@ pub fn taken_out(mut tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, Option<
     (tokens, Some(overriding))
 }
 
-/// Puts the clause into the tree of its INSERT. Error: 0A000 where that is not the statement itself.
+/// Stores the clause in the AST of an `INSERT`. Returns `0A000` if `statement` is not a top-level
+/// `INSERT`.
 pub fn put_into(statement: &mut Statement, overriding: Overriding) -> SqlResult<()> {
     let Statement::Insert(insert) = statement else {
         return Err(SqlError::unsupported("OVERRIDING in anything but a plain INSERT"));
@@ -50,7 +52,7 @@ pub fn put_into(statement: &mut Statement, overriding: Overriding) -> SqlResult<
     Ok(())
 }
 
-/// What the clause of an INSERT says, if it has one.
+/// Returns the clause that [`attach`] stored in `insert`, if any.
 pub fn of(insert: &Insert) -> Option<Overriding> {
     let setting = insert.settings.as_ref()?.iter().find(|setting| setting.key.value == KEY)?;
     let is_system = setting.value == Expr::Value(Value::Boolean(true).into());

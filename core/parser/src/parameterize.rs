@@ -1,40 +1,46 @@
-//! Statements that differ in their numbers and strings only are planned once.
+//! Automatic parameterization, so that statements that differ only in their literals share one
+//! plan.
 //!
-//! Clients that send no parameters write their values into the text, so that each text is new. Here constants
-//! of such a statement become parameters: integers of the type they have anyway, strings of the type that the
-//! statement gives them, which is found as it is for a string in the text.
+//! A client that inlines its values sends a different text each time, which defeats the plan cache.
+//! This module replaces literals with parameters. An integer keeps the type that it would have as a
+//! literal, and the type of a string is inferred as it would be for the literal.
 //!
 //! ```text
 //! SELECT v FROM t WHERE k = 17 AND s = 'a' ORDER BY 1
-//! SELECT v FROM t WHERE k = $1 AND s = $2 ORDER BY 1            $1: int4, 17   $2: as s, a
+//! SELECT v FROM t WHERE k = $1 AND s = $2 ORDER BY 1        $1: int4, 17   $2: type of s, 'a'
 //! ```
-//! Only those are lifted that are compared with a column (`k = 17`, `k IN (1, 2)`, `k BETWEEN 1 AND 5`), are
-//! a whole value of INSERT, or are integers that a column is computed with (`v - 2`): what else a constant can
-//! mean (a position, a part of a type, a condition that is decided while it is planned) stays in the text. A
-//! text with anything unusual in it is taken as it is.
 //!
-//! Where a constant would be converted for each row that is looked at, the planner says so
-//! ([`Prepared::converts_params`](crate::sql::plan::Prepared)), and the statement is planned with its constants.
+//! A literal is replaced only if it is compared with a column (`k = 17`, `k IN (1, 2)`,
+//! `k BETWEEN 1 AND 5`), is a whole value of an `INSERT`, or is an integer in arithmetic with a
+//! column (`v - 2`). Other literals stay in the text, because they may be output positions, type
+//! modifiers or conditions that the planner folds. A statement with any unusual syntax is left
+//! unchanged.
+//!
+//! If a parameter would have to be cast for every scanned row, the planner sets
+//! `Prepared::converts_params` and the statement is planned with its literals instead.
 
 use basalt_base::SqlResult;
 use basalt_types::{Datum, SqlType, TextContext, text_format};
 
 use crate::split::{Lexeme, lexeme};
 
-/// A statement's text with parameters for constants, and what they stand for: `$1` is the first.
+/// A statement text whose literals have been replaced by parameters, and the extracted values in
+/// parameter order.
 #[derive(Debug, Default, PartialEq)]
 pub struct Lifted {
     pub text: String,
-    /// `Unknown` for strings.
+    /// The type of each parameter. `Unknown` for string literals.
     pub types: Vec<SqlType>,
     values: Vec<Datum>,
 }
 
-/// Longer statements are bulk loads, which do not come again.
+/// The longest statement to parameterize, in bytes. Longer ones are usually bulk loads that do not
+/// repeat.
 const TEXT_BYTES_MAX: usize = 2_048;
 const CONSTANTS_MAX: usize = 64;
 
-/// Words of statements in which expressions are compared with each other, or numbers are parts of types.
+/// Keywords that disable parameterization, because their statements match expressions against each
+/// other or use numbers as type modifiers.
 const REFUSED_WORDS: &[&str] = &[
     "ARRAY",
     "CAST",
@@ -55,9 +61,10 @@ const REFUSED_WORDS: &[&str] = &[
     "WINDOW",
     "WITH",
 ];
-/// From here on nothing is lifted: numbers may be positions and counts.
+/// Keywords after which no literal is replaced, because numbers may be output positions or row
+/// counts.
 const LAST_WORDS: &[&str] = &["FETCH", "FOR", "LIMIT", "OFFSET", "ORDER"];
-/// Words that are no columns, and behind which one may stand.
+/// Keywords that are not column names and may be followed by one.
 const BEFORE_COLUMNS: &[&str] = &[
     "ALL",
     "AND",
@@ -83,33 +90,33 @@ const BEFORE_COLUMNS: &[&str] = &[
     "WHEN",
     "WHERE",
 ];
-/// Words for constants.
+/// Keywords that are constants rather than column names.
 const CONSTANT_WORDS: &[&str] = &["FALSE", "NULL", "TRUE"];
 
 const COMPARISONS: &[&str] = &["=", "<", ">", "<=", ">=", "<>", "!="];
 const ARITHMETIC: &[&str] = &["+", "-", "*", "/", "%"];
 const OPERATOR_BYTES: &[u8] = b"+-*/<>=~!@#%^&|`?";
 
-/// What stands before the next lexeme.
+/// The scanner's state, which summarizes the lexemes before the current one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Before {
     Column,
-    /// A column and a comparison, BETWEEN, or the AND of one.
+    /// After a column and a comparison operator, `BETWEEN`, or the `AND` of a `BETWEEN`.
     Compared {
         between: bool,
     },
-    /// A column, maybe with constants, and an operator between numbers.
+    /// After a column, optionally combined with literals, and an arithmetic operator.
     Computed,
-    /// `column IN`, and then its parentheses.
+    /// After `column IN`. The opening parenthesis then leads to `List`.
     In,
     List,
-    /// A minus at this byte that belongs to the number behind it.
+    /// After a minus sign, at this byte offset, that belongs to the following number.
     Sign(usize, Place),
     Lifted(Place),
     Anything,
 }
 
-/// Where a constant stands.
+/// The syntactic context of a literal that can be parameterized.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
     Compared { between: bool },
@@ -118,7 +125,8 @@ enum Place {
 }
 
 impl Before {
-    /// Where a constant that comes next would stand, if it is one to lift.
+    /// Returns the context of a literal that follows this state, or `None` if such a literal must
+    /// stay in the text.
     fn place(self) -> Option<Place> {
         match self {
             Before::Compared { between } => Some(Place::Compared { between }),
@@ -130,7 +138,8 @@ impl Before {
     }
 }
 
-/// The statement with constants as parameters; `None` if it has none to lift, or has to be taken as it is.
+/// Replaces the literals of a statement with parameters. Returns `None` if it has no eligible
+/// literals or must be planned as written.
 pub fn lift(text: &str) -> Option<Lifted> {
     if text.len() > TEXT_BYTES_MAX {
         return None;
@@ -138,7 +147,7 @@ pub fn lift(text: &str) -> Option<Lifted> {
     let mut reading = Reading::new(text);
     while reading.next()? {}
     let Reading { mut lifted, copied, at, .. } = reading;
-    // What was not read may have a `$1` of the client's own.
+    // The unscanned remainder may contain the client's own parameters, whose numbers would clash.
     let is_whole = !text[at..].contains('$');
     if !is_whole || lifted.values.is_empty() || lifted.values.len() > CONSTANTS_MAX {
         return None;
@@ -151,13 +160,14 @@ struct Reading<'a> {
     text: &'a str,
     at: usize,
     before: Before,
-    /// An operand comes next: a word is a column then, and not what belongs to the operand before it.
+    /// Whether an operand is expected next. If so, a word is a column rather than a suffix of the
+    /// previous operand, such as an alias.
     wants_operand: bool,
-    /// Behind VALUES of an INSERT: within how many parentheses.
+    /// The parenthesis depth within the `VALUES` list of an `INSERT`, or `None` outside it.
     values: Option<u32>,
     inserts: bool,
     lifted: Lifted,
-    /// How much of the text was copied so far.
+    /// The number of input bytes already copied to the output.
     copied: usize,
 }
 
@@ -176,7 +186,8 @@ impl<'a> Reading<'a> {
         }
     }
 
-    /// Reads a lexeme. `false`: nothing more is to be lifted. `None`: the text is taken as it is.
+    /// Scans one lexeme. Returns `Some(true)` to continue, `Some(false)` if no more literals are to
+    /// be replaced, and `None` if the statement must not be parameterized.
     fn next(&mut self) -> Option<bool> {
         let Some((kind, end)) = lexeme(self.text, self.at) else { return Some(false) };
         let (start, token) = (self.at, &self.text[self.at..end]);
@@ -233,7 +244,7 @@ impl<'a> Reading<'a> {
         let place = match self.before {
             Before::Compared { between } => Place::Compared { between },
             Before::List => Place::List,
-            // On two lines, `'a' 'b'` is one string.
+            // Adjacent string literals, which form one string if a newline separates them.
             Before::Lifted(_) => return None,
             _ => return Some(Before::Anything),
         };
@@ -245,8 +256,8 @@ impl<'a> Reading<'a> {
         Some(self.lift(start, value, place))
     }
 
-    /// Whether something touches the constant just read: `5a`, `1.5.0`, `'a'b`. What it is a part of is not
-    /// decided here.
+    /// Returns whether the literal just scanned is directly followed by more text, as in `5a`,
+    /// `1.5.0` or `'a'b`. The scanner leaves such input to the real lexer.
     fn is_continued(&self) -> bool {
         let next = self.text.as_bytes().get(self.at).copied();
         next.is_some_and(|b| b.is_ascii_alphanumeric() || b"._'\"".contains(&b) || !b.is_ascii())
@@ -265,14 +276,14 @@ impl<'a> Reading<'a> {
             return (self.inserts || is("SELECT") || is("UPDATE") || is("DELETE"))
                 .then_some(Before::Anything);
         }
-        // `E'…'` and its like.
+        // A word that ends in a quote is a prefixed string such as `E'…'`.
         if is_one_of(token, REFUSED_WORDS) || token.ends_with('\'') {
             return None;
         }
         if is("VALUES") && self.inserts {
             self.values = Some(0);
         } else if self.values == Some(0) {
-            // ON CONFLICT, RETURNING.
+            // `ON CONFLICT` or `RETURNING` ends the `VALUES` list.
             self.values = None;
         }
         self.wants_operand = is_one_of(token, BEFORE_COLUMNS);
@@ -282,12 +293,12 @@ impl<'a> Reading<'a> {
             Before::Lifted(Place::Compared { between: true }) if is("AND") => {
                 Before::Compared { between: false }
             }
-            // A value of a list that is more than the constant.
+            // The list element continues after the literal, so the literal is not a whole value.
             Before::Lifted(Place::List) => return None,
             _ if self.wants_operand || !wanted || is_one_of(token, CONSTANT_WORDS) => {
                 Before::Anything
             }
-            // CURRENT_DATE and its like.
+            // SQL value functions such as `CURRENT_DATE` are not columns.
             _ if token.get(..7).is_some_and(|start| start.eq_ignore_ascii_case("CURRENT")) => {
                 Before::Anything
             }
@@ -310,7 +321,8 @@ impl<'a> Reading<'a> {
         Before::Anything
     }
 
-    /// Operators are as long as they can be, but for a sign behind a comparison: `a=-1`.
+    /// Scans the longest possible operator, except that a minus after a comparison is a sign, as in
+    /// `a=-1`. Returns `None` for an operator that disables parameterization.
     fn operator(&mut self, start: usize) -> Option<Before> {
         let rest = &self.text.as_bytes()[start..];
         let length = rest.iter().take_while(|byte| OPERATOR_BYTES.contains(byte)).count();
@@ -330,7 +342,8 @@ impl<'a> Reading<'a> {
                 Before::Compared { between: false }
             }
             (Before::Column | Before::Lifted(Place::Computed), false) => Before::Computed,
-            // `k = 2 + 3` is looked up while it is planned with its constants; so is a list of them.
+            // Keep `k = 2 + 3`, and lists of such expressions, as literals so that the planner can
+            // fold them into a key lookup.
             (Before::Lifted(_), _) => return None,
             (before, false) if operator == "-" && minus.is_none() => match before.place() {
                 Some(_) if matches!(before, Before::Sign(..)) => return None,
@@ -351,10 +364,10 @@ fn is_one_of(token: &str, words: &[&str]) -> bool {
 }
 
 impl Lifted {
-    /// The constants as values of the types that the statement's parameters have turned out to be.
+    /// Converts the extracted literals to `types`, the parameter types that the binder inferred.
     ///
     /// # Errors
-    /// A string that is no value of its type: 22P02, 22007 and their like.
+    /// The type's input error, such as `22P02` or `22007`, if a string is not a valid value.
     pub fn constants(self, types: &[SqlType], context: &TextContext<'_>) -> SqlResult<Vec<Datum>> {
         let typed = self.values.into_iter().zip(types);
         typed
@@ -367,7 +380,7 @@ impl Lifted {
 
     fn push(&mut self, text_before: &str, value: Datum) {
         self.text.push_str(text_before);
-        // `AND-5`: a sign may have kept a word and the number apart.
+        // In `AND-5`, only the sign separated the keyword from the number, so add a space.
         if self.text.ends_with(|c: char| c.is_alphanumeric() || "_\"'".contains(c)) {
             self.text.push(' ');
         }
@@ -382,8 +395,8 @@ impl Lifted {
     }
 }
 
-/// int4 or int8: the first that holds the number with its sign, as in PostgreSQL; `None` for those that are
-/// neither.
+/// Parses a signed integer as `int4` if it fits and otherwise as `int8`, as PostgreSQL does.
+/// Returns `None` if it is neither.
 fn integer(sign: &str, digits: &str) -> Option<Datum> {
     let number = format!("{sign}{digits}");
     number.parse().map(Datum::Int4).or_else(|_| number.parse().map(Datum::Int8)).ok()
@@ -396,7 +409,8 @@ mod tests {
 
     use super::*;
 
-    /// What becomes of a statement, `-` for one that stays as it is.
+    /// Test cases in the form `statement -> parameterized text [values]`, with `-` for a statement
+    /// that stays unchanged.
     const LIFTED: &str = r#"
         SELECT v FROM t WHERE k = 17                  -> SELECT v FROM t WHERE k = $1 [17]
         select v from t where k in (1, 3000000000)    -> select v from t where k in ($1, $2) [1 3000000000L]
@@ -472,13 +486,13 @@ mod tests {
         assert_eq!(lift(&format!("{}{}", values(1), " ".repeat(TEXT_BYTES_MAX))), None);
     }
 
-    /// As sqlparser reads it, but for blanks.
+    /// Returns sqlparser's tokens for `text`, without whitespace.
     fn tokens(text: &str) -> Option<Vec<Token>> {
         let tokens = Tokenizer::new(&super::super::DIALECT, text).tokenize().ok()?;
         Some(tokens.into_iter().filter(|token| !matches!(token, Token::Whitespace(_))).collect())
     }
 
-    /// The tokens of a lifted text with its constants back in their places.
+    /// Returns the tokens of a parameterized text with its literals substituted back.
     fn tokens_with_constants(lifted: &Lifted) -> Option<Vec<Token>> {
         let number = |value: i64| {
             let number = Token::Number(value.unsigned_abs().to_string(), false);
@@ -560,7 +574,7 @@ mod tests {
     ];
 
     proptest! {
-        /// Nothing but constants has become parameters, whatever the text is.
+        /// For any input, substituting the literals back reproduces the original tokens.
         #[test]
         fn the_tokens_are_the_same(
             start in prop::sample::select(&["SELECT", "INSERT INTO t VALUES (", "UPDATE t SET a ="][..]),

@@ -1,6 +1,7 @@
-//! `SELECT … INTO name`, which is `CREATE TABLE name AS SELECT …`.
+//! Parsing of `SELECT … INTO name`, which is equivalent to `CREATE TABLE name AS SELECT …`.
 //!
-//! The clause is taken out of the tokens, and the query becomes that of the other statement.
+//! The `INTO` clause is removed from the token stream, and the remaining query is wrapped in a
+//! `CREATE TABLE AS` statement.
 
 use std::ops::Range;
 
@@ -14,16 +15,17 @@ use crate::ast::{CreateTableAsStmt, Definition, Stmt};
 use crate::lexer::is_word;
 use crate::span::Source;
 
-/// The clause.
+/// A parsed `INTO` clause.
 pub struct Into {
     name: QualifiedName,
     unlogged: bool,
     is_temporary: bool,
-    /// Its bytes in the text.
+    /// The byte range of the clause in the statement text.
     place: Range<usize>,
 }
 
-/// The tokens without the clause, and what it says.
+/// Removes the `INTO` clause from the tokens of a query. Returns the remaining tokens and the
+/// clause, if any.
 pub fn taken_out(
     mut tokens: Vec<TokenWithSpan>,
     source: &Source<'_>,
@@ -43,7 +45,8 @@ pub fn taken_out(
     Ok((tokens, Some(Into { name, unlogged, is_temporary, place })))
 }
 
-/// Where the clause begins: an INTO outside of parentheses, in a statement that is a query.
+/// Returns the token index of `INTO` outside parentheses in a query, or `None` if there is none or
+/// the statement is not a query.
 fn place(tokens: &[TokenWithSpan]) -> Option<usize> {
     let mut visible = tokens.iter().filter(|token| !matches!(token.token, Token::Whitespace(_)));
     let first = visible.next()?;
@@ -64,14 +67,15 @@ fn place(tokens: &[TokenWithSpan]) -> Option<usize> {
     None
 }
 
-/// The statement for a query with the clause. Its text ends at `end`. Error: `0A000` where it is no query.
+/// Combines a query and its `INTO` clause into a `CREATE TABLE AS` statement. `end` is the byte
+/// offset at which the query ends. Returns `0A000` if `stmt` is not a query.
 pub fn as_definition(stmt: Stmt, into: Into, end: usize) -> SqlResult<Stmt> {
     let query = match stmt {
         Stmt::Sql(statement) => match *statement {
             Statement::Query(query) => query,
-            _ => return Err(SqlError::unsupported("INTO here")),
+            _ => return Err(SqlError::unsupported("INTO in this position")),
         },
-        _ => return Err(SqlError::unsupported("INTO here")),
+        _ => return Err(SqlError::unsupported("INTO in this position")),
     };
     let create = CreateTableAsStmt {
         name: into.name,

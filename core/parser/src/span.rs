@@ -1,19 +1,20 @@
-//! Where things are in the query text.
+//! Conversion between the three ways of addressing query text.
 //!
-//! sqlparser counts lines and columns; PostgreSQL reports one character position from 1; slices
-//! need bytes. `"é\nx"`: the `x` is line 2, column 1; position 3; byte 3.
+//! sqlparser uses lines and columns, PostgreSQL errors use a 1-based character position, and string
+//! slices use byte offsets. In `"é\nx"`, the `x` is at line 2, column 1, at position 3, and at byte
+//! 3.
 
 use std::ops::Range;
 
 use sqlparser::tokenizer::{Location, Span};
 
-/// The query text with the starts of its lines.
+/// A query text with indexes for converting sqlparser locations to positions and byte offsets.
 #[derive(Clone, Debug)]
 pub struct Source<'a> {
     text: &'a str,
-    /// Byte offset and character offset of each line, first line first.
+    /// The byte offset and character offset at which each line starts.
     lines: Vec<(usize, u32)>,
-    /// Byte offset of every [`STEP`]th character: a text may be one long line.
+    /// The byte offset of every [`STEP`]th character, which keeps lookups fast in a very long line.
     marks: Vec<usize>,
 }
 
@@ -40,14 +41,14 @@ impl<'a> Source<'a> {
         self.text
     }
 
-    /// The 1-based character position of a place, as PostgreSQL reports it; `None` for the empty
-    /// place that sqlparser gives to made-up nodes.
+    /// Returns the 1-based character position of a location, as PostgreSQL reports it. Returns
+    /// `None` for the empty location of a synthesized node.
     pub fn position(&self, place: Location) -> Option<u32> {
         let (_, first) = self.line(place)?;
         u32::try_from(place.column).ok()?.checked_add(first)
     }
 
-    /// The byte offset of a place, at most the text's length.
+    /// Returns the byte offset of a location, clamped to the length of the text.
     pub fn byte(&self, place: Location) -> usize {
         let Some((_, first)) = self.line(place) else { return 0 };
         let column = usize::try_from(place.column.saturating_sub(1)).unwrap_or(usize::MAX);
@@ -57,18 +58,18 @@ impl<'a> Source<'a> {
         mark + rest.char_indices().nth(index % STEP).map_or(rest.len(), |(at, _)| at)
     }
 
-    /// The bytes between two places.
+    /// Returns the byte range of a span.
     pub fn bytes(&self, span: Span) -> Range<usize> {
         let start = self.byte(span.start);
         start..self.byte(span.end).max(start)
     }
 
-    /// The text between two places.
+    /// Returns the text of a span.
     pub fn slice(&self, span: Span) -> &'a str {
         self.text.get(self.bytes(span)).unwrap_or("")
     }
 
-    /// The position just behind the text.
+    /// Returns the 1-based character position just past the end of the text.
     pub fn end_position(&self) -> u32 {
         u32::try_from(self.text.chars().count()).map_or(u32::MAX, |count| count.saturating_add(1))
     }

@@ -1,37 +1,37 @@
-//! Where the statements of a query text begin and end, found without reading them.
+//! Splits a query text into statements without parsing them.
 //!
-//! A text of 16 MiB may be a million statements, whose trees and tokens would be gigabytes. So the text
-//! is cut first, at the semicolons that are neither in a string, a name, a comment nor a dollar-quoted
-//! text, and only one piece at a time is read:
+//! A 16 MiB text can hold a million statements, whose tokens and ASTs would take gigabytes. The
+//! text is therefore split first, at semicolons outside strings, quoted identifiers, comments and
+//! dollar quotes, and the statements are parsed one at a time:
 //!
 //! ```text
 //! SELECT ';' ; /* ; */ SELECT 2 -- ;
 //! └────────┘ ▲         └──────┘
-//!  piece 1   semicolon piece 2
+//!   first    semicolon  second
 //! ```
 //!
-//! `BEGIN ATOMIC … END`, the body of a function, is not cut.
+//! A function body of the form `BEGIN ATOMIC … END` is not split.
 //!
-//! What is a token is decided by sqlparser, from the beginning of each piece. Where it does not see a
-//! piece end where this module does, the piece is a syntax error, never another statement. ([`constants`]
-//! rely on more: that numbers and strings are seen alike, in texts without comments. A test of theirs compares.)
-//!
-//! [`constants`]: super::constants
+//! sqlparser still tokenizes each statement from its start. If it disagrees with this module about
+//! where the statement ends, the result is a syntax error and never a different statement.
+//! Automatic parameterization relies on a stronger property, which its tests check: both recognize
+//! the same numbers and strings in text without comments.
 
 use std::ops::Range;
 
-/// A statement that was not read yet.
+/// The location of one unparsed statement in a query text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// From its first token to its last; never empty.
+    /// The byte range from the statement's first token to its last. Never empty.
     pub range: Range<usize>,
-    /// Behind its semicolon, or the end of the text.
+    /// The byte offset after the terminating semicolon, or the length of the text.
     pub end: usize,
-    /// A semicolon ends it.
+    /// Whether the statement is terminated by a semicolon.
     pub closed: bool,
 }
 
-/// The statements of a text, in order; blanks and comments alone are none.
+/// An iterator over the statements of a query text. Statements that contain only whitespace and
+/// comments are skipped.
 #[derive(Clone, Copy, Debug)]
 pub struct Pieces<'a> {
     text: &'a str,
@@ -71,11 +71,12 @@ impl Iterator for Pieces<'_> {
     }
 }
 
-/// Whether a place is in `BEGIN ATOMIC … END`, where semicolons end no statement.
+/// The state that tracks `BEGIN ATOMIC … END` blocks, within which semicolons do not end the
+/// statement.
 #[derive(Default)]
 struct Atomic {
     begins: bool,
-    /// `CASE … END` in it counts as well.
+    /// The number of unclosed blocks, including `CASE … END` expressions inside them.
     depth: usize,
 }
 
@@ -92,14 +93,14 @@ impl Atomic {
 }
 
 pub(super) enum Lexeme {
-    /// Blanks or a comment.
+    /// Whitespace or a comment.
     Blank,
     Semicolon,
     Other,
 }
 
-/// What begins at byte `at`, and where it ends; `None` at the end of the text. What is opened and not
-/// closed goes on to the end of the text.
+/// Scans the lexeme that starts at byte `offset`, and returns its kind and end offset, or `None` at
+/// the end of the text. An unterminated string or comment extends to the end of the text.
 pub(super) fn lexeme(text: &str, at: usize) -> Option<(Lexeme, usize)> {
     let bytes = text.as_bytes();
     let next = bytes.get(at + 1).copied();
@@ -124,7 +125,8 @@ pub(super) fn lexeme(text: &str, at: usize) -> Option<(Lexeme, usize)> {
     Some(found)
 }
 
-/// Behind a comment that may hold others; `None` if it is not closed.
+/// Returns the offset after a block comment, which may be nested, or `None` if it is unterminated.
+/// `offset` points just past the opening `/*`.
 fn comment_end(bytes: &[u8], mut at: usize) -> Option<usize> {
     let mut depth = 1;
     while depth > 0 {
@@ -144,7 +146,8 @@ fn comment_end(bytes: &[u8], mut at: usize) -> Option<usize> {
     Some(at)
 }
 
-/// Behind the closing quote; a doubled quote, and where `escapes` one behind a backslash, is none.
+/// Returns the offset after the closing `quote`, or the end of the input. Doubled quotes are
+/// skipped, as are backslash escapes if `escapes` is set.
 fn quoted_end(bytes: &[u8], mut at: usize, quote: u8, escapes: bool) -> usize {
     while let Some(byte) = bytes.get(at).copied() {
         let doubled = byte == quote && bytes.get(at + 1) == Some(&quote);
@@ -160,7 +163,7 @@ fn quoted_end(bytes: &[u8], mut at: usize, quote: u8, escapes: bool) -> usize {
     bytes.len()
 }
 
-/// Behind `$1`, `$$…$$` or `$tag$…$tag$`.
+/// Returns the offset after a parameter (`$1`) or a dollar-quoted string (`$$…$$`, `$tag$…$tag$`).
 fn dollar_end(text: &str, at: usize) -> usize {
     let rest = &text[at + 1..];
     let tag = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
@@ -173,7 +176,8 @@ fn dollar_end(text: &str, at: usize) -> usize {
     text[body..].find(opening).map_or(text.len(), |length| body + length + opening.len())
 }
 
-/// Behind a number: an `E` right after it begins a string only where it is no exponent.
+/// Returns the offset after a number. An `E` belongs to the number only if an exponent follows,
+/// because it may otherwise start an escape string.
 fn number_end(bytes: &[u8], at: usize) -> usize {
     let digits = |from: usize| bytes[from..].iter().take_while(|b| b.is_ascii_digit()).count();
     let mut end = at + digits(at);
@@ -195,7 +199,8 @@ fn number_end(bytes: &[u8], at: usize) -> usize {
     end
 }
 
-/// Behind a word, or behind the string it introduces: in `E'…'` and `X'…'` backslashes escape.
+/// Returns the offset after a word. For the prefixes in `E'…'` and `X'…'`, the string is included,
+/// with backslash escapes.
 fn word_end(bytes: &[u8], at: usize) -> usize {
     let length = bytes[at..].iter().take_while(|b| is_word_part(**b)).count();
     let end = at + length;
@@ -244,7 +249,8 @@ mod tests {
         }
     }
 
-    /// The pieces as sqlparser's tokens of the whole text have them; `None` where it sees no tokens.
+    /// Counts the statements in `text` using sqlparser's tokenizer. Returns `None` if tokenizing
+    /// fails.
     fn by_tokens(text: &str) -> Option<usize> {
         let tokens = Tokenizer::new(&super::super::DIALECT, text).tokenize().ok()?;
         let statements = tokens.split(|token| *token == Token::SemiColon);
@@ -256,8 +262,9 @@ mod tests {
     }
 
     proptest! {
-        /// Both cut every text alike, made of all that may hide a semicolon; but for operators, where
-        /// sqlparser takes the beginning of a comment as a part.
+        /// The splitter agrees with sqlparser on texts built from constructs that can hide a
+        /// semicolon. Operators are excluded, because sqlparser treats a comment opener as part of
+        /// a preceding operator.
         #[test]
         fn pieces_are_what_the_tokens_say(
             parts in prop::collection::vec(

@@ -1,11 +1,14 @@
-//! `UPDATE t SET a[2] = 7`: sqlparser assigns to whole columns only.
+//! Parsing of subscripted assignment targets such as `UPDATE t SET a[2] = 7`, which sqlparser does
+//! not support.
 //!
-//! The subscripts become a last part of the column's name, as written, behind a dollar that no name of a user's has first:
+//! The source text of the subscripts is encoded as an extra name part with a `$` prefix, which no
+//! unquoted identifier can have:
 //!
 //! ```text
 //!   SET a[2] = 7, b [1:2][3] = c        SET a."$[2]" = 7, b."$[1:2][3]" = c
 //! ```
-//! The binder reads them: [`of_target`].
+//!
+//! The binder recovers the subscripts with [`decode_target`].
 
 use basalt_base::{SqlError, SqlResult};
 use sqlparser::ast::{AccessExpr, Expr, Ident};
@@ -18,14 +21,14 @@ use crate::span::Source;
 
 const MARK: char = '$';
 
-/// The tokens with names in the place of assigned parts of columns.
+/// Rewrites the subscripts of each assignment target in a `SET` clause to an encoded name part.
 pub fn as_names(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWithSpan> {
     let has = |wanted: &dyn Fn(&TokenWithSpan) -> bool| tokens.iter().any(wanted);
     if !has(&|token| token.token == Token::LBracket) || !has(&|token| is_word(token, "SET")) {
         return tokens;
     }
     let mut result = Vec::with_capacity(tokens.len());
-    // The parentheses that are open, and how many were where each SET clause began.
+    // The current bracket depth, and the depth at which each open `SET` clause began.
     let (mut depth, mut clauses) = (0usize, Vec::new());
     let mut begins_target = false;
     let mut at = 0;
@@ -61,7 +64,7 @@ pub fn as_names(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWit
                     clauses.push(depth);
                     begins_target = true;
                 }
-                // Behind these a comma is another's.
+                // These keywords end the `SET` clause, so later commas do not start a new target.
                 Keyword::WHERE | Keyword::RETURNING | Keyword::WHEN => {
                     clauses.retain(|clause| *clause != depth);
                 }
@@ -72,7 +75,8 @@ pub fn as_names(tokens: Vec<TokenWithSpan>, source: &Source<'_>) -> Vec<TokenWit
     result
 }
 
-/// The place behind the subscripts that stand before an equals sign; `None` if there are none.
+/// Returns the token index after the subscripts that start at `from`, or `None` unless there are
+/// subscripts followed by `=`.
 fn end_of_subscripts(tokens: &[TokenWithSpan], from: usize) -> Option<usize> {
     let (mut depth, mut end) = (0usize, None);
     for (at, token) in tokens.iter().enumerate().skip(from) {
@@ -91,12 +95,13 @@ fn end_of_subscripts(tokens: &[TokenWithSpan], from: usize) -> Option<usize> {
     None
 }
 
-/// The subscripts that the last part of an assigned name stands for; `None` for a field of a composite type.
+/// Parses the subscripts encoded in the last part of an assignment target. Returns `None` if the
+/// part is an ordinary field name.
 pub fn of_target(part: &Ident) -> SqlResult<Option<Vec<AccessExpr>>> {
     let Some(subscripts) = part.value.strip_prefix(MARK) else { return Ok(None) };
     match parse_expression(&format!("x{subscripts}"))? {
         Expr::CompoundFieldAccess { access_chain, .. } => Ok(Some(access_chain)),
-        _ => Err(SqlError::internal("subscripts that are none")),
+        _ => Err(SqlError::internal("invalid encoded subscripts")),
     }
 }
 

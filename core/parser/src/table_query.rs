@@ -1,13 +1,14 @@
-//! `TABLE t`: another way to write `SELECT * FROM t`, which sqlparser takes for a table only in places.
+//! Rewrites `TABLE t` to the equivalent `SELECT * FROM t`, because sqlparser supports it only in
+//! some positions.
 //!
 //! ```text
 //! (TABLE t) UNION ALL TABLE u     (SELECT * FROM t) UNION ALL SELECT * FROM u
 //! ```
 //!
-//! Behind the name the query must end, but for a set operation, ORDER BY, LIMIT and the like: it is
-//! no FROM clause.
+//! Unlike a `FROM` clause, the table name can be followed only by a set operation, `ORDER BY`, a
+//! row limit or a locking clause.
 //!
-//! Left out: `INSERT INTO t TABLE u` and `WITH … TABLE u`, which are refused.
+//! `INSERT INTO t TABLE u` and `WITH … TABLE u` are not rewritten, and are rejected.
 
 use basalt_base::SqlResult;
 use sqlparser::keywords::Keyword;
@@ -16,8 +17,8 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use super::{error, keyword_of};
 use crate::span::Source;
 
-/// The tokens of a statement, with `SELECT * FROM` in the place of each TABLE that begins a query.
-/// Error: 42601 for what may not stand behind the table.
+/// Replaces each `TABLE` keyword that begins a query with `SELECT * FROM`. Returns `42601` if an
+/// invalid token follows the table name.
 pub fn spelled_out(
     tokens: Vec<TokenWithSpan>,
     source: &Source<'_>,
@@ -42,8 +43,9 @@ pub fn spelled_out(
     Ok(result)
 }
 
-/// Where a TABLE begins a query: first, in parentheses, or behind a set operation, before a name.
-/// Error: where something follows that may not.
+/// Returns the token indexes at which `TABLE name` begins a query: at the start of the statement,
+/// after an opening parenthesis, or after a set operator. On failure, returns the index of an
+/// invalid token after the name.
 fn places(tokens: &[TokenWithSpan]) -> Result<Vec<usize>, usize> {
     let is_blank = |at: &usize| matches!(tokens[*at].token, Token::Whitespace(_));
     let visible: Vec<usize> = (0..tokens.len()).filter(|at| !is_blank(at)).collect();
@@ -69,7 +71,8 @@ fn places(tokens: &[TokenWithSpan]) -> Result<Vec<usize>, usize> {
     Ok(places)
 }
 
-/// The place behind EXPLAIN and its options, if the statement begins with them.
+/// Returns the index of the first token after a leading `EXPLAIN` and its options, or 0 if there is
+/// no `EXPLAIN`.
 fn begin_of_query<'a>(token: &impl Fn(usize) -> Option<&'a Token>) -> usize {
     let keyword = |nth| token(nth).map_or(Keyword::NoKeyword, keyword_of);
     if keyword(0) != Keyword::EXPLAIN {
@@ -82,7 +85,7 @@ fn begin_of_query<'a>(token: &impl Fn(usize) -> Option<&'a Token>) -> usize {
     1 + (1..).take_while(is_option).count()
 }
 
-/// The place behind `[ONLY] name [*]`.
+/// Returns the index after the `[ONLY] name [*]` that starts at `begin`.
 fn end_of_name<'a>(begin: usize, token: &impl Fn(usize) -> Option<&'a Token>) -> usize {
     let is_only = token(begin).is_some_and(|token| keyword_of(token) == Keyword::ONLY);
     let mut end = begin + 1;
@@ -95,7 +98,7 @@ fn end_of_name<'a>(begin: usize, token: &impl Fn(usize) -> Option<&'a Token>) ->
     if token(end) == Some(&Token::Mul) { end + 1 } else { end }
 }
 
-/// Whether `TABLE t` may have this behind it.
+/// Returns whether `token` may follow `TABLE t`.
 fn may_follow(token: &Token) -> bool {
     matches!(token, Token::RParen | Token::SemiColon)
         || matches!(

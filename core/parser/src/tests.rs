@@ -57,7 +57,7 @@ fn parse_script() {
     golden::check("parse.txt", include_str!("golden/parse.txt"), show);
 }
 
-/// An expression with all its parentheses.
+/// Formats an expression fully parenthesized, to show how it was parsed.
 fn tree(expr: &Expr) -> String {
     let not = |negated: &bool| if *negated { "NOT " } else { "" };
     match expr {
@@ -98,7 +98,7 @@ fn precedence_script() {
     });
 }
 
-/// Column defaults are kept as what is printed of them.
+/// Printing must round-trip, because column defaults are stored as printed text.
 #[test]
 fn what_is_printed_reads_as_the_same_tree() {
     let script = include_str!("golden/precedence.txt");
@@ -196,8 +196,8 @@ proptest! {
     }
 }
 
-/// What [`dialect`] reads at a glance is what sqlparser reads, and what looks like it and is something else
-/// stays that.
+/// The fast path for operands in [`dialect`] gives the same result as sqlparser, including for
+/// inputs that only look like simple operands.
 #[test]
 fn operands_read_at_a_glance_are_those_sqlparser_reads() {
     let operands = [

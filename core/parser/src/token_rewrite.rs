@@ -1,6 +1,7 @@
-//! Spellings of PostgreSQL that sqlparser does not know, written as ones it knows before it reads them.
+//! Token-level rewrites that turn PostgreSQL syntax unknown to sqlparser into equivalent syntax
+//! that it can parse.
 //!
-//! | written | read |
+//! | input | rewritten to |
 //! |---|---|
 //! | `trim(both from x)` | `trim(both ' ' from x)` |
 //! | `substring(x for n from m)`, `substring(x similar p escape e)` | `substring(x, m, n)`, `substring(x, p, e)` |
@@ -11,27 +12,27 @@
 //! | `((select …) union (select …))` in an expression | `(select * from ((select …) union (select …)) as "?")` |
 //! | `for no key update`, `for key share` | `for update`, `for share` |
 //! | `for update of a, b` | `for update of a for update of b` |
-//! | `delete from t *`, `update only t` | without the star and ONLY: no table has children |
-//! | `from only (t)`, `group by all a`, `for read only` | `from t`, `group by a`, nothing |
+//! | `delete from t *`, `update only t` | `delete from t`, `update t` (there is no table inheritance) |
+//! | `from only (t)`, `group by all a`, `for read only` | `from t`, `group by a`, removed |
 //! | `from f(x) as (a int)` | `from f(x) as f (a int)` |
 //! | `explain analyse`, `explain (select …)` | `explain analyze`, `explain (format text) (select …)` |
 //! | `f(a := 1)` | `f(a => 1)` |
-//! | `drop index concurrently i` | `drop index i`: it keeps nobody waiting anyway |
+//! | `drop index concurrently i` | `drop index i` (which does not block other sessions either) |
 //! | `x between a = b and c` | `x between (a = b) and c` |
-//! | `select` without anything | `select from (select 1) as "?"` |
+//! | `select` with an empty select list | `select from (select 1) as "?"` |
 //! | `current_schema`, `current_role` | `current_schema()`, `current_role()` |
 //! | `operator(pg_catalog.=) any` | `= any` |
 //! | `row (a, b)` | `(a, b)` |
 //! | `(t).a`, `(t).*` | `t.a`, `t.*` |
 //! | `alter column a type text collate "C"` | `alter column a type text` |
-//! | `alter column a drop identity if exists` | `alter column a set default "$drop identity if exists"`, see [`Dropped`] |
-//! | `tablespace pg_default`, `using index tablespace pg_default` | nothing: there is no other |
-//! | `create table … with (oids = false)`, `… without oids` | without it: that is all there is |
+//! | `alter column a drop identity if exists` | `alter column a set default "$drop identity if exists"`, see [`DropColumnProperty`] |
+//! | `tablespace pg_default`, `using index tablespace pg_default` | removed (it is the only tablespace) |
+//! | `create table … with (oids = false)`, `… without oids` | removed (tables never have OIDs) |
 //! | `f(a, variadic b)` | `f(a, variadic => b)` |
-//! | `x in ((select …), 2)` | `x in ("$list", (select …), 2)`, see [`elements_of_list`] |
-//! | `(order by a rows 1 preceding exclude ties)` | `(order by a, $exclude ties rows 1 preceding)`, see [`excluded_from_frame`] |
+//! | `x in ((select …), 2)` | `x in ("$list", (select …), 2)`, see [`in_list_elements`] |
+//! | `(order by a rows 1 preceding exclude ties)` | `(order by a, $exclude ties rows 1 preceding)`, see [`split_frame_exclusion`] |
 //!
-//! `TABLE t` has a module of its own, [`super::table_query`].
+//! `TABLE t` is rewritten separately, in [`super::table_query`].
 
 use sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, OrderByExpr, Value,
@@ -44,13 +45,16 @@ use crate::Exclusion;
 
 const DEFAULT_TABLESPACE: &str = "pg_default";
 const KNOWN_COLLATIONS: [&str; 4] = ["default", "C", "POSIX", "ucs_basic"];
-/// Arguments that are exchanged may have others in them; so deep they are read.
+/// The maximum number of rewrite passes. Reordered arguments may contain further constructs to
+/// rewrite, and each level of such nesting needs another pass.
 const PASSES_MAX: usize = 8;
 
-/// Stands first in a list behind IN that would be taken for a subquery.
+/// The sentinel inserted at the start of an `IN` list that sqlparser would otherwise parse as a
+/// subquery.
 const LIST_MARK: &str = "$list";
 
-/// The elements that were written in a list behind IN.
+/// Returns the elements of an `IN` list as the user wrote them, without the sentinel that the
+/// rewriter may have inserted.
 pub fn elements_of_list(list: &[Expr]) -> &[Expr] {
     match list {
         [Expr::Identifier(mark), rest @ ..] if mark.value == LIST_MARK && !rest.is_empty() => rest,
@@ -58,7 +62,7 @@ pub fn elements_of_list(list: &[Expr]) -> &[Expr] {
     }
 }
 
-/// The tokens of a statement as sqlparser reads them.
+/// Applies all rewrites to the tokens of a statement, so that sqlparser can parse them.
 pub fn known_to_parser(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     if !tokens.iter().any(|token| may_begin(&token.token)) {
         return tokens;
@@ -73,7 +77,7 @@ pub fn known_to_parser(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     tokens
 }
 
-/// Rewrites what it can at once; false if there may be more in what it moved.
+/// Runs one rewrite pass. The returned flag is false if tokens were moved and need another pass.
 fn pass(tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, bool) {
     let is_blank = |at: &usize| matches!(tokens[*at].token, Token::Whitespace(_));
     let visible: Vec<usize> = (0..tokens.len()).filter(|at| !is_blank(at)).collect();
@@ -108,7 +112,7 @@ fn pass(tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, bool) {
     (result, is_done)
 }
 
-/// Whether a statement with this token may have one of the spellings.
+/// Returns whether `token` can trigger a rewrite. Statements without such a token are skipped.
 fn may_begin(token: &Token) -> bool {
     matches!(
         keyword_of(token),
@@ -137,26 +141,28 @@ fn may_begin(token: &Token) -> bool {
     ) || is_word(token, "oids")
 }
 
-/// Whether a token is this word, in any case, without quotes.
+/// Returns whether `token` is the unquoted `word`, ignoring case.
 fn is_word(token: &Token, word: &str) -> bool {
     matches!(token, Token::Word(found)
         if found.quote_style.is_none() && found.value.eq_ignore_ascii_case(word))
 }
 
-/// Tokens put before the one at a place, which is kept or not.
+/// An edit that inserts `tokens` before the token at index `at`, and deletes that token unless
+/// `keeps_original` is set.
 struct Edit {
     at: usize,
     tokens: Vec<Token>,
     keeps: bool,
 }
 
-/// The tokens of a statement without blanks, and what is to be changed.
+/// The state of one rewrite pass: the statement's tokens without whitespace, and the pending edits.
 struct Text<'a> {
     tokens: Vec<&'a Token>,
     edits: Vec<Edit>,
-    /// Behind the last tokens that were moved, which are left for the next pass.
+    /// The index after the last moved token. Moved tokens are not examined until the next pass.
     moved_to: usize,
-    /// The parenthesis that may hold the VALUES of an INSERT.
+    /// The token index at which the source of an `INSERT` starts, which may be a parenthesized
+    /// `VALUES` list.
     source_of_insert: Option<usize>,
 }
 
@@ -203,7 +209,8 @@ impl<'a> Text<'a> {
         self.replace(at, Vec::new());
     }
 
-    /// The place of the parenthesis that closes the one at a place.
+    /// Returns the index of the parenthesis that closes the one at `open`, or `None` if it is
+    /// unclosed or nested too deeply.
     fn closing(&self, open: usize) -> Option<usize> {
         let mut depth = 0usize;
         for (at, token) in self.tokens.iter().enumerate().skip(open) {
@@ -222,7 +229,8 @@ impl<'a> Text<'a> {
         None
     }
 
-    /// The place of a keyword right within the parentheses from `open` to `close`.
+    /// Returns the index of `keyword` between the parentheses at `open` and `close`, ignoring
+    /// nested parentheses.
     fn within(&self, open: usize, close: usize, keyword: Keyword) -> Option<usize> {
         let mut depth = 0usize;
         (open..close).find(|at| {
@@ -235,7 +243,8 @@ impl<'a> Text<'a> {
         })
     }
 
-    /// The place behind a name with its schema.
+    /// Returns the index after the possibly qualified name that starts at `at`, skipping a leading
+    /// `ONLY`.
     fn behind_name(&self, mut at: usize) -> usize {
         if self.keyword(at) == Keyword::ONLY {
             at += 1;
@@ -285,7 +294,7 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// Whether these keywords stand right before a place.
+    /// Returns whether `keywords` immediately precede the token at `at`.
     fn follows(&self, at: usize, keywords: &[Keyword]) -> bool {
         let Some(first) = at.checked_sub(keywords.len()) else { return false };
         (first..at).map(|at| self.keyword(at)).eq(keywords.iter().copied())
@@ -300,7 +309,8 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// The AS between a function in FROM and the definitions of its columns: the function's name is its alias.
+    /// Rewrites `FROM f(x) AS (a int)` by inserting the function's name as the alias. `at` is the
+    /// index of `AS`.
     fn definitions_without_alias(&mut self, at: usize) {
         let is_name = matches!(self.tokens.get(at + 2), Some(Token::Word(_)));
         let is_statement = matches!(
@@ -330,7 +340,8 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// `TYPE text COLLATE "C"`: all collations that there are compare bytes.
+    /// Removes `COLLATE` from `ALTER COLUMN … TYPE` for the supported collations, which all compare
+    /// bytewise.
     fn collation(&mut self, at: usize) {
         let is_type =
             (0..at).rev().map(|before| self.tokens[before]).find_map(|token| match token {
@@ -344,7 +355,8 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// `ALTER COLUMN … DROP`, where sqlparser knows only defaults and NOT NULL.
+    /// Rewrites `ALTER COLUMN … DROP IDENTITY` and `DROP EXPRESSION IF EXISTS` to `SET DEFAULT`
+    /// with a sentinel, because sqlparser can drop only defaults and `NOT NULL`.
     fn drop_of_column(&mut self, at: usize) {
         let before = |count| at.checked_sub(count).map(|at| self.keyword(at));
         let is_of_column = before(2) == Some(Keyword::ALTER)
@@ -391,7 +403,7 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// `(t).`, before a column or a star.
+    /// Returns whether `(t).` starts at `open` and is not the argument list of a function call.
     fn is_row_of_table(&self, open: usize) -> bool {
         let is_name = |at: usize| matches!(self.tokens.get(at), Some(Token::Word(_)));
         let is_called =
@@ -403,7 +415,8 @@ impl<'a> Text<'a> {
             && !is_called
     }
 
-    /// A list that begins with a subquery: sqlparser takes that for all there is.
+    /// Inserts a sentinel into an `IN` list that begins with a subquery, because sqlparser would
+    /// parse that subquery as the whole right operand.
     fn in_list(&mut self, at: usize) {
         let open = at + 1;
         let first = (open..).find(|at| !self.is(*at, &Token::LParen)).unwrap_or(open);
@@ -412,7 +425,7 @@ impl<'a> Text<'a> {
             return;
         }
         let Some(end) = self.closing(open + 1) else { return };
-        // What goes on as a query is one.
+        // If query syntax follows the first subquery, the operand is a query rather than a list.
         let goes_on = matches!(
             self.keyword(end + 1),
             Keyword::UNION
@@ -431,9 +444,10 @@ impl<'a> Text<'a> {
         self.put(open + 1, vec![name(LIST_MARK), Token::Comma]);
     }
 
-    /// A lower bound that is a comparison: sqlparser ends it at the operator.
+    /// Parenthesizes the lower bound of `BETWEEN` if it contains a comparison, because sqlparser
+    /// would end the bound at the operator.
     fn between(&mut self, at: usize) {
-        /// Operands and operators of a bound that are looked at.
+        /// The maximum number of operands and operators to examine in the bound.
         const PARTS_MAX: usize = 32;
         let (mut end, mut compares) = (at + 1, false);
         for _ in 0..PARTS_MAX {
@@ -527,7 +541,8 @@ impl<'a> Text<'a> {
         (close + 1..close + 3 + usize::from(has_ties)).for_each(|at| self.remove(at));
     }
 
-    /// The options of a sequence in the one order that sqlparser reads.
+    /// Reorders the sequence options of an identity column into the only order that sqlparser
+    /// accepts.
     fn identity(&mut self, at: usize) {
         const ORDER: [Keyword; 6] = [
             Keyword::INCREMENT,
@@ -559,7 +574,8 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// A parenthesis with VALUES behind it.
+    /// Rewrites a parenthesized `VALUES` list: unwraps the source of an `INSERT`, and turns one in
+    /// an expression into a subquery.
     fn values(&mut self, open: usize) {
         let Some(close) = self.closing(open) else { return };
         if self.source_of_insert == Some(open) {
@@ -572,7 +588,8 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// Whether sqlparser takes a parenthesis for that of a query, whatever is in it.
+    /// Returns whether sqlparser always parses the parenthesis at `open` as the start of a query,
+    /// judging by the preceding keyword.
     fn begins_query(&self, open: usize) -> bool {
         let before = if open == 0 { Keyword::AS } else { self.keyword(open - 1) };
         matches!(
@@ -590,14 +607,16 @@ impl<'a> Text<'a> {
         )
     }
 
-    /// Makes the query in parentheses one over itself.
+    /// Rewrites the parenthesized `(query)` to `(SELECT * FROM (query) AS alias)`.
     fn put_in_from(&mut self, open: usize, close: usize, alias: &str) {
         let begin = [word("SELECT"), Token::Mul, word("FROM"), Token::LParen];
         self.put(open + 1, begin.to_vec());
         self.put(close, vec![Token::RParen, word("AS"), name(alias)]);
     }
 
-    /// The first one behind a query in parentheses that others are around: sqlparser takes those for an expression's.
+    /// Rewrites `((SELECT …) UNION …)` in an expression to a subquery, because sqlparser would
+    /// parse the outer parentheses as part of the expression. `at` is the index of the set
+    /// operator.
     fn set_operation(&mut self, at: usize) {
         let Some(first) = at.checked_sub(1).and_then(|close| self.opening(close)) else { return };
         let Some(open) = first.checked_sub(1).filter(|open| self.is(*open, &Token::LParen)) else {
@@ -616,7 +635,8 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// The place of the parenthesis that the one at a place closes.
+    /// Returns the index of the parenthesis that the one at `close` closes, or `None` if there is
+    /// none.
     fn opening(&self, close: usize) -> Option<usize> {
         let mut depth = 0usize;
         for at in (0..=close).rev() {
@@ -665,7 +685,7 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// Whether a table follows what stands here.
+    /// Returns whether the keyword at `at` is followed by a table name.
     fn names_table(&self, at: usize) -> bool {
         let before = self.keyword(at);
         matches!(
@@ -701,7 +721,8 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// Only where an operand begins: elsewhere it is a name.
+    /// Appends `()` to `CURRENT_SCHEMA` or `CURRENT_ROLE` where it starts an operand. In other
+    /// positions the word is an identifier.
     fn call_without_list(&mut self, at: usize) {
         let begins = match at.checked_sub(1).map(|before| self.tokens[before]) {
             None | Some(Token::Period | Token::RParen | Token::Number(..)) => false,
@@ -716,7 +737,7 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// A row of several columns needs no word.
+    /// Removes the keyword `ROW` from a row constructor with several fields, where it is optional.
     fn row(&mut self, at: usize) {
         let Some(close) = self.closing(at + 1) else { return };
         let mut depth = 0usize;
@@ -733,7 +754,8 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// At the end of a window's frame.
+    /// Rewrites the `EXCLUDE` clause of a window frame to a sentinel key at the end of the window's
+    /// `ORDER BY`.
     fn exclude(&mut self, at: usize) {
         let rest: String =
             self.tokens[at..].iter().take(4).map(|token| format!("{token} ")).collect();
@@ -779,7 +801,7 @@ impl<'a> Text<'a> {
     }
 }
 
-/// What a frame may leave out, as written.
+/// The frame exclusion clauses and their SQL text.
 const EXCLUSIONS: &[(&str, Exclusion)] = &[
     ("exclude no others", Exclusion::Nothing),
     ("exclude current row", Exclusion::CurrentRow),
@@ -787,8 +809,9 @@ const EXCLUSIONS: &[(&str, Exclusion)] = &[
     ("exclude ties", Exclusion::Ties),
 ];
 
-/// The sort keys of a window, and what its frame leaves out: sqlparser has no place for that, so it stands behind
-/// the keys.
+/// Splits a window's parsed `ORDER BY` list into the real sort keys and the frame exclusion. The
+/// rewriter encodes the exclusion as a trailing sentinel key, because sqlparser's AST cannot
+/// represent it.
 pub fn excluded_from_frame(order: &[OrderByExpr]) -> (&[OrderByExpr], Exclusion) {
     if let Some((last, keys)) = order.split_last()
         && let Expr::Value(value) = &last.expr
@@ -801,8 +824,8 @@ pub fn excluded_from_frame(order: &[OrderByExpr]) -> (&[OrderByExpr], Exclusion)
     (order, Exclusion::Nothing)
 }
 
-/// What `ALTER COLUMN … DROP` takes away that sqlparser does not know. It stands where a default is set, as a name that no
-/// column of a user's has.
+/// An `ALTER COLUMN … DROP` action that sqlparser does not support. The rewriter encodes it as
+/// `SET DEFAULT` of a sentinel identifier that starts with `$`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dropped {
     Identity { if_exists: bool },
@@ -815,17 +838,20 @@ const DROPPED: &[(&str, Dropped)] = &[
     ("drop expression if exists", Dropped::ExpressionIfExists),
 ];
 
-/// What is dropped where a default seems to be set to `value`.
+/// Returns the `DROP` action that the `SET DEFAULT` expression `value` encodes, or `None` for a
+/// real default.
 pub fn dropped(value: &Expr) -> Option<Dropped> {
     let Expr::Identifier(name) = value else { return None };
     let words = name.value.strip_prefix('$')?;
     DROPPED.iter().find(|(known, _)| *known == words).map(|(_, dropped)| *dropped)
 }
 
-/// The function that the row count of `WITH TIES` is an argument of: no name of a user's has a dollar first.
+/// The sentinel function that wraps the row count of `WITH TIES`. Unquoted user names cannot start
+/// with `$`.
 const WITH_TIES: &str = "$with ties";
 
-/// The row count of a LIMIT that was `FETCH FIRST (n) ROWS WITH TIES`.
+/// Returns the row count of a `LIMIT` expression that was rewritten from
+/// `FETCH FIRST (n) ROWS WITH TIES`, or `None` for any other limit.
 pub fn with_ties(limit: &Expr) -> Option<&Expr> {
     let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = limit else {
         return None;
@@ -841,7 +867,7 @@ pub fn with_ties(limit: &Expr) -> Option<&Expr> {
 mod tests {
     use super::super::{Stmt, parse};
 
-    /// As sqlparser prints what it read.
+    /// Parses `text` and returns the statement as sqlparser prints it, or the error message.
     fn read(text: &str) -> String {
         match parse(text) {
             Ok(statements) => match &statements[0].stmt {

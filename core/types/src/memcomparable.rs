@@ -225,7 +225,7 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
 /// 42883, as PostgreSQL words it where a type has no order.
 pub fn not_orderable(ty: SqlType) -> SqlError {
     if ty.is_row() {
-        return SqlError::unsupported("an order of rows as values");
+        return SqlError::unsupported("ordering by a row value");
     }
     let message =
         format!("could not identify a comparison function for type {}", ty.info().sql_name);

@@ -1,4 +1,4 @@
-//! Users, roles, grants.
+//! Parsing of access control statements: users, roles, `GRANT` and `REVOKE`.
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_types::object_kind::DefaultAclKind;
@@ -46,7 +46,8 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AccessStmt>> {
     Ok(Some(stmt))
 }
 
-/// PostgreSQL's `CREATE ROLE r LOGIN …` makes a user; without `LOGIN` it is a role.
+/// Parses the rest of `CREATE ROLE`. With `LOGIN` or a password it creates a user, and otherwise a
+/// role.
 fn create_role(cursor: &mut Cursor<'_>) -> SqlResult<AccessStmt> {
     let if_not_exists = cursor.words(&["IF", "NOT", "EXISTS"]);
     let name = cursor.name()?;
@@ -83,7 +84,8 @@ fn user_change(cursor: &mut Cursor<'_>) -> SqlResult<UserChange> {
     Ok(UserChange::Options(options))
 }
 
-/// `[WITH] [ENCRYPTED] PASSWORD 'x' [USING method] | LOGIN | NOLOGIN …`, in any order.
+/// Parses user options in any order: `[WITH] [ENCRYPTED] PASSWORD 'x' [USING method]`, `LOGIN`,
+/// `NOLOGIN` and so on. `IN ROLE` is accepted only if `is_new` is set.
 fn user_options(cursor: &mut Cursor<'_>, is_new: bool) -> SqlResult<UserOptions> {
     cursor.word("WITH");
     let mut options = UserOptions::default();
@@ -109,7 +111,7 @@ fn user_options(cursor: &mut Cursor<'_>, is_new: bool) -> SqlResult<UserOptions>
         } else if is_new && (cursor.words(&["IN", "ROLE"]) || cursor.words(&["IN", "GROUP"])) {
             options.roles = cursor.names()?;
         } else if is_as_always(cursor) {
-            // So it is.
+            // The option restates a fixed default, so there is nothing to store.
         } else if let Some(word) = other_option(cursor) {
             return Err(SqlError::unsupported(format_args!("{word} of a user")));
         } else {
@@ -118,7 +120,8 @@ fn user_options(cursor: &mut Cursor<'_>, is_new: bool) -> SqlResult<UserOptions>
     }
 }
 
-/// Takes an option that says of a user what is true of all.
+/// Consumes a user option that only restates Basalt's fixed behavior, such as `NOCREATEDB` or
+/// `CONNECTION LIMIT -1`. Returns whether it did.
 fn is_as_always(cursor: &mut Cursor<'_>) -> bool {
     const WORDS: &[&str] = &["NOCREATEDB", "INHERIT", "NOREPLICATION", "NOBYPASSRLS"];
     if WORDS.iter().any(|word| cursor.word(word)) {
@@ -136,7 +139,7 @@ fn is_as_always(cursor: &mut Cursor<'_>) -> bool {
     })
 }
 
-/// Options of PostgreSQL's users that mean nothing here.
+/// Returns the next keyword if it starts a PostgreSQL user option that Basalt does not support.
 fn other_option(cursor: &Cursor<'_>) -> Option<&'static str> {
     const WORDS: &[&str] = &[
         "CREATEDB",
@@ -154,7 +157,8 @@ fn other_option(cursor: &Cursor<'_>) -> Option<&'static str> {
     WORDS.iter().find(|word| cursor.sees(&[word])).copied()
 }
 
-/// `md5` or `scram-sha256`, which is three tokens; PostgreSQL's spelling is `scram-sha-256`.
+/// Parses an authentication method: `md5`, `scram-sha256` or PostgreSQL's spelling `scram-sha-256`.
+/// Unless quoted, a hyphenated name arrives as several tokens.
 fn auth_method(cursor: &mut Cursor<'_>) -> SqlResult<AuthMethod> {
     let word = match cursor.optional_string() {
         Some(text) => text,
@@ -177,7 +181,8 @@ fn auth_method(cursor: &mut Cursor<'_>) -> SqlResult<AuthMethod> {
     }
 }
 
-/// Behind `GRANT` or `REVOKE`: privileges or roles, then `to` (`TO` or `FROM`) and the grantees.
+/// Parses the rest of `GRANT` or `REVOKE`: privileges or roles, the keyword `to` (`TO` or `FROM`),
+/// and the grantees.
 fn grant(cursor: &mut Cursor<'_>, to: &str) -> SqlResult<Grant> {
     let rights = match privileges(cursor)? {
         Some(privileges) => Rights::Privileges { privileges, on: objects(cursor)? },
@@ -196,14 +201,15 @@ fn grantees(cursor: &mut Cursor<'_>, to: &str, rights: Rights) -> SqlResult<Gran
         return Err(SqlError::unsupported("GRANT OPTION"));
     }
     let by = if cursor.words(&["GRANTED", "BY"]) { Some(grantee(cursor)?) } else { None };
-    // Nobody passes rights on, so that nothing depends on one.
+    // `CASCADE` and `RESTRICT` are equivalent, because without grant options no privilege depends
+    // on another.
     if to == "FROM" && !cursor.word("CASCADE") {
         cursor.word("RESTRICT");
     }
     Ok(Grant { rights, grantees, by })
 }
 
-/// Behind `ALTER DEFAULT PRIVILEGES`.
+/// Parses the rest of `ALTER DEFAULT PRIVILEGES`.
 fn default_privileges(cursor: &mut Cursor<'_>) -> SqlResult<DefaultPrivileges> {
     let is_for = cursor.words(&["FOR", "ROLE"]) || cursor.words(&["FOR", "USER"]);
     let makers = if is_for { cursor.names()? } else { Vec::new() };
@@ -239,7 +245,8 @@ fn grantee(cursor: &mut Cursor<'_>) -> SqlResult<String> {
     cursor.name()
 }
 
-/// A list of privileges; `None` when the next words are not privileges but role names.
+/// Parses a list of privileges, sorted and deduplicated. Returns `None` if the next word is not a
+/// privilege, in which case the statement grants roles.
 fn privileges(cursor: &mut Cursor<'_>) -> SqlResult<Option<Vec<Privilege>>> {
     let Some(first) = privilege(cursor)? else { return Ok(None) };
     let mut privileges = vec![first];
@@ -284,7 +291,8 @@ fn privilege(cursor: &mut Cursor<'_>) -> SqlResult<Option<Privilege>> {
     Ok(Some(*privilege))
 }
 
-/// A privilege that only PostgreSQL has. Before `TO` or `FROM` the same word is the name of a role.
+/// Returns the next keywords if they name a PostgreSQL privilege that Basalt does not support.
+/// Directly before `TO` or `FROM`, such a word is a role name instead.
 fn other_privilege(cursor: &Cursor<'_>) -> Option<&'static [&'static str]> {
     const NAMES: &[&[&str]] = &[
         &["ALTER", "SYSTEM"],
@@ -299,7 +307,7 @@ fn other_privilege(cursor: &Cursor<'_>) -> Option<&'static [&'static str]> {
     NAMES.iter().copied().find(|words| !is_role && cursor.sees(words))
 }
 
-/// What only PostgreSQL has privileges on.
+/// The object types on which PostgreSQL has privileges and Basalt does not.
 const OTHER_OBJECTS: &[&[&str]] = &[
     &["FOREIGN", "DATA", "WRAPPER"],
     &["FOREIGN", "SERVER"],
@@ -357,7 +365,7 @@ fn objects(cursor: &mut Cursor<'_>) -> SqlResult<Objects> {
         return Ok(Objects::Common(CommonObjects::Types(list(cursor, Cursor::qualified_name)?)));
     }
     for other in OTHER_OBJECTS {
-        // A table may have such a name.
+        // The keyword may also be the name of a table.
         let is_table = ["TO", "FROM"].iter().any(|word| cursor.sees_behind(other.len(), &[word]))
             || matches!(cursor.token_behind(other.len()), Token::Comma | Token::Period);
         if cursor.sees(other) && !is_table {

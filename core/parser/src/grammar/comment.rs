@@ -1,4 +1,4 @@
-//! `COMMENT ON … IS 'text'`.
+//! Parsing of `COMMENT ON … IS 'text'`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::object_kind::ObjectKind;
@@ -9,7 +9,7 @@ use super::sequence::column_name;
 use crate::ast::{CommentOn, CommentStmt, Definition};
 use crate::cursor::Cursor;
 
-/// Objects that have a name in a schema.
+/// The object types that are identified by an optionally qualified name, with their keywords.
 const KINDS: &[(&[&str], ObjectKind)] = &[
     (&["TABLE"], ObjectKind::Table),
     (&["INDEX"], ObjectKind::Index),

@@ -1,4 +1,5 @@
-//! `COPY`, with its options in parentheses or as they were written before PostgreSQL 9: `CSV HEADER DELIMITER ','`.
+//! Parsing of `COPY`, with either a parenthesized option list or the syntax from before PostgreSQL
+//! 9.0 (`CSV HEADER DELIMITER ','`).
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use sqlparser::parser::Parser;
@@ -70,7 +71,8 @@ fn place(cursor: &mut Cursor<'_>) -> SqlResult<CopyPlace> {
     Ok(CopyPlace::File)
 }
 
-/// An option in parentheses: a name, and a word, a text, a number, `*` or a list of names.
+/// Parses one entry of a parenthesized option list: a name, optionally followed by a word, string,
+/// number, `*` or column list.
 fn option(cursor: &mut Cursor<'_>) -> SqlResult<CopyOption> {
     let span = cursor.next().span;
     let name = cursor.name()?;

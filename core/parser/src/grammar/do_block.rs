@@ -1,7 +1,10 @@
-//! `DO`, in the one form by which tools make an enum type unless it is there:
+//! Parsing of `DO`. The only supported block is the idiom that migration tools use to create an
+//! enum type if it does not exist:
 //!
 //! ```text
-//!   DO $$ BEGIN CREATE TYPE mood AS ENUM ('sad', 'ok'); EXCEPTION WHEN duplicate_object THEN null; END $$
+//!   DO $$ BEGIN
+//!       CREATE TYPE mood AS ENUM ('sad', 'ok');
+//!   EXCEPTION WHEN duplicate_object THEN null; END $$
 //! ```
 
 use basalt_base::{SqlError, SqlResult};
@@ -25,7 +28,8 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     match parse_only(text)?.map(|parsed| parsed.stmt) {
         Some(Stmt::Definition(definition, _)) => match *definition {
             Definition::Type(TypeStmt::CreateEnum { mut name, labels, .. }) => {
-                // Its place is not one of the statement's.
+                // Clear the span, because it refers to the block's body rather than the statement's
+                // text.
                 name.span = Span::empty();
                 let stmt = TypeStmt::CreateEnum { name, labels, if_not_exists: true };
                 Ok(Some(Definition::Type(stmt)))
@@ -36,9 +40,10 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     }
 }
 
-/// The `CREATE TYPE` of a block that does nothing but this, and passes over a type that is there.
+/// Returns the `CREATE TYPE` statement of a block that only runs it and ignores `duplicate_object`,
+/// or `None` for any other block.
 fn unless_there(body: &str) -> Option<&str> {
-    // Letters have the same places in this.
+    // ASCII case conversion preserves byte offsets.
     let words = body.to_ascii_uppercase();
     let begin = words.find("BEGIN").filter(|at| words[..*at].trim().is_empty())? + "BEGIN".len();
     let handler = words.rfind("EXCEPTION").filter(|at| *at > begin)?;

@@ -1,4 +1,5 @@
-//! `CREATE FUNCTION` in SQL, `DROP FUNCTION`, and `ALTER FUNCTION … OWNER TO`.
+//! Parsing of `CREATE FUNCTION` for SQL-language functions, `DROP FUNCTION` and
+//! `ALTER FUNCTION … OWNER TO`.
 
 use std::ops::Range;
 
@@ -15,7 +16,7 @@ use crate::ast::{
 };
 use crate::cursor::Cursor;
 
-/// First words of the types that have several.
+/// The first keywords of multiword type names, which must not be mistaken for parameter names.
 const LONG_TYPES: &[&str] =
     &["DOUBLE", "CHARACTER", "CHAR", "NATIONAL", "BIT", "TIMESTAMP", "TIME", "INTERVAL"];
 
@@ -33,7 +34,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         if !cursor.words(&["OWNER", "TO"]) {
             return Err(cursor
                 .unsupported_clause("ALTER FUNCTION")
-                .with_hint("CREATE OR REPLACE FUNCTION defines it anew."));
+                .with_hint("Use CREATE OR REPLACE FUNCTION to redefine the function."));
         }
         let stmt = FunctionStmt::OwnerTo { function, owner: role(cursor)? };
         return Ok(Some(Definition::Function(stmt)));
@@ -84,7 +85,8 @@ fn create(cursor: &mut Cursor<'_>, or_replace: bool) -> SqlResult<CreateFunction
     }
 }
 
-/// `[IN | OUT | INOUT] [name] type [DEFAULT value]`.
+/// Parses `[IN | OUT | INOUT] [name] type [DEFAULT value]` and appends it to `inputs`, `outputs` or
+/// both.
 fn parameter(
     cursor: &mut Cursor<'_>,
     inputs: &mut Vec<ParameterStmt>,
@@ -123,7 +125,7 @@ fn parameter(
     Ok(())
 }
 
-/// Whether a name comes before the type of a parameter.
+/// Returns whether the upcoming parameter has a name before its type.
 fn has_name(cursor: &Cursor<'_>) -> bool {
     let is_type = LONG_TYPES.iter().any(|word| cursor.sees(&[word]));
     let ends = ["DEFAULT", "ARRAY"].iter().any(|word| cursor.sees_behind(1, &[word]));
@@ -182,7 +184,7 @@ fn option(
         || cursor.words(&["NOT", "LEAKPROOF"])
         || cursor.word("LEAKPROOF")
     {
-        // So it is.
+        // These options restate the default or have no effect.
     } else if cursor.sees(&["SECURITY"]) || cursor.sees(&["EXTERNAL"]) {
         return Err(SqlError::unsupported("SECURITY DEFINER"));
     } else if cursor.sees(&["SET"]) || cursor.sees(&["WINDOW"]) || cursor.sees(&["SUPPORT"]) {
@@ -193,7 +195,7 @@ fn option(
     Ok(())
 }
 
-/// `AS '…'`, `RETURN …`, `BEGIN ATOMIC … END`.
+/// Parses a function body: `AS '…'`, `RETURN …` or `BEGIN ATOMIC … END`.
 fn text(cursor: &mut Cursor<'_>) -> SqlResult<FunctionText> {
     if cursor.word("AS") {
         return Ok(FunctionText::String(cursor.string()?));
@@ -217,7 +219,7 @@ fn text(cursor: &mut Cursor<'_>) -> SqlResult<FunctionText> {
     Ok(FunctionText::Query { text, body: FunctionBody::Atomic })
 }
 
-/// `name [(type, …)]`.
+/// Parses a function signature, `name [(type, …)]`. Output parameters are ignored.
 pub(super) fn signature(cursor: &mut Cursor<'_>) -> SqlResult<FunctionName> {
     let name = cursor.qualified_name()?;
     if !cursor.token(&Token::LParen) {
@@ -233,7 +235,7 @@ pub(super) fn signature(cursor: &mut Cursor<'_>) -> SqlResult<FunctionName> {
     Ok((name, Some(inputs.into_iter().map(|input| input.ty).collect())))
 }
 
-/// `[IF EXISTS] name [(type, …)] [, …] [CASCADE | RESTRICT]`.
+/// Parses the rest of `DROP FUNCTION`: `[IF EXISTS] name [(type, …)] [, …] [CASCADE | RESTRICT]`.
 fn drop_functions(cursor: &mut Cursor<'_>) -> SqlResult<FunctionStmt> {
     let if_exists = cursor.words(&["IF", "EXISTS"]);
     let mut functions = Vec::new();

@@ -1,4 +1,4 @@
-//! `PREPARE`, `EXECUTE`, `DECLARE`, `FETCH`, `MOVE`, `LOCK TABLE`.
+//! Parsing of `PREPARE`, `EXECUTE`, `DECLARE`, `FETCH`, `MOVE` and `LOCK TABLE`.
 
 use std::ops::Range;
 
@@ -46,9 +46,10 @@ fn prepare(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
     Ok(SessionStmt::Prepare { name, types, statement })
 }
 
-/// How many tokens `EXPLAIN` and its options have before an `EXECUTE`; `None` for another statement.
+/// Returns the number of tokens before the keyword in `[EXPLAIN [options]] EXECUTE`, or `None` for
+/// any other statement.
 fn words_before_execute(cursor: &Cursor<'_>) -> Option<usize> {
-    /// More than all options with their values have.
+    /// A lookahead limit that exceeds the length of any valid `EXPLAIN` option list.
     const OPTION_TOKENS_MAX: usize = 64;
     if !cursor.sees(&["EXPLAIN"]) {
         return cursor.sees(&["EXECUTE"]).then_some(0);
@@ -161,7 +162,7 @@ fn lock(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
     Ok(SessionStmt::Lock { tables, mode, waits })
 }
 
-/// `ALL`, a number, or nothing for one.
+/// Parses the row count of `FETCH` or `MOVE`. `ALL` is `i64::MAX`, and the default is 1.
 fn count(cursor: &mut Cursor<'_>) -> SqlResult<i64> {
     if cursor.word("ALL") {
         return Ok(i64::MAX);

@@ -1,4 +1,4 @@
-//! `CREATE SCHEMA`, `ALTER SCHEMA`, `ALTER TABLE … SET SCHEMA`.
+//! Parsing of `CREATE SCHEMA`, `ALTER SCHEMA` and `ALTER TABLE … SET SCHEMA`.
 
 use basalt_base::{SqlError, SqlResult};
 
@@ -16,14 +16,15 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     set_schema(cursor)
 }
 
-/// `[IF NOT EXISTS] name [AUTHORIZATION role]`, or `AUTHORIZATION role` alone, which names it, too.
+/// Parses the rest of `CREATE SCHEMA`: `[IF NOT EXISTS] name [AUTHORIZATION role]`. If the name is
+/// omitted, the schema is named after the role.
 fn create_schema(cursor: &mut Cursor<'_>) -> SqlResult<SchemaDefinition> {
     let if_not_exists = cursor.words(&["IF", "NOT", "EXISTS"]);
     let name = if cursor.sees(&["AUTHORIZATION"]) { None } else { Some(cursor.name()?) };
     let owner = if cursor.word("AUTHORIZATION") { Some(role(cursor)?) } else { None };
     if cursor.sees(&["CREATE"]) || cursor.sees(&["GRANT"]) {
         return Err(SqlError::unsupported("a statement within CREATE SCHEMA")
-            .with_hint("Write it behind CREATE SCHEMA."));
+            .with_hint("Run it as a separate statement after CREATE SCHEMA."));
     }
     let name = match (name, &owner) {
         (Some(name), _) => name,
@@ -44,7 +45,8 @@ fn alter_schema(cursor: &mut Cursor<'_>) -> SqlResult<SchemaDefinition> {
     Err(cursor.unexpected())
 }
 
-/// How many words `ALTER TABLE [IF EXISTS] [ONLY] name` has here; `None` for another statement.
+/// Returns the number of tokens in the upcoming `ALTER TABLE [IF EXISTS] [ONLY] name`, or `None`
+/// for any other statement. Consumes nothing.
 pub fn altered_table_length(cursor: &Cursor<'_>) -> Option<usize> {
     if !cursor.sees(&["ALTER", "TABLE"]) {
         return None;
@@ -56,7 +58,8 @@ pub fn altered_table_length(cursor: &Cursor<'_>) -> Option<usize> {
     Some(at + cursor.name_length(at))
 }
 
-/// `ALTER TABLE [IF EXISTS] [ONLY] name`, and whether it may be missing.
+/// Parses `ALTER TABLE [IF EXISTS] [ONLY] name`, and returns the name and whether `IF EXISTS` was
+/// given.
 pub fn altered_table(cursor: &mut Cursor<'_>) -> SqlResult<(QualifiedName, bool)> {
     cursor.words(&["ALTER", "TABLE"]);
     let if_exists = cursor.words(&["IF", "EXISTS"]);
@@ -64,7 +67,7 @@ pub fn altered_table(cursor: &mut Cursor<'_>) -> SqlResult<(QualifiedName, bool)
     Ok((cursor.qualified_name()?, if_exists))
 }
 
-/// `ALTER TABLE … SET SCHEMA name`.
+/// Parses `ALTER TABLE … SET SCHEMA name`, or returns `None` for any other statement.
 fn set_schema(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     let Some(at) = altered_table_length(cursor) else { return Ok(None) };
     if !cursor.sees_behind(at, &["SET", "SCHEMA"]) {
@@ -75,7 +78,7 @@ fn set_schema(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     Ok(Some(Definition::SetSchema { name, if_exists, to: cursor.name()? }))
 }
 
-/// A role behind `OWNER TO` or `AUTHORIZATION`.
+/// Parses the role after `OWNER TO` or `AUTHORIZATION`.
 pub fn role(cursor: &mut Cursor<'_>) -> SqlResult<RoleName> {
     let current = ["CURRENT_USER", "CURRENT_ROLE", "SESSION_USER"];
     if current.iter().any(|word| cursor.word(word)) {

@@ -1,5 +1,6 @@
-//! `CREATE SEQUENCE` and `ALTER SEQUENCE`, whose options come in any order; and what sqlparser does not know of
-//! identity columns: the name of the sequence, and changes of an identity.
+//! Parsing of `CREATE SEQUENCE` and `ALTER SEQUENCE`, whose options may come in any order, and of
+//! the identity column syntax that sqlparser lacks: `SEQUENCE NAME`, and altering an existing
+//! identity.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::schema::Identity;
@@ -38,13 +39,15 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     }
 }
 
-/// How many words `ALTER TABLE … ALTER [COLUMN] column` has here; `None` for another statement.
+/// Returns the number of tokens in the upcoming `ALTER TABLE … ALTER [COLUMN] column`, or `None`
+/// for any other statement.
 fn action_on_column(cursor: &Cursor<'_>) -> Option<usize> {
     let at = altered_table_length(cursor).filter(|at| cursor.sees_behind(*at, &["ALTER"]))?;
     Some(at + if cursor.sees_behind(at + 1, &["COLUMN"]) { 3 } else { 2 })
 }
 
-/// Whether a change of an identity comes behind `at` words.
+/// Returns whether an identity option (`RESTART`, `SET GENERATED`, `SET INCREMENT` and so on)
+/// starts `offset` tokens ahead.
 fn alters_identity(cursor: &Cursor<'_>, at: usize) -> bool {
     let set = ["GENERATED", "INCREMENT", "MINVALUE", "MAXVALUE", "NO", "START", "CACHE", "CYCLE"];
     cursor.sees_behind(at, &["RESTART"])
@@ -68,13 +71,15 @@ fn alter_identity(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
         }
     }
     if cursor.token(&Token::Comma) {
-        return Err(SqlError::unsupported("a change of an identity beside other actions")
-            .with_hint("Use a statement for each."));
+        return Err(SqlError::unsupported(
+            "altering an identity column together with other actions",
+        )
+        .with_hint("Use a separate statement for each action."));
     }
     Ok(Definition::AlterIdentity { name, if_exists, column, identity, options: stmt.options })
 }
 
-/// Whether `ADD GENERATED … AS IDENTITY (SEQUENCE NAME` comes behind `at` words.
+/// Returns whether `ADD GENERATED … AS IDENTITY (SEQUENCE NAME` starts `offset` tokens ahead.
 fn names_identity(cursor: &Cursor<'_>, mut at: usize) -> bool {
     if !cursor.sees_behind(at, &["ADD", "GENERATED"]) {
         return false;
@@ -122,7 +127,7 @@ fn change(cursor: &mut Cursor<'_>) -> SqlResult<SequenceChange> {
     Ok(SequenceChange::Options(Box::new(stmt)))
 }
 
-/// Takes an option once.
+/// Stores an option's value, or returns `42601` if the option was already specified.
 fn once<T>(place: &mut Option<T>, value: T) -> SqlResult<()> {
     if place.replace(value).is_some() {
         return Err(SqlError::new(SqlState::SyntaxError, "conflicting or redundant options"));
@@ -136,7 +141,7 @@ fn options(cursor: &mut Cursor<'_>) -> SqlResult<SequenceStmt> {
     Ok(stmt)
 }
 
-/// Reads one option; `false` if none comes next.
+/// Parses one sequence option into `stmt`. Returns false if no option comes next.
 fn option(cursor: &mut Cursor<'_>, stmt: &mut SequenceStmt) -> SqlResult<bool> {
     let SequenceStmt { data_type, options, owned_by } = stmt;
     let SequenceOptions { increment, min, max, start, restart, cache, cycle, .. } = options;
@@ -179,7 +184,7 @@ fn option(cursor: &mut Cursor<'_>, stmt: &mut SequenceStmt) -> SqlResult<bool> {
     Ok(true)
 }
 
-/// `t.c` or `s.t.c`; nothing for a name alone.
+/// Parses `table.column` or `schema.table.column`. Returns `None` for an unqualified name.
 pub(super) fn column_name(cursor: &mut Cursor<'_>) -> SqlResult<Option<ColumnName>> {
     let mut parts = vec![cursor.name()?];
     while cursor.token(&Token::Period) {

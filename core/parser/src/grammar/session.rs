@@ -1,4 +1,5 @@
-//! Transactions, settings and prepared statements.
+//! Parsing of session-level statements: transaction control, settings, `DEALLOCATE`, `LISTEN` and
+//! `NOTIFY`, and maintenance commands.
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_types::datetime;
@@ -54,7 +55,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<SessionStmt>> {
     } else if cursor.words(&["CREATE", "EXTENSION"]) {
         let if_not_exists = cursor.words(&["IF", "NOT", "EXISTS"]);
         let name = cursor.name()?;
-        // Where it goes, and which version.
+        // The schema and version options are ignored.
         cursor.skip_statement();
         SessionStmt::CreateExtension { name, if_not_exists }
     } else if let Some(what) = maintenance(cursor) {
@@ -88,7 +89,7 @@ fn chain(cursor: &mut Cursor<'_>) -> SqlResult<bool> {
     Ok(!no)
 }
 
-/// Modes separated by blanks or commas, none to many.
+/// Parses zero or more transaction modes, optionally separated by commas.
 fn modes(cursor: &mut Cursor<'_>) -> SqlResult<TransactionModes> {
     let mut modes = TransactionModes::default();
     loop {
@@ -182,7 +183,8 @@ fn set(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
     Ok(SessionStmt::Set { scope, name, value: set_value(cursor)? })
 }
 
-/// `LOCAL`, `DEFAULT`, a name, hours, or an interval: `INTERVAL '+02:00' HOUR TO MINUTE`.
+/// Parses the value of `SET TIME ZONE`: `LOCAL`, `DEFAULT`, a zone name, an offset in hours, or an
+/// interval such as `INTERVAL '+02:00' HOUR TO MINUTE`.
 fn time_zone(cursor: &mut Cursor<'_>) -> SqlResult<SetValue> {
     if cursor.word("LOCAL") {
         return Ok(SetValue::Default);
@@ -204,7 +206,7 @@ fn time_zone(cursor: &mut Cursor<'_>) -> SqlResult<SetValue> {
     Ok(SetValue::Values(vec![format!("INTERVAL '{}'", datetime::interval_text(interval, style))]))
 }
 
-/// `a` or `a.b`, in lower case.
+/// Parses a possibly dotted setting name and returns it in lowercase.
 pub fn setting_name(cursor: &mut Cursor<'_>) -> SqlResult<String> {
     let mut name = cursor.name()?;
     while cursor.token(&Token::Period) {
@@ -214,7 +216,8 @@ pub fn setting_name(cursor: &mut Cursor<'_>) -> SqlResult<String> {
     Ok(name.to_lowercase())
 }
 
-/// `DEFAULT`, or values separated by commas: strings, numbers, words.
+/// Parses the value of `SET`: `DEFAULT`, or a comma-separated list of strings, numbers and
+/// identifiers.
 pub fn set_value(cursor: &mut Cursor<'_>) -> SqlResult<SetValue> {
     if cursor.word("DEFAULT") {
         return Ok(SetValue::Default);

@@ -1,4 +1,4 @@
-//! `ALTER SYSTEM`.
+//! Parsing of `ALTER SYSTEM`.
 
 use basalt_base::SqlResult;
 use sqlparser::tokenizer::Token;

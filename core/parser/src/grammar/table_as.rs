@@ -1,5 +1,5 @@
-//! `CREATE TABLE … AS`: as with a view, the place of the query in the text is noted. sqlparser knows neither names of
-//! columns without types nor `WITH NO DATA`.
+//! Parsing of `CREATE TABLE … AS`. sqlparser supports neither a column list without types nor
+//! `WITH NO DATA`. As for a view, the byte range of the query is recorded.
 
 use basalt_base::SqlResult;
 use sqlparser::ast::OnCommit;
@@ -52,7 +52,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     Ok(Some(Definition::CreateTableAs(stmt)))
 }
 
-/// `WITH [NO] DATA`; without it there is data.
+/// Parses an optional `WITH [NO] DATA` clause. Returns false only for `WITH NO DATA`.
 pub(super) fn with_data(cursor: &mut Cursor<'_>) -> bool {
     if cursor.words(&["WITH", "NO", "DATA"]) {
         return false;
@@ -61,7 +61,7 @@ pub(super) fn with_data(cursor: &mut Cursor<'_>) -> bool {
     true
 }
 
-/// Whether `CREATE TABLE name [(name, …)] AS` comes next.
+/// Returns whether `CREATE TABLE name [(column, …)] AS` comes next.
 fn is_next(cursor: &Cursor<'_>) -> bool {
     if !cursor.sees(&["CREATE"]) {
         return false;

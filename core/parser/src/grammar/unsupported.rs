@@ -1,5 +1,7 @@
-//! What PostgreSQL has and Basalt does not, by the words that ask for it: 0A000 with its name, where sqlparser would see
-//! a syntax error or another statement.
+//! Recognition of PostgreSQL syntax that Basalt does not support.
+//!
+//! sqlparser would report a syntax error for these constructs or parse them as something else.
+//! Matching their keywords lets Basalt return `0A000` with the name of the feature instead.
 
 use basalt_base::{SqlError, SqlState};
 use sqlparser::keywords::Keyword;
@@ -9,7 +11,7 @@ use crate::cursor::Cursor;
 use crate::keyword_of;
 use crate::span::Source;
 
-/// Statements by their first words, `OR REPLACE` left out.
+/// The leading keywords of unsupported statements, without `OR REPLACE`.
 const STATEMENTS: &[&str] = &[
     "CREATE PLUGIN",
     "ALTER PLUGIN",
@@ -32,7 +34,7 @@ const STATEMENTS: &[&str] = &[
     "EXPLAIN REFRESH",
 ];
 
-/// Objects that can be neither made, changed nor dropped.
+/// The object types for which `CREATE`, `ALTER` and `DROP` are all unsupported.
 const OBJECTS: &[&str] = &[
     "ACCESS METHOD",
     "AGGREGATE",
@@ -62,7 +64,8 @@ const OBJECTS: &[&str] = &[
     "USER MAPPING IF",
 ];
 
-/// Clauses: the words with which a statement begins, those at which the parser stops, and what that is. `_` is any word.
+/// Unsupported clauses, as (leading keywords of the statement, tokens among which the syntax error
+/// occurs, feature name). `_` matches any token.
 const CLAUSES: &[(&str, &str, &str)] = &[
     ("ALTER TABLE", "COLLATE _", "ALTER COLUMN … COLLATE"),
     ("ALTER TABLE", "SET STATISTICS", "SET STATISTICS"),
@@ -142,7 +145,7 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("", "USING INDEX TABLESPACE _", "a tablespace"),
     ("", "UNIQUE NULLS NOT DISTINCT", "NULLS NOT DISTINCT"),
     ("", "UNIQUE NULLS DISTINCT", "NULLS DISTINCT of a column"),
-    ("", "SEQUENCE NAME _", "SEQUENCE NAME in this place"),
+    ("", "SEQUENCE NAME _", "SEQUENCE NAME in this position"),
     ("CREATE", ") NOT VALID", "NOT VALID in CREATE TABLE"),
     ("CREATE", "USING _ AS", "a table access method"),
     ("CREATE", "RECURSIVE VIEW", "a recursive view"),
@@ -160,9 +163,9 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("", "IS NOT DOCUMENT", "IS DOCUMENT"),
     ("", "UESCAPE _", "UESCAPE"),
     ("", "U & _", "an identifier with Unicode escapes"),
-    ("ALTER TABLE", "TABLE _ *", "a star behind the name of a table"),
-    ("", "FROM _ *", "a star behind the name of a table"),
-    ("", "JOIN _ *", "a star behind the name of a table"),
+    ("ALTER TABLE", "TABLE _ *", "an asterisk after a table name"),
+    ("", "FROM _ *", "an asterisk after a table name"),
+    ("", "JOIN _ *", "an asterisk after a table name"),
     ("ALTER TABLE", "ONLY ( _", "ALTER TABLE ONLY (…)"),
     ("MERGE", "INSERT DEFAULT VALUES", "INSERT DEFAULT VALUES in MERGE"),
     ("MERGE", "JOIN", "a join without parentheses as the source of MERGE"),
@@ -172,10 +175,11 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("SELECT", "COLLATE _ ,", "COLLATE in a column definition list"),
     ("CREATE INDEX", "( _ =", "a parameter of an operator class"),
     ("CREATE UNIQUE INDEX", "( _ =", "a parameter of an operator class"),
-    ("", "OPERATOR ( _ . _ )", "OPERATOR(…) before its only operand"),
+    ("", "OPERATOR ( _ . _ )", "prefix OPERATOR(…)"),
 ];
 
-/// As [`CLAUSES`], for what has a grammar of its own: the parser may stop anywhere behind these words.
+/// Like [`CLAUSES`], for constructs with their own grammar, where the syntax error may occur
+/// anywhere after the listed tokens.
 const OPENINGS: &[(&str, &str, &str)] = &[
     ("CREATE", "PARTITION OF", "partitioning"),
     ("CREATE", ") PARTITION BY", "partitioning"),
@@ -186,9 +190,10 @@ const OPENINGS: &[(&str, &str, &str)] = &[
     ("", "XMLTABLE (", "XMLTABLE"),
 ];
 
-/// The name of a whole statement that Basalt does not have.
+/// Returns the name of the upcoming statement if it is unsupported as a whole, and `None`
+/// otherwise.
 pub fn statement(cursor: &Cursor<'_>) -> Option<String> {
-    // Most statements, for which this is all that it costs.
+    // Fast path for queries and DML.
     if matches!(
         keyword_of(&cursor.next().token),
         Keyword::SELECT | Keyword::INSERT | Keyword::UPDATE | Keyword::DELETE | Keyword::WITH
@@ -199,7 +204,7 @@ pub fn statement(cursor: &Cursor<'_>) -> Option<String> {
     if let Some(name) = STATEMENTS.iter().find(|name| sees(name)) {
         return Some(name.to_string());
     }
-    // Some are there.
+    // `CREATE EXTENSION` is supported for some extensions.
     if sees("CREATE EXTENSION") {
         return None;
     }
@@ -210,7 +215,8 @@ pub fn statement(cursor: &Cursor<'_>) -> Option<String> {
     Some(format!("{} {object}", verb.trim_end_matches(" OR REPLACE")))
 }
 
-/// A syntax error, or the refusal of the clause that it stands in.
+/// Replaces a syntax error with `0A000` if it occurred within a known unsupported clause. Other
+/// errors are returned unchanged.
 pub fn clause(error: SqlError, tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlError {
     if error.state != SqlState::SyntaxError || error.fields.position.is_none() {
         return error;
@@ -218,7 +224,7 @@ pub fn clause(error: SqlError, tokens: &[TokenWithSpan], source: &Source<'_>) ->
     let tokens: Vec<&TokenWithSpan> =
         tokens.iter().filter(|token| !matches!(token.token, Token::Whitespace(_))).collect();
     let is_it = |token: &&TokenWithSpan| source.position(token.span.start) == error.fields.position;
-    // Or it is at the end of the text.
+    // If no token has the error's position, the error is at the end of the input.
     let place = tokens.iter().position(is_it).unwrap_or(tokens.len().saturating_sub(1));
     let is_at = |start: usize, words: &str| {
         words.split(' ').enumerate().all(|(nth, word)| {

@@ -1,4 +1,4 @@
-//! `CREATE TYPE … AS ENUM`, `CREATE TYPE … AS (…)`, `CREATE DOMAIN`, and `ALTER` and `DROP` of both.
+//! Parsing of `CREATE`, `ALTER` and `DROP` for enum types, composite types and domains.
 
 use basalt_base::{SqlError, SqlResult};
 use sqlparser::ast::{ColumnOptionDef, DataType};
@@ -52,7 +52,7 @@ fn create(cursor: &mut Cursor<'_>) -> SqlResult<TypeStmt> {
     Ok(TypeStmt::CreateEnum { name, labels, if_not_exists: false })
 }
 
-/// `(name type, …)`.
+/// Parses the field list of a composite type: `(name type, …)`.
 fn fields(cursor: &mut Cursor<'_>) -> SqlResult<Vec<(String, DataType)>> {
     cursor.expect_token(&Token::LParen)?;
     let mut fields = Vec::new();
@@ -69,7 +69,8 @@ fn fields(cursor: &mut Cursor<'_>) -> SqlResult<Vec<(String, DataType)>> {
     Ok(fields)
 }
 
-/// `name [AS] type`, then what a column may have.
+/// Parses the rest of `CREATE DOMAIN`: `name [AS] type`, followed by column options such as
+/// `DEFAULT` and `CHECK`.
 fn create_domain(cursor: &mut Cursor<'_>) -> SqlResult<TypeStmt> {
     let domain = cursor.qualified_name()?;
     cursor.word("AS");
@@ -131,7 +132,7 @@ fn domain_change(cursor: &mut Cursor<'_>) -> SqlResult<Option<DomainChange>> {
         added_check(cursor)?
     } else if cursor.words(&["DROP", "CONSTRAINT"]) {
         let (if_exists, name) = (cursor.words(&["IF", "EXISTS"]), cursor.name()?);
-        // Nothing depends on it.
+        // `CASCADE` and `RESTRICT` are equivalent, because nothing depends on a domain constraint.
         let _ = cursor.word("CASCADE") || cursor.word("RESTRICT");
         DomainChange::DropConstraint { name, if_exists }
     } else if cursor.words(&["RENAME", "CONSTRAINT"]) {
@@ -145,7 +146,7 @@ fn domain_change(cursor: &mut Cursor<'_>) -> SqlResult<Option<DomainChange>> {
     }))
 }
 
-/// `[CONSTRAINT name] CHECK (condition)`.
+/// Parses `[CONSTRAINT name] CHECK (condition)` after `ALTER DOMAIN … ADD`.
 fn added_check(cursor: &mut Cursor<'_>) -> SqlResult<DomainChange> {
     let name = if cursor.word("CONSTRAINT") { Some(cursor.name()?) } else { None };
     cursor.expect_word("CHECK")?;
@@ -158,7 +159,8 @@ fn added_check(cursor: &mut Cursor<'_>) -> SqlResult<DomainChange> {
     Ok(DomainChange::AddCheck { name, condition })
 }
 
-/// The names behind `DROP`, and whether `CASCADE` follows.
+/// Parses the names in `DROP TYPE` or `DROP DOMAIN`, and returns them with whether `CASCADE` was
+/// given.
 fn dropped(cursor: &mut Cursor<'_>) -> SqlResult<(Vec<QualifiedName>, bool)> {
     let mut names = vec![cursor.qualified_name()?];
     while cursor.token(&Token::Comma) {

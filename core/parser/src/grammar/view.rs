@@ -1,4 +1,5 @@
-//! `CREATE VIEW`: sqlparser reads the query; its place in the text is noted, for the text is kept.
+//! Parsing of view and materialized view DDL. sqlparser parses the query, whose byte range is
+//! recorded because a view is stored as text.
 
 use basalt_base::{SqlError, SqlResult};
 use sqlparser::parser::Parser;
@@ -10,7 +11,7 @@ use crate::ast::{CreateTableAsStmt, CreateViewStmt, Definition, ViewChange};
 use crate::cursor::Cursor;
 use crate::names::QualifiedName;
 
-/// The words before the name of a view, and whether it takes the place of another one and is temporary.
+/// The accepted forms of `CREATE VIEW`, as (keywords, `OR REPLACE`, temporary).
 const BEGINNINGS: [(&[&str], bool, bool); 6] = [
     (&["CREATE", "VIEW"], false, false),
     (&["CREATE", "OR", "REPLACE", "VIEW"], true, false),
@@ -53,7 +54,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     Ok(Some(Definition::CreateView(stmt)))
 }
 
-/// `ALTER [MATERIALIZED] VIEW`.
+/// Parses `ALTER [MATERIALIZED] VIEW`, or returns `None` for any other statement.
 fn altered(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     let is_materialized = cursor.words(&["ALTER", "MATERIALIZED", "VIEW"]);
     if !is_materialized && !cursor.words(&["ALTER", "VIEW"]) {
@@ -78,7 +79,7 @@ fn altered(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     Ok(Some(Definition::AlterView { name, if_exists, is_materialized, change }))
 }
 
-/// `name [(column, …)]`.
+/// Parses `name [(column, …)]`.
 fn name_with_columns(cursor: &mut Cursor<'_>) -> SqlResult<(QualifiedName, Vec<String>)> {
     let name = cursor.qualified_name()?;
     let mut columns = Vec::new();
@@ -89,7 +90,7 @@ fn name_with_columns(cursor: &mut Cursor<'_>) -> SqlResult<(QualifiedName, Vec<S
     Ok((name, columns))
 }
 
-/// What follows `CREATE MATERIALIZED VIEW`.
+/// Parses the rest of `CREATE MATERIALIZED VIEW`.
 fn materialized(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
     let if_not_exists = cursor.words(&["IF", "NOT", "EXISTS"]);
     let (name, columns) = name_with_columns(cursor)?;

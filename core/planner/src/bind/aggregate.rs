@@ -1,18 +1,21 @@
-//! What the expressions of a grouped SELECT may refer to.
+//! Validation and rewriting of the expressions of a grouped `SELECT`.
 //!
-//! They are bound over the rows before grouping, with aggregates as columns from
-//! [`AGGREGATE_COLUMN`] on. Then each part that is a group key becomes the key's column, each
-//! aggregate its column behind the keys, and a column of the ungrouped rows that is left over is
-//! 42803:
+//! Expressions are first bound against the ungrouped input rows, with each aggregate call
+//! represented by a placeholder column numbered from [`AGGREGATE_COLUMN`]. They are then rewritten
+//! to read the output of the aggregation, which has the grouping keys followed by the aggregate
+//! results. A subexpression that equals a grouping key becomes the key's column, and a placeholder
+//! becomes the aggregate's column. Any remaining reference to an input column is an error
+//! (`42803`).
 //!
 //! ```text
 //!   SELECT a + 1, sum(b) … GROUP BY a        keys [#0 = a], calls [sum(#1)]
-//!   bound:  #0 + 1,  #AGG0                   over (a, b)
-//!   now:    #0 + 1,  #1                      over (key a, sum)
+//!   bound:      #0 + 1,  #AGG0               over (a, b)
+//!   rewritten:  #0 + 1,  #1                  over (key a, sum)
 //! ```
 //!
-//! `GROUPING(…)` is a column from [`GROUPING_COLUMN`] on. It depends on the set that a group belongs to, whose number
-//! is the last column where there are several.
+//! A `GROUPING(…)` call is a placeholder column numbered from [`GROUPING_COLUMN`]. Its value
+//! depends on the grouping set that produced the row. With grouping sets, the aggregation outputs
+//! the set's index as its last column.
 
 use basalt_base::{SqlError, SqlState};
 use basalt_expr::Expr;
@@ -21,19 +24,19 @@ use basalt_types::{Datum, SqlType};
 use super::group_by::GroupBy;
 use super::{AGGREGATE_COLUMN, GROUPING_COLUMN, MARK_COLUMN, Scope};
 
-/// The keys of a grouped SELECT.
+/// The grouping keys of a `SELECT`, used to rewrite its expressions over the aggregation's output.
 pub struct Grouping<'s> {
     pub scope: &'s Scope,
     pub by: GroupBy,
-    /// How many aggregates there are.
+    /// The number of aggregate calls.
     pub calls: usize,
-    /// The arguments of each GROUPING.
+    /// The argument list of each `GROUPING(…)` call.
     pub questions: Vec<Vec<Expr>>,
 }
 
 impl Grouping<'_> {
-    /// Adds the columns that the keys determine: all columns of a table whose primary key is
-    /// among the keys, where `expr` uses them.
+    /// Adds a grouping key for each column of `expr` that is functionally dependent on the existing
+    /// keys, that is, whose table has its whole primary key in every grouping set.
     pub fn add_dependent(&mut self, expr: &Expr) {
         let mut columns = Vec::new();
         expr.walk(&mut |e| {
@@ -68,13 +71,17 @@ impl Grouping<'_> {
         })
     }
 
-    /// Makes `expr` an expression over the groups. All keys must be known. An error comes with the
-    /// column it is about.
+    /// Rewrites `expr` to read the aggregation's output instead of the ungrouped rows. All grouping
+    /// keys must have been added first.
+    ///
+    /// # Errors
+    /// `42803`, together with the index of the ungrouped input column if one caused the error.
     pub fn rewrite(&self, expr: &mut Expr) -> Result<(), (SqlError, Option<usize>)> {
         self.rewrite_part(expr, true)
     }
 
-    /// `is_whole`: `expr` is no part of a larger expression. A constant within one is never taken for a key of equal value.
+    /// Implements [`Self::rewrite`] recursively. `is_root` is true for the top-level expression. A
+    /// constant nested in a larger expression is never replaced by a grouping key of equal value.
     fn rewrite_part(
         &self,
         expr: &mut Expr,
@@ -104,7 +111,9 @@ impl Grouping<'_> {
         Ok(())
     }
 
-    /// The value of a GROUPING: a bit for each argument, set where the group's set is without it.
+    /// Returns an expression for the result of the `GROUPING(…)` call with the given index: a bit
+    /// mask with one bit per argument, set if the row's grouping set does not include that
+    /// argument.
     fn answer(&self, question: usize) -> Result<Expr, (SqlError, Option<usize>)> {
         let mut args = Vec::new();
         for arg in &self.questions[question] {
@@ -127,7 +136,7 @@ impl Grouping<'_> {
         Ok(Expr::Subscript { array: Box::new(array), subscript: Box::new(set), ty: SqlType::Int4 })
     }
 
-    /// The error for a column that a subquery takes from the ungrouped rows.
+    /// Returns the `42803` error for an ungrouped input column that a subquery references.
     pub fn ungrouped_in_subquery(&self, index: usize) -> SqlError {
         let column = self.scope.display(index);
         let message = format!("subquery uses ungrouped column \"{column}\" from outer query");

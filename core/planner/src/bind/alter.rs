@@ -1,8 +1,9 @@
-//! ALTER TABLE, ALTER INDEX.
+//! Binding of `ALTER TABLE` and `ALTER INDEX`.
 //!
-//! What a statement adds is bound as that of a new table is: into a draft that has the table's columns and grows with
-//! each action. PostgreSQL makes the actions of a statement in passes, so that a constraint may be written before the
-//! column it is about.
+//! New columns and constraints are bound by the same code as in `CREATE TABLE`. They are added to a
+//! draft `CreateTableRequest` that starts with the table's current columns and is updated by each
+//! action. As in PostgreSQL, the actions of one statement are processed in passes, so a constraint
+//! may be written before the column that it refers to.
 
 use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::ddl::{
@@ -27,10 +28,11 @@ use super::constraint::{is_deferrable, scope_of};
 use super::user_type::NamedType;
 use super::{At, Binder};
 
-/// A statement under way.
+/// The state of an `ALTER TABLE` statement while its actions are being bound.
 struct Altering {
     table: TableRef,
-    /// The table as it is after the actions so far; what they add is taken from it.
+    /// The table definition after the actions bound so far. New constraints and sequences are moved
+    /// from the draft to `alterations` after each action.
     draft: CreateTableRequest,
     alterations: Vec<TableAlteration>,
     notices: Vec<String>,
@@ -68,9 +70,13 @@ impl Binder<'_> {
         Ok(Ddl { request, ..Ddl::none(tag, notices) })
     }
 
+    /// Resolves the relation to alter and records it as altered by the statement.
+    ///
+    /// # Errors
+    /// `42P01` if it does not exist, `42501` if it is a system catalog.
     pub(super) fn alterable(&mut self, name: &QualifiedName) -> SqlResult<TableRef> {
         let relation = self.relation(name).map_err(|mut error| {
-            // PostgreSQL gives none here.
+            // PostgreSQL reports this error without a position.
             error.fields.position = None;
             error
         });
@@ -195,7 +201,10 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// What the rows there are get of a new column's default.
+    /// Binds the default of a new column as the expression that fills the column in existing rows.
+    ///
+    /// # Errors
+    /// `0A000` if the default calls `nextval`.
     fn value_of_default(&mut self, column: &ColumnDef) -> SqlResult<Expr> {
         let value = self.default_of(column)?;
         let mut counts = false;
@@ -203,10 +212,12 @@ impl Binder<'_> {
             counts |= matches!(part, Expr::Call { function, .. } if function.name == "nextval");
         });
         if counts {
-            return Err(SqlError::unsupported("ADD COLUMN with values of a sequence that exists")
-                .with_hint(
-                    "Add the column without a default, fill it, and set the default then.",
-                ));
+            return Err(SqlError::unsupported(
+                "ADD COLUMN with a default from an existing sequence",
+            )
+            .with_hint(
+                "Add the column without a default, populate it, and then set the default.",
+            ));
         }
         Ok(value)
     }
@@ -227,7 +238,7 @@ impl Binder<'_> {
             altering.notices.push(format!("{}, skipping", error.message));
             return Ok(());
         };
-        // Nothing that follows finds it.
+        // Hide the column from the remaining actions of the statement.
         let dropped = &mut altering.draft.columns[at];
         dropped.name.clear();
         dropped.hidden = true;
@@ -319,7 +330,8 @@ impl Binder<'_> {
         }))
     }
 
-    /// `ALTER COLUMN … TYPE`: how the values are converted, and the conditions over the new type.
+    /// Binds `ALTER COLUMN … TYPE`: the expression that converts stored values, the converted
+    /// default, and the `CHECK` conditions rebound for the new type.
     fn new_type(
         &mut self,
         altering: &mut Altering,
@@ -330,7 +342,7 @@ impl Binder<'_> {
         let NamedType { ty, typmod, domain } = self.type_of(data_type)?;
         check_not_computed_with(&altering.table, at)?;
         if domain.is_some() {
-            return Err(SqlError::unsupported("to change the type of a column to a domain"));
+            return Err(SqlError::unsupported("changing the type of a column to a domain"));
         }
         let old = altering.draft.columns[at].clone();
         let before = scope_of(&draft_of(&altering.table))?;
@@ -364,7 +376,10 @@ impl Binder<'_> {
         }))
     }
 
-    /// The text of a default for its column's new type.
+    /// Returns the text of a column's default, converted to the column's new type.
+    ///
+    /// # Errors
+    /// `42804` if there is no assignment cast from the old type to the new one.
     fn converted_default(
         &mut self,
         text: &str,
@@ -381,12 +396,14 @@ impl Binder<'_> {
         }
         let new = ColumnDef { ty, typmod, ..old.clone() };
         let as_is = self.default_text(&parse_expression(text)?, &new);
-        // Where the text alone means something else, it says what it was.
+        // If the text is not valid for the new type on its own, add an explicit cast to the old
+        // type.
         let with_type = format!("({text})::{}", format_type(old.ty, old.typmod));
         as_is.or_else(|_| self.default_text(&parse_expression(&with_type)?, &new))
     }
 
-    /// The conditions of `CHECK` that read a column, bound anew over the draft's columns.
+    /// Rebinds the `CHECK` constraints that read `column` against the draft's column types. Returns
+    /// the id and the encoded condition of each.
     fn conditions_over(
         &mut self,
         altering: &Altering,
@@ -443,12 +460,13 @@ impl Binder<'_> {
 }
 
 impl Altering {
-    /// The position of a declared column.
+    /// Returns the index of the visible column called `name` in the draft.
     fn column(&self, name: &str) -> Option<usize> {
         self.draft.columns.iter().position(|column| column.name == name && !column.hidden)
     }
 
-    /// Makes actions of the constraints that the draft has got.
+    /// Moves the constraints that were added to the draft into `AddConstraint` alterations.
+    /// `had_key` is true if the table had a primary key before the current action.
     fn take_constraints(&mut self, had_key: bool, is_validated: bool) {
         let draft = &mut self.draft;
         let mut requests = Vec::new();
@@ -466,7 +484,8 @@ impl Altering {
     }
 }
 
-/// A table as if it were to be created.
+/// Returns a `CREATE TABLE` request with the columns and primary key of an existing table, against
+/// which new expressions and constraints can be bound.
 pub(super) fn draft_of(table: &TableRef) -> CreateTableRequest {
     let has_key = table.has_primary_key();
     CreateTableRequest {
@@ -479,7 +498,8 @@ pub(super) fn draft_of(table: &TableRef) -> CreateTableRequest {
     }
 }
 
-/// When an action is made, as in PostgreSQL: what drops comes first, what adds columns before what adds constraints.
+/// Returns the pass in which an `ALTER TABLE` action is processed. As in PostgreSQL, drops come
+/// first, and columns are added before constraints.
 fn pass(operation: &AlterTableOperation) -> u8 {
     match operation {
         AlterTableOperation::DropColumn { .. } | AlterTableOperation::DropConstraint { .. } => 0,
@@ -495,7 +515,8 @@ fn pass(operation: &AlterTableOperation) -> u8 {
     }
 }
 
-/// Whether an action names columns by their positions, and so needs the definition it was bound with.
+/// Returns whether an alteration refers to columns by index, which makes it valid only for the
+/// table version that it was bound against.
 fn counts_columns(alteration: &TableAlteration) -> bool {
     match alteration {
         TableAlteration::AddConstraint(_) | TableAlteration::SetType(_) => true,
@@ -504,28 +525,29 @@ fn counts_columns(alteration: &TableAlteration) -> bool {
     }
 }
 
-/// Whether the stored values are right for another type, too: only a bound on their length goes.
+/// Returns whether a column's stored values remain valid for the new type without a rewrite: the
+/// type is unchanged, or it is a text type whose length limit is raised or removed.
 fn keeps_values(old: &ColumnDef, ty: SqlType, typmod: i32) -> bool {
     let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar);
     let is_wider = typmod < 0 || (old.typmod >= 0 && typmod >= old.typmod && old.ty == ty);
     (is_text(old.ty) && is_text(ty) && is_wider) || (old.ty == ty && old.typmod == typmod)
 }
 
-/// `0A000` for a new type of a column that others are computed from, or that is computed itself.
+/// Rejects a type change (`0A000`) if the column is generated, or is used by a generated column, an
+/// index expression or an index predicate.
 fn check_not_computed_with(table: &TableRef, at: usize) -> SqlResult<()> {
     let Some(column) = table.columns.get(at) else { return Ok(()) };
     if column.generated.is_some() {
-        return Err(SqlError::unsupported("to change the type of a generated column"));
+        return Err(SqlError::unsupported("changing the type of a generated column"));
     }
     let generated = generated_from(table, at as ColumnIndex);
     let Some(other) = generated.first().map(|other| &table.columns[usize::from(*other)]) else {
         return Ok(());
     };
     if other.hidden {
-        let what = "to change the type of a column that an index computes with, or is partial by";
-        return Err(
-            SqlError::unsupported(what).with_hint("Drop the index before, and create it again.")
-        );
+        let what = "changing the type of a column used in an index expression or predicate";
+        return Err(SqlError::unsupported(what)
+            .with_hint("Drop the index first and recreate it afterward."));
     }
     let message = "cannot alter type of a column used by a generated column";
     let detail =
@@ -548,7 +570,8 @@ fn refuse_identity(table: &str, column: &ColumnDef) -> SqlResult<()> {
     Err(error.with_hint("Use ALTER TABLE ... ALTER COLUMN ... DROP IDENTITY instead."))
 }
 
-/// `42804` where no assignment would convert the values.
+/// Replaces a coercion error from `ALTER COLUMN … TYPE` with PostgreSQL's `42804` "cannot be cast
+/// automatically". Other errors are returned unchanged.
 fn cannot_convert(error: SqlError, column: &str, ty: SqlType, has_using: bool) -> SqlError {
     if error.state != SqlState::CannotCoerce {
         return error;
@@ -578,7 +601,7 @@ fn duplicate_column(table: &TableRef, column: &str) -> SqlError {
     SqlError::new(SqlState::DuplicateColumn, message)
 }
 
-/// The keywords with which a clause begins.
+/// Returns the leading keywords of a clause, to name it in an error message.
 fn words(clause: &impl std::fmt::Display) -> String {
     let text = clause.to_string();
     let words =

@@ -1,4 +1,4 @@
-//! What stands in the parentheses of a call, and arguments by name: `make_interval(days => 10)`.
+//! Function call arguments: positional, named (`make_interval(days => 10)`) and `VARIADIC`.
 
 use std::borrow::Cow;
 
@@ -9,7 +9,8 @@ use basalt_parser::fold;
 use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{self, DuplicateTreatment, FunctionArg, FunctionArgExpr, FunctionArguments};
 
-/// Names of the parameters of the functions that have some, as in PostgreSQL's `pg_proc.proargnames`.
+/// The parameter names of the built-in functions that accept named arguments, as in PostgreSQL's
+/// `pg_proc.proargnames`.
 const PARAMETERS: &[(&str, &[&str])] = &[
     ("make_date", &["year", "month", "day"]),
     ("make_interval", &["years", "months", "weeks", "days", "hours", "mins", "secs"]),
@@ -25,14 +26,14 @@ const PARAMETERS: &[(&str, &[&str])] = &[
 
 const OF_PATH: &[&str] = &["target", "path", "vars", "silent"];
 
-/// The parts of a call's parentheses.
+/// The unbound argument list of a function call, including `*`, `DISTINCT` and `ORDER BY`.
 #[derive(Default)]
 pub(super) struct Arguments<'q> {
     pub exprs: Vec<Cow<'q, ast::Expr>>,
-    /// Names of the last arguments: `b` and `c` of `f(1, b => 2, c => 3)`.
+    /// The names of the trailing named arguments: `b` and `c` in `f(1, b => 2, c => 3)`.
     pub names: Vec<String>,
     pub star: bool,
-    /// Whether the last one is an array of arguments: `f(1, VARIADIC ARRAY[2, 3])`.
+    /// Whether the last argument is an array marked `VARIADIC`, as in `f(1, VARIADIC ARRAY[2, 3])`.
     pub variadic: bool,
     pub distinct: bool,
     pub order: &'q [ast::OrderByExpr],
@@ -57,13 +58,13 @@ impl<'q> Arguments<'q> {
         for clause in &list.clauses {
             match clause {
                 ast::FunctionArgumentClause::OrderBy(order) => result.order = order,
-                _ => return Err(SqlError::unsupported("this clause of a call")),
+                _ => return Err(SqlError::unsupported("this function call clause")),
             }
         }
         Ok(result)
     }
 
-    /// Takes the arguments of a function in FROM.
+    /// Collects the arguments of a function call in `FROM`.
     pub fn of_list(args: &'q [FunctionArg]) -> SqlResult<Arguments<'q>> {
         let mut result = Arguments::default();
         args.iter().try_for_each(|arg| result.add(arg))?;
@@ -78,14 +79,17 @@ impl<'q> Arguments<'q> {
                 (Some(name), arg)
             }
             FunctionArg::ExprNamed { .. } => {
-                return Err(SqlError::new(SqlState::SyntaxError, "an argument's name is a word"));
+                return Err(SqlError::new(
+                    SqlState::SyntaxError,
+                    "argument name must be an identifier",
+                ));
             }
         };
         match (value, name) {
             (FunctionArgExpr::Expr(expr), None) if self.names.is_empty() => {
                 self.exprs.push(Cow::Borrowed(expr));
             }
-            // As an argument, `t.*` is the row `t`.
+            // As a function argument, `t.*` means the whole-row reference `t`.
             (FunctionArgExpr::QualifiedWildcard(name), None) if self.names.is_empty() => {
                 let parts: Vec<ast::Ident> =
                     name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
@@ -107,21 +111,24 @@ impl<'q> Arguments<'q> {
                 let message = "positional argument cannot follow named argument";
                 return Err(SqlError::new(SqlState::SyntaxError, message));
             }
-            _ => return Err(SqlError::unsupported("such an argument")),
+            _ => return Err(SqlError::unsupported("this kind of argument")),
         }
         Ok(())
     }
 
-    /// The arguments without parameters of the type `void`. For `{? = call f(?)}` JDBC's driver writes `f($1, $2)`,
-    /// and by this type of `$1` it says that it stands for the result.
+    /// Removes the arguments that are statement parameters of type `void`. The JDBC driver sends
+    /// `{? = call f(?)}` as `f($1, $2)` and declares `$1` as `void` to mark it as the result.
     pub fn without_result(mut args: Vec<Expr>) -> Vec<Expr> {
         args.retain(|arg| !matches!(arg, Expr::Param { ty: SqlType::Void, .. }));
         args
     }
 
-    /// The arguments with the elements of the last one in its place; `None` if that is NULL.
+    /// Replaces the last argument, a `VARIADIC` array, with its elements. Returns `None` if the
+    /// array is NULL.
     ///
-    /// Errors: 0A000 for an array that is not known before the statement runs.
+    /// # Errors
+    /// `0A000` if the array is neither a constant nor a one-dimensional `ARRAY[…]` constructor,
+    /// `42804` if the argument is not an array.
     pub fn spread(mut args: Vec<Expr>) -> SqlResult<Option<Vec<Expr>>> {
         let last = args.pop().map(Expr::fold);
         let ty = last.as_ref().map_or(SqlType::Unknown, Expr::ty);
@@ -137,7 +144,7 @@ impl<'q> Arguments<'q> {
                 args.extend(elements.iter().map(|value| Expr::constant(value.clone(), ty)));
             }
             Some(_) if ty.element().is_some() => {
-                return Err(SqlError::unsupported("VARIADIC of an array that is not constant"));
+                return Err(SqlError::unsupported("VARIADIC with a non-constant array"));
             }
             _ => {
                 let message = "VARIADIC argument must be an array";
@@ -147,9 +154,11 @@ impl<'q> Arguments<'q> {
         Ok(Some(args))
     }
 
-    /// The bound arguments at the places of the parameters that they name.
+    /// Reorders the bound arguments of a built-in function into parameter order and fills in the
+    /// defaults of omitted parameters.
     ///
-    /// Errors: 42883 for a name that the function's parameters have not.
+    /// # Errors
+    /// `42883` if a name is unknown or repeated, or a required argument is missing.
     pub fn in_order(&self, function: &str, args: Vec<Expr>) -> SqlResult<Vec<Expr>> {
         let has_defaults = function == "make_interval";
         if self.names.is_empty() && !has_defaults {

@@ -1,15 +1,17 @@
-//! What the expressions of a clause need below them.
+//! Builds the plan nodes that compute a clause's subqueries, window functions and set-returning
+//! functions.
 //!
-//! While a clause is bound, subqueries, window functions and functions that return sets are columns that no row has
-//! yet. Here the nodes that make them are put over the input, and the expressions get the columns' places:
+//! While a clause is bound, each of these is a placeholder column. This module adds the nodes that
+//! compute them on top of the clause's input, and replaces the placeholders with real column
+//! indexes:
 //!
 //! ```text
-//!   Expand                       functions that return sets
-//!   └── Mark                     subqueries about a window function's value
-//!       └── Window               one for each PARTITION BY and ORDER BY
-//!           └── Project          sort keys that are no columns, so that they are computed once
+//!   ProjectSet                   set-returning functions
+//!   └── Mark                     subqueries that depend on a window function
+//!       └── Window               one per distinct PARTITION BY and ORDER BY
+//!           └── Project          window keys that are expressions, computed once
 //!               └── Filter       HAVING
-//!                   └── Mark     the other subqueries
+//!                   └── Mark     all other subqueries
 //!                       └── input
 //! ```
 
@@ -25,7 +27,7 @@ use super::subquery::PendingMark;
 use super::window::PendingWindow;
 use super::{AGGREGATE_COLUMN, At, MARK_COLUMN, SET_COLUMN, WINDOW_COLUMN};
 
-/// Where the columns are in the end.
+/// The mapping from placeholder columns to their final column indexes.
 struct Places {
     marks: Vec<usize>,
     windows: Vec<usize>,
@@ -48,8 +50,11 @@ impl Places {
 }
 
 impl At<'_> {
-    /// Puts the subqueries and sets that groups are made by, or aggregates computed from, over `input`, whose rows
-    /// `keys` and `calls` are over. `others` are the expressions that may have parts in common with the keys.
+    /// Adds to `input` the subqueries and set-returning functions that must be evaluated before
+    /// aggregation, because the grouping `keys` or aggregate `calls` depend on them.
+    ///
+    /// Renumbers the placeholders in `keys`, `calls` and `others`. `others` are the expressions
+    /// above the aggregation, which must still match the keys afterward.
     pub(super) fn settle_groups<'e>(
         &mut self,
         input: Logical,
@@ -65,7 +70,7 @@ impl At<'_> {
                 below.extend(set.array.columns());
             }
         }
-        // Subqueries may be about the answers of those before them.
+        // Iterate in reverse, because a subquery may depend on the results of earlier ones.
         for (at, mark) in self.marks.iter_mut().enumerate().rev() {
             if below.contains(&(MARK_COLUMN + at)) {
                 below.extend(mark.exprs_mut().iter().flat_map(|expr| expr.columns()));
@@ -103,10 +108,12 @@ impl At<'_> {
         Logical::Expand(Expand { input, rows, with_ordinality: false, keeps_empty: false })
     }
 
-    /// Puts the subqueries in the ON of an outer join over the side whose rows each is about, and makes `on` use their
-    /// columns. Gives the sides, and how many columns came before those of the right one.
+    /// Attaches each subquery in the `ON` condition of an outer join to the side that it
+    /// references, and rewrites `on` to read the result columns. Returns both sides and the number
+    /// of columns added to the left one.
     ///
-    /// Errors: 0A000 for a subquery about rows of both.
+    /// # Errors
+    /// `0A000` if a subquery references both sides.
     pub(super) fn settle_sides(
         &mut self,
         left: Logical,
@@ -114,7 +121,8 @@ impl At<'_> {
         on: &mut Expr,
     ) -> SqlResult<((Logical, Logical), usize)> {
         let split = left.width();
-        // A row of one side has its answer before it meets those of the other.
+        // Drop the guards, because each subquery is evaluated before the join, when the other
+        // side's columns are not available.
         self.marks.iter_mut().for_each(|mark| mark.guard = None);
         let is_left = |mark: &mut PendingMark| {
             mark.exprs_mut().iter().flat_map(|expr| expr.columns()).all(|at| at < split)
@@ -133,7 +141,7 @@ impl At<'_> {
             for expr in pending.exprs_mut() {
                 if expr.columns().any(|at| !(split..MARK_COLUMN).contains(&at)) {
                     return Err(SqlError::unsupported(
-                        "a subquery about both sides in the condition of an outer join",
+                        "a subquery that references both sides of an outer join in its ON condition",
                     ));
                 }
                 expr.rewrite(&mut |part| {
@@ -161,7 +169,8 @@ impl At<'_> {
         Ok((sides, moved))
     }
 
-    /// Puts what was met so far over `input`, and makes `exprs`, which are over its rows, use its columns.
+    /// Adds the nodes for all collected subqueries, window functions and set-returning functions on
+    /// top of `input`, and replaces their placeholders in `exprs` with the resulting columns.
     pub(super) fn settle<'e>(
         &mut self,
         input: Logical,
@@ -170,7 +179,8 @@ impl At<'_> {
         self.settle_select(input, None, exprs)
     }
 
-    /// As [`At::settle`]; the rows for which `having` does not hold are left out before window functions see them.
+    /// Like [`ExprBinder::attach_subplans`], but also applies the `having` filter, below the window
+    /// functions.
     pub(super) fn settle_select<'e>(
         &mut self,
         mut input: Logical,
@@ -228,8 +238,11 @@ impl At<'_> {
     }
 }
 
-/// Takes those out of `pending` whose columns are below the groups. Returns them, and the new column of each element: they
-/// are numbered from `first_below` on, and those that stay from `first` on, as all were before.
+/// Removes from `pending` the entries that must be evaluated below the aggregation, and returns
+/// them along with the new column index of every original entry.
+///
+/// Entries were numbered from `first`. The removed ones are renumbered from `first_below`, and the
+/// remaining ones from `first`.
 fn divide<T>(
     pending: &mut Vec<T>,
     first: usize,
@@ -252,7 +265,8 @@ fn mark(input: Logical, mark: PendingMark) -> Logical {
     Logical::Mark(Mark { input, subquery, kind, arguments, guard, ty })
 }
 
-/// Whether a mark is about a window function's value, if only by way of a mark that is.
+/// Returns whether a subquery depends on a window function, directly or through an earlier subquery
+/// flagged in `is_late`.
 fn depends_on_late(mark: &mut PendingMark, is_late: &[bool]) -> bool {
     let is_behind = |at: usize| match at {
         WINDOW_COLUMN..SET_COLUMN => true,
@@ -261,7 +275,8 @@ fn depends_on_late(mark: &mut PendingMark, is_late: &[bool]) -> bool {
     mark.exprs_mut().iter().any(|expr| expr.columns().any(is_behind))
 }
 
-/// Makes columns of the sort keys that are none; gives what these columns are, the first of them at `first`.
+/// Replaces each window partition or sort key that is not a plain column with a new column,
+/// numbered from `first`. Returns the distinct expressions that compute the new columns.
 fn keys_as_columns(windows: &mut [PendingWindow], first: usize) -> Vec<Expr> {
     let mut computed: Vec<Expr> = Vec::new();
     for window in windows {
@@ -274,7 +289,7 @@ fn keys_as_columns(windows: &mut [PendingWindow], first: usize) -> Vec<Expr> {
             let index = known.unwrap_or(computed.len());
             let column = Expr::Column { index: first + index, ty: key.ty(), typmod: key.typmod() };
             let key = std::mem::replace(key, column.clone());
-            // Frames by values are computed from the key.
+            // `RANGE` frame bounds contain a copy of the sort key, so rewrite them too.
             for bound in [&mut window.call.frame.start, &mut window.call.frame.end] {
                 if let FrameBound::Offset(offset) = bound
                     && let Some(limit) = &mut offset.limit
@@ -294,7 +309,7 @@ fn keys_as_columns(windows: &mut [PendingWindow], first: usize) -> Vec<Expr> {
     computed
 }
 
-/// The input with further columns.
+/// Returns `input` with the computed window `keys` appended as columns.
 fn with_keys(input: Logical, mut keys: Vec<Expr>, places: &Places) -> Logical {
     if keys.is_empty() {
         return input;
@@ -305,8 +320,8 @@ fn with_keys(input: Logical, mut keys: Vec<Expr>, places: &Places) -> Logical {
     Logical::Project { input: Box::new(input), exprs }
 }
 
-/// A node for all calls with the same partitions and order, and the place of each call's column among those of all
-/// nodes.
+/// Groups window calls into one node per distinct partitioning and ordering. Also returns the
+/// offset of each call's result within the combined output of the nodes.
 fn by_order(windows: Vec<PendingWindow>) -> (Vec<Windows>, Vec<usize>) {
     let mut nodes: Vec<Windows> = Vec::new();
     let mut positions = Vec::with_capacity(windows.len());

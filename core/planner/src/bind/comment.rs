@@ -1,4 +1,4 @@
-//! `COMMENT ON`: the objects that the names stand for.
+//! Binding of `COMMENT ON`: resolves the name of the commented object.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{

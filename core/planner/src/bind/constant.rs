@@ -1,4 +1,5 @@
-//! Constants as the catalog shows them: `'red'::text`, as PostgreSQL's `pg_get_expr` does.
+//! Deparsing of literal column defaults in the form that PostgreSQL's `pg_get_expr` prints, such as
+//! `'red'::text`.
 
 use basalt_expr::Expr;
 use basalt_types::{Datum, SqlType, text_format, typmod};
@@ -6,18 +7,21 @@ use sqlparser::ast::{self, UnaryOperator, Value};
 
 use super::types;
 
-/// The text of a literal that was converted to `value`; `None` for another expression.
+/// Returns the catalog text of the literal `expr`, whose bound and coerced form is `value`. Returns
+/// `None` if `expr` is not a literal.
 pub(super) fn literal(expr: &ast::Expr, value: &Expr) -> Option<String> {
     match expr {
         ast::Expr::Nested(inner) => literal(inner, value),
         ast::Expr::Value(written) => match &written.value {
-            // A number keeps the type it has by itself: it is converted when it is used.
+            // A number keeps its own type, and is coerced to the column's type when the default is
+            // used.
             Value::Number(digits, _) => Some(digits.clone()),
             Value::Boolean(value) => Some(value.to_string()),
             Value::SingleQuotedString(_) | Value::EscapedStringLiteral(_) => constant(value),
             _ => None,
         },
-        // As dumps write it. The name of an object is kept as its oid.
+        // A cast string literal, as `pg_dump` writes it. `regclass` is excluded because relation
+        // names are stored as OIDs.
         ast::Expr::Cast { expr, data_type, .. }
             if matches!(&**expr, ast::Expr::Value(written) if matches!(written.value, Value::SingleQuotedString(_)))
                 && value.ty() != SqlType::Regclass
@@ -26,7 +30,7 @@ pub(super) fn literal(expr: &ast::Expr, value: &Expr) -> Option<String> {
         {
             constant(value)
         }
-        // `CURRENT_DATE` and its like.
+        // SQL value functions such as `CURRENT_DATE`.
         ast::Expr::Function(call) if call.args == ast::FunctionArguments::None => {
             Some(call.name.to_string().to_ascii_uppercase())
         }
@@ -54,7 +58,7 @@ fn negative(digits: &str) -> String {
 fn constant(expr: &Expr) -> Option<String> {
     let (value, ty) = match expr {
         Expr::Constant { value, ty } => (value, *ty),
-        // A length or precision is applied when the value is used.
+        // Skip a length or precision coercion, which is applied when the default is used.
         Expr::Cast { input, ty, .. } if input.ty() == *ty => return constant(input),
         _ => return None,
     };
@@ -68,6 +72,6 @@ fn constant(expr: &Expr) -> Option<String> {
     if is_plain {
         return Some(text);
     }
-    // Backslashes need no care where strings conform to the standard.
+    // Backslashes need no escaping with `standard_conforming_strings`.
     Some(format!("'{}'::{}", text.replace('\'', "''"), typmod::format_type(ty, -1)))
 }

@@ -1,4 +1,4 @@
-//! Constraints that tables are declared with: keys, and the conditions of `CHECK`.
+//! Binding of table constraints: primary keys, `UNIQUE`, foreign keys and `CHECK`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{CheckRequest, CreateTableRequest, UniqueRequest};
@@ -15,7 +15,8 @@ use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::select::is_descending;
 
 impl Binder<'_> {
-    /// Adds a key that the table, not one of its columns, is declared with.
+    /// Adds a table-level primary key, unique or foreign key constraint to `table`. `CHECK`
+    /// constraints are skipped and bound later by [`Binder::check_constraints`].
     pub(super) fn constraint(
         &mut self,
         constraint: &TableConstraint,
@@ -83,7 +84,8 @@ impl Binder<'_> {
         Ok(keys)
     }
 
-    /// Adds the `CHECK` constraints of a table and of its columns, once all columns are known.
+    /// Binds the column-level and table-level `CHECK` constraints and adds them to `table`. All
+    /// columns must have been added first.
     pub(super) fn check_constraints(
         &mut self,
         columns: &[ast::ColumnDef],
@@ -116,7 +118,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// The condition of a `CHECK` over the columns of a new table.
+    /// Binds a `CHECK` condition against the columns of `table` and coerces it to boolean.
     pub(super) fn check_condition(
         &mut self,
         expr: &ast::Expr,
@@ -128,7 +130,7 @@ impl Binder<'_> {
     }
 }
 
-/// The columns of a new table, under its name.
+/// Returns a scope that contains the columns of a table being defined, qualified by its name.
 pub(super) fn scope_of(table: &CreateTableRequest) -> SqlResult<Scope> {
     let column = |column: &basalt_types::schema::ColumnDef| ScopeColumn {
         name: column.name.clone(),
@@ -164,7 +166,7 @@ pub(super) fn multiple_keys(table: &str) -> SqlError {
     SqlError::new(SqlState::InvalidTableDefinition, message)
 }
 
-/// Adds a `UNIQUE` constraint.
+/// Adds a `UNIQUE` constraint on `columns` to `table`.
 pub(super) fn add_unique(
     table: &mut CreateTableRequest,
     unique: &ast::UniqueConstraint,
@@ -180,7 +182,8 @@ pub(super) fn add_unique(
     Ok(())
 }
 
-/// Leaves out `UNIQUE` constraints that say what the primary key or another one says already, as PostgreSQL does.
+/// Removes `UNIQUE` constraints that duplicate the primary key or an earlier `UNIQUE` constraint,
+/// as PostgreSQL does. An unnamed constraint takes the name of its removed duplicate.
 pub(super) fn merge_keys(table: &mut CreateTableRequest) {
     let mut kept: Vec<UniqueRequest> = Vec::with_capacity(table.uniques.len());
     for unique in std::mem::take(&mut table.uniques) {
@@ -200,17 +203,23 @@ pub(super) fn merge_keys(table: &mut CreateTableRequest) {
     table.uniques = kept;
 }
 
-/// Whether a key is `DEFERRABLE`. No two rows have the same one at the end of a statement.
+/// Returns whether a primary key or unique constraint is `DEFERRABLE`, in which case uniqueness is
+/// checked at the end of each statement.
+///
+/// # Errors
+/// `0A000` for `INITIALLY DEFERRED`.
 pub(super) fn is_deferrable(
     characteristics: Option<&ConstraintCharacteristics>,
 ) -> SqlResult<bool> {
     match deferral(characteristics)? {
         Deferral::NotDeferrable => Ok(false),
         Deferral::InitiallyImmediate => Ok(true),
-        Deferral::InitiallyDeferred => {
-            Err(SqlError::unsupported("a key that is INITIALLY DEFERRED")
-                .with_hint("One that is only DEFERRABLE is judged at the end of each statement."))
-        }
+        Deferral::InitiallyDeferred => Err(SqlError::unsupported(
+            "a key that is INITIALLY DEFERRED",
+        )
+        .with_hint(
+            "Use DEFERRABLE INITIALLY IMMEDIATE, which is checked at the end of each statement.",
+        )),
     }
 }
 

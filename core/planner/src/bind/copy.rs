@@ -1,4 +1,4 @@
-//! `COPY`: its options, and the statements that it stands for.
+//! Binding of `COPY`: validates the options and column list, and builds the query for `COPY TO`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::names::QualifiedName;
@@ -14,7 +14,8 @@ use basalt_types::schema::TableRef;
 use super::insert::target_scope;
 use super::{At, Binder};
 
-/// Characters that mean something behind a backslash: none of them can part fields of text.
+/// Characters that are reserved for backslash escapes, and so cannot be the delimiter in text
+/// format.
 const NO_DELIMITERS: &str = "\\.abcdefghijklmnopqrstuvwxyz0123456789";
 
 impl Binder<'_> {
@@ -131,7 +132,8 @@ impl Binder<'_> {
         self.relation(name).map_err(without_position)
     }
 
-    /// The text of the condition, once it is known to be one over the columns that get values.
+    /// Validates the `WHERE` condition of `COPY FROM` and returns its source text, or `None` if
+    /// there is no condition. The condition may use only the copied columns and no subqueries.
     fn copy_condition(
         &mut self,
         table: &TableRef,
@@ -150,7 +152,7 @@ impl Binder<'_> {
         }
         if bound.columns().any(|column| !names.contains(&table.columns[column].name)) {
             return Err(SqlError::unsupported(
-                "a condition of COPY on a column that it leaves out",
+                "a COPY WHERE condition on a column that is not copied",
             ));
         }
         Ok(self.source.text().get(text.clone()).map(str::to_owned))
@@ -196,7 +198,7 @@ fn refuse_place(place: CopyPlace, is_from: bool) -> SqlResult<()> {
     ))
 }
 
-/// `42809` for what has no rows of its own; `way` is `from` or `to`.
+/// Rejects `COPY` of a sequence or view (`42809`). `direction` is "from" or "to", for the message.
 fn refuse_kind(table: &TableRef, way: &str) -> SqlResult<()> {
     let name = &table.name;
     let refuse = |what: &str| {
@@ -215,7 +217,10 @@ fn refuse_kind(table: &TableRef, way: &str) -> SqlResult<()> {
     Ok(())
 }
 
-/// The names of the columns that can be copied. Refuses others that the statement lists.
+/// Returns the names of the table's visible, non-generated columns.
+///
+/// # Errors
+/// `42P10` if `listed` contains a generated column.
 fn given_columns(table: &TableRef, listed: &[String]) -> SqlResult<Vec<String>> {
     let declared = || table.columns.iter().filter(|column| !column.hidden);
     let generated = declared().find(|c| c.generated.is_some() && listed.contains(&c.name));
@@ -228,7 +233,8 @@ fn given_columns(table: &TableRef, listed: &[String]) -> SqlResult<Vec<String>> 
     Ok(known.map(|column| column.name.clone()).collect())
 }
 
-/// The names of the columns that are copied: those listed, else all.
+/// Returns the columns to copy: `listed` after validation, or all of `available` if the statement
+/// has no column list.
 fn copied_columns(relation: &str, known: &[String], listed: &[String]) -> SqlResult<Vec<String>> {
     for (at, name) in listed.iter().enumerate() {
         if !known.contains(name) {
@@ -270,7 +276,7 @@ fn no_column(name: &str, relation: &str) -> SqlError {
     SqlError::new(SqlState::UndefinedColumn, message)
 }
 
-/// What the options of a statement say.
+/// The options of a `COPY` statement. `None` means that the option was not specified.
 #[derive(Default)]
 struct Options {
     is_from: bool,
@@ -299,7 +305,8 @@ fn invalid(message: impl Into<String>) -> SqlError {
 }
 
 impl Options {
-    /// Error: with whether PostgreSQL says where the option stands.
+    /// Parses one option and stores its value. The flag returned with an error is true if
+    /// PostgreSQL reports that error with the option's position.
     fn take(&mut self, option: &CopyOption) -> Result<(), (SqlError, bool)> {
         let name = option.name.as_str();
         let text = || match &option.value {
@@ -328,7 +335,7 @@ impl Options {
                     }
                 });
             }
-            // Rows are never frozen here: versions take care of themselves.
+            // Accepted without effect, because MVCC row versions never need freezing in Basalt.
             "freeze" => {}
             "delimiter" => self.delimiter = text()?,
             "null" => self.null = text()?,
@@ -369,7 +376,8 @@ impl Options {
         }
     }
 
-    /// What the options may say beside each other, in the order in which PostgreSQL looks.
+    /// Rejects invalid combinations of options. The checks run in PostgreSQL's order, so that the
+    /// same error is reported first.
     fn check(&self) -> SqlResult<()> {
         let kind = self.kind.unwrap_or(CopyKind::Text);
         if kind == CopyKind::Binary {

@@ -1,4 +1,5 @@
-//! `LIKE` in a `CREATE TABLE`: the columns of another relation, and what `INCLUDING` names.
+//! Binding of the `LIKE` clause of `CREATE TABLE`, which copies the columns of another relation and
+//! the properties selected by `INCLUDING`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::sequences::named_in;
@@ -16,7 +17,8 @@ use super::Binder;
 use super::constraint::multiple_keys;
 
 impl Binder<'_> {
-    /// Adds what the clause stands for to a new table.
+    /// Appends the source relation's columns to `table`, along with the defaults, constraints and
+    /// indexes that the clause includes.
     pub(super) fn copy_like(
         &mut self,
         like: &LikeClause,
@@ -34,7 +36,7 @@ impl Binder<'_> {
             }
             self.copy_column(column, like, table)?;
         }
-        // Hidden columns stay behind.
+        // Maps a source column index to its index in the new table. Hidden columns are not copied.
         let moved = |column: ColumnIndex| {
             let before = &source.columns[..usize::from(column)];
             first + before.iter().filter(|column| !column.hidden).count() as ColumnIndex
@@ -92,14 +94,14 @@ impl Binder<'_> {
             table.sequences.push(ColumnSequence { column: at, name: None, options });
         }
         let default = column.default.clone().filter(|_| has_default);
-        // Bound to the new table's columns once these are there.
+        // Generation expressions are remapped by the caller after all columns have been copied.
         let (generated, calls) = (None, Vec::new());
         table.columns.push(ColumnDef { default, identity, generated, calls, ..column.clone() });
         Ok(())
     }
 }
 
-/// What makes a sequence that counts as this one does.
+/// Returns the options that create a new sequence with the same parameters as `sequence`.
 fn options_of(sequence: &SequenceDef) -> SequenceOptions {
     SequenceOptions {
         ty: Some(sequence.ty),

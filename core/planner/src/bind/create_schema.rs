@@ -1,4 +1,5 @@
-//! Changes of the schema in the words of our own grammar: `CREATE SCHEMA`, `ALTER SCHEMA`, `ALTER … SET SCHEMA`.
+//! Binding of the DDL statements that Basalt's own grammar parses. Handles `CREATE SCHEMA`,
+//! `ALTER SCHEMA` and single-action forms of `ALTER TABLE`, and dispatches the others.
 
 use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::ddl::{DdlRequest, NamespaceAlteration, TableAlteration};
@@ -50,7 +51,8 @@ impl Binder<'_> {
         }
     }
 
-    /// `ALTER TABLE` with one action.
+    /// Builds an `ALTER TABLE` request with a single alteration. With `if_exists`, a missing table
+    /// yields only a notice.
     fn altered(
         &mut self,
         name: &QualifiedName,
@@ -91,7 +93,8 @@ impl Binder<'_> {
         })
     }
 
-    /// The role of this name, or 42704.
+    /// Resolves a role name or `CURRENT_USER` to a user id, or returns `42704` if there is no such
+    /// role.
     pub(super) fn role(&self, role: &RoleName) -> SqlResult<UserId> {
         let RoleName::Named(name) = role else { return Ok(self.context.user) };
         self.context.catalog.user(name).ok_or_else(|| {

@@ -1,7 +1,8 @@
-//! CREATE TABLE, CREATE INDEX. `ALTER` is in [`super::alter`], `DROP` in [`super::drop`].
+//! Binding of `CREATE TABLE` and `CREATE INDEX`, and dispatch of the other DDL statements that
+//! sqlparser parses.
 //!
-//! The primary key of a sharded table contains its distribution columns: two rows with the same key are then in the
-//! same bucket, where one look decides.
+//! The primary key of a sharded table must contain its distribution columns. Rows with equal keys
+//! then fall into the same bucket, so uniqueness can be checked with one local lookup.
 
 use basalt_base::limits::TABLE_COLUMNS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
@@ -31,7 +32,7 @@ use super::user_type::NamedType;
 use super::{At, Binder, constant, gin, types};
 
 impl Binder<'_> {
-    /// Binds a schema change.
+    /// Binds a DDL statement parsed by sqlparser and returns the catalog request to execute.
     pub fn schema_change(&mut self, stmt: &DdlStmt) -> SqlResult<Ddl> {
         match &stmt.base {
             Statement::CreateTable(create) => self.create_table(create, stmt),
@@ -150,7 +151,8 @@ impl Binder<'_> {
                 }
             }
             ColumnOption::ForeignKey(key) => self.foreign_key(key, vec![index], name, table)?,
-            // Its condition may name columns that follow.
+            // Bound later, because the condition may reference columns that are declared after this
+            // one.
             ColumnOption::Check(_) => {}
             ColumnOption::Generated {
                 generated_as: generated_as @ (GeneratedAs::Always | GeneratedAs::ByDefault),
@@ -165,7 +167,8 @@ impl Binder<'_> {
                 let options = sequence_options.as_deref().unwrap_or_default();
                 self.add_identity(table, index, identity, options)?;
             }
-            // Its expression may name columns that follow.
+            // The expression is bound later, because it may reference columns that are declared
+            // after this one.
             ColumnOption::Generated {
                 generated_as,
                 generation_expr: Some(_),
@@ -180,7 +183,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Checks a default and gives its text.
+    /// Type-checks a `DEFAULT` expression for `column` and returns the text to store in the
+    /// catalog. Rejects column references and subqueries.
     pub(super) fn default_text(
         &mut self,
         expr: &ast::Expr,
@@ -270,7 +274,8 @@ impl Binder<'_> {
             Some(name) => Some(object_name(name)?.name),
             None => None,
         };
-        // A unique one may be about to go again, as the rows violate it: the ring knows.
+        // Leave the name check for a unique index to the ring, because an existing index of that
+        // name may be about to be removed after failing validation.
         if let Some(name) = name.as_ref().filter(|_| !create.unique) {
             let taken = self.context.catalog.index(&schema, name).is_some()
                 || self.context.catalog.relation(&schema, name).is_some();
@@ -298,7 +303,11 @@ impl Binder<'_> {
             let ty = match (&expression, unwrapped(key)) {
                 (Some(expression), _) => expression.ty,
                 (None, ast::Expr::Identifier(ident)) => self.indexed(&table, ident)?,
-                (None, _) => return Err(SqlError::internal("an index on nothing")),
+                (None, _) => {
+                    return Err(SqlError::internal(
+                        "index key is neither a column nor an expression",
+                    ));
+                }
             };
             let class = column.operator_class.as_ref().map(object_name).transpose()?;
             let class = class.as_ref().map(|class| class.name.as_str());
@@ -356,7 +365,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The type of an indexed column.
+    /// Returns the type of a column named in `CREATE INDEX`, or `42703` if it does not exist.
     fn indexed(&self, table: &TableRef, ident: &ast::Ident) -> SqlResult<SqlType> {
         let name = fold(ident);
         let Some(index) = table.column(&name) else {
@@ -385,7 +394,7 @@ impl Binder<'_> {
     }
 }
 
-/// `54011` for more columns than a table may have.
+/// Returns `54011` if `count` exceeds the maximum number of columns in a table.
 pub(super) fn check_column_count(count: usize) -> SqlResult<()> {
     if count <= TABLE_COLUMNS_MAX {
         return Ok(());
@@ -402,8 +411,9 @@ pub(super) fn already_exists(name: &str, if_not_exists: bool, tag: &'static str)
     Err(SqlError::new(SqlState::DuplicateTable, message))
 }
 
-/// Whether an index may have this operator class for a column of the type. All texts are in the order of their bytes: the
-/// classes for patterns, which stand for that in PostgreSQL, are the default here.
+/// Checks that a B-tree index supports the operator class `name` for type `ty`. The `*_pattern_ops`
+/// classes are accepted, because text is always compared bytewise, which makes them equivalent to
+/// the default class.
 fn check_operator_class(name: &str, ty: SqlType) -> SqlResult<()> {
     let of_text = matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Bpchar | SqlType::Name);
     let default = format!("{}_ops", if ty.element().is_some() { "array" } else { ty.info().name });
@@ -418,12 +428,12 @@ fn check_operator_class(name: &str, ty: SqlType) -> SqlResult<()> {
     Err(SqlError::new(SqlState::UndefinedObject, message))
 }
 
-/// Refuses a type without an order.
+/// Returns `ty` if it can be a B-tree key, and an error if it has no sort order.
 fn orderable(ty: SqlType) -> SqlResult<SqlType> {
     if basalt_types::memcomparable::is_orderable(ty) { Ok(ty) } else { Err(no_order(ty)) }
 }
 
-/// An expression without the parentheses around it.
+/// Strips the enclosing parentheses from an expression.
 pub(super) fn unwrapped(expr: &ast::Expr) -> &ast::Expr {
     match expr {
         ast::Expr::Nested(inner) => unwrapped(inner),
@@ -433,7 +443,7 @@ pub(super) fn unwrapped(expr: &ast::Expr) -> &ast::Expr {
 
 fn no_order(ty: SqlType) -> SqlError {
     if ty.is_row() {
-        return SqlError::unsupported("an index on rows as values");
+        return SqlError::unsupported("an index on a row value");
     }
     let name = ty.info().name;
     SqlError::new(
@@ -456,7 +466,8 @@ fn check_orderable(table: &CreateTableRequest) -> SqlResult<()> {
     Ok(())
 }
 
-/// The columns that decide the bucket must be in the primary key.
+/// Checks that the distribution columns of a sharded table are all in its primary key, and that a
+/// global table is neither unlogged nor stored by the vinyl engine.
 fn check_distribution(table: &CreateTableRequest) -> SqlResult<()> {
     let name = |at: ColumnIndex| table.columns[usize::from(at)].name.clone();
     let DistributionRequest::Sharded { columns, .. } = &table.distribution else {
@@ -510,13 +521,14 @@ fn refuse_table_extras(create: &ast::CreateTable) -> SqlResult<()> {
     }
 }
 
-/// Refuses options that are not supported. Returns whether it is a GIN index; otherwise it is a tree.
+/// Rejects unsupported index options and methods. Returns true for a GIN index and false for a
+/// B-tree.
 fn check_index_options(create: &CreateIndex) -> SqlResult<bool> {
     if create.nulls_distinct == Some(false) {
         return Err(SqlError::unsupported("NULLS NOT DISTINCT"));
     }
     match &create.using {
-        // A tree finds what these find.
+        // Hash and BRIN indexes are built as B-trees, which support the same lookups.
         None | Some(IndexType::BTree | IndexType::Hash | IndexType::BRIN) => Ok(false),
         Some(IndexType::Custom(name)) if name.value.eq_ignore_ascii_case("tree") => Ok(false),
         Some(IndexType::GIN) => gin::refuse_extras(create).map(|()| true),

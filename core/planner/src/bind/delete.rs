@@ -1,4 +1,4 @@
-//! DELETE.
+//! Binding of `DELETE`.
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_plan::Logical;

@@ -1,4 +1,4 @@
-//! What INSERT, UPDATE and DELETE share: their target, assignments, defaults.
+//! Binding shared by `INSERT`, `UPDATE` and `DELETE`: target tables, assignments and defaults.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
@@ -15,11 +15,11 @@ use super::sequence::check_changeable;
 use super::updatable_view::Target;
 use super::{At, Binder};
 
-/// What a new row has in the hidden key of a table without a primary key.
+/// The default expression of the hidden key column of a table that has no primary key.
 const HIDDEN_KEY: &str = "gen_random_uuid()";
 
 impl Binder<'_> {
-    /// The table a statement changes.
+    /// Resolves the name of a table that the statement modifies, and records the write.
     pub(super) fn target(&mut self, name: &ObjectName) -> SqlResult<TableRef> {
         let relation = self.relation(&object_name(name)?)?;
         self.changed_table(relation)
@@ -42,19 +42,21 @@ impl Binder<'_> {
         }
     }
 
-    /// The target of UPDATE or DELETE, see [`Binder::changed`], and its alias.
+    /// Resolves the target of `UPDATE`, `DELETE` or `MERGE` as [`Binder::dml_target`] does, and
+    /// returns it with its alias.
     pub(super) fn target_factor<'q>(
         &mut self,
         factor: &'q TableFactor,
         what: &str,
     ) -> SqlResult<(Target, Option<&'q ast::TableAlias>)> {
         let TableFactor::Table { name, alias, args: None, .. } = factor else {
-            return Err(SqlError::unsupported("a change of anything but a table"));
+            return Err(SqlError::unsupported("a DML target other than a table"));
         };
         Ok((self.changed(name, what)?, alias.as_ref()))
     }
 
-    /// The column of a table that a statement assigns to.
+    /// Returns the index of the column that a statement assigns to, or `42703` if the table has no
+    /// such visible column.
     pub(super) fn target_column(&self, table: &TableRef, ident: &Ident) -> SqlResult<ColumnIndex> {
         let name = fold(ident);
         match table.column(&name) {
@@ -67,7 +69,10 @@ impl Binder<'_> {
         }
     }
 
-    /// The assignments of SET, each column at most once, or in parts.
+    /// Binds a `SET` list and returns one new value per assigned column.
+    ///
+    /// A column may appear only once, unless each assignment is to an element or field of it. Such
+    /// assignments are combined into one expression.
     pub(super) fn assignments(
         &mut self,
         table: &TableRef,
@@ -83,7 +88,7 @@ impl Binder<'_> {
                     [ObjectNamePart::Identifier(ident), ObjectNamePart::Identifier(part)] => {
                         (ident, Some(part))
                     }
-                    _ => return Err(SqlError::unsupported("an assignment to such a part")),
+                    _ => return Err(SqlError::unsupported("assignment to a nested field")),
                 };
                 let index = self.target_column(table, ident)?;
                 let before = bound.iter().position(|(other, _)| *other == index);
@@ -106,10 +111,11 @@ impl Binder<'_> {
                 };
                 let Given::Written(value) = value else {
                     return Err(SqlError::unsupported(
-                        "an assignment of a subquery to such a part",
+                        "multiple-column assignment to an element or field",
                     ));
                 };
-                // Several parts of a column are assigned one after the other.
+                // Assignments to several elements or fields of one column are applied in order,
+                // each to the result of the previous one.
                 let whole = match before {
                     Some(before) => bound.remove(before).1,
                     None => column_of_row(table, index, at, part.span)?,
@@ -121,7 +127,8 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// The columns and their values, of `a = 1`, `(a, b) = (1, 2)` or `(a, b) = (SELECT …)`.
+    /// Splits an assignment into (column, value) pairs. Accepts `a = 1`, `(a, b) = (1, 2)` and
+    /// `(a, b) = (SELECT …)`.
     fn pairs<'q>(
         &mut self,
         assignment: &'q Assignment,
@@ -152,7 +159,8 @@ impl Binder<'_> {
         matched(names, values)
     }
 
-    /// The value of a column: an expression, or DEFAULT.
+    /// Binds an expression or the keyword `DEFAULT` as a value for `column`, with an assignment
+    /// cast.
     pub(super) fn assigned(
         &mut self,
         value: &ast::Expr,
@@ -166,7 +174,7 @@ impl Binder<'_> {
         self.assign(bound, column).map_err(|error| self.at(error, value.span()))
     }
 
-    /// The default of a column; NULL when it has none.
+    /// Binds the default of a column, falling back to its domain's default and then to NULL.
     pub(super) fn default_of(&mut self, column: &ColumnDef) -> SqlResult<Expr> {
         let of_domain = column.domain.as_ref().and_then(|domain| domain.default.as_ref());
         let text = match column.default.as_ref().or(of_domain) {
@@ -175,7 +183,8 @@ impl Binder<'_> {
             None => return Ok(Expr::null(column.ty)),
         };
         let parsed = match parse_expression(text)? {
-            // The type is the column's, and its name may not be found by the search path.
+            // Drop the cast of an enum literal, because the type name may not be on the current
+            // search path. The literal is coerced to the column's type below.
             ast::Expr::Cast { expr, .. }
                 if column.ty.is_enum() && matches!(*expr, ast::Expr::Value(_)) =>
             {
@@ -191,7 +200,8 @@ impl Binder<'_> {
     }
 }
 
-/// Each of several columns with its value.
+/// Pairs the columns of a multi-column assignment with their values, or returns `42601` if the
+/// counts differ.
 fn matched<'q>(
     names: &'q [ObjectName],
     values: Vec<Given<'q>>,
@@ -203,14 +213,14 @@ fn matched<'q>(
     Ok(names.iter().zip(values).collect())
 }
 
-/// What a column is assigned.
+/// The right-hand side of an assignment to one column.
 enum Given<'q> {
     Written(&'q ast::Expr),
-    /// A value of a subquery.
+    /// An already bound field of a subquery's row or of a `ROW(…)` constructor.
     Bound(Expr),
 }
 
-/// `428C9` for a column whose values the table makes itself.
+/// Rejects an update (`428C9`) of a generated column or a `GENERATED ALWAYS` identity column.
 fn check_updatable(column: &ColumnDef) -> SqlResult<()> {
     let name = &column.name;
     let why = if column.generated.is_some() {
@@ -225,7 +235,7 @@ fn check_updatable(column: &ColumnDef) -> SqlResult<()> {
         .with_detail(format!("Column \"{name}\" is {why}.")))
 }
 
-/// The word DEFAULT in place of a value.
+/// Returns whether `expr` is the keyword `DEFAULT`.
 pub(super) fn is_default(expr: &ast::Expr) -> bool {
     matches!(expr, ast::Expr::Identifier(ident)
         if ident.quote_style.is_none() && ident.value.eq_ignore_ascii_case("default"))

@@ -1,4 +1,5 @@
-//! DROP: the objects that the names stand for. What depends on them is for the ring to find.
+//! Binding of `DROP`. Only names are resolved in the binder. Dependencies between objects are
+//! enforced when the ring applies the request.
 
 use std::collections::BTreeSet;
 
@@ -64,7 +65,8 @@ impl Binder<'_> {
         Ok(Ddl { request, ..Ddl::none(tag, notices) })
     }
 
-    /// Counts the views that go with the dropped relations among those that the statement alters.
+    /// Records the views that `CASCADE` drops, directly or transitively, as altered by the
+    /// statement.
     fn alter_views_along(&mut self) {
         let mut known: BTreeSet<TableId> = self.touches.alters.iter().copied().collect();
         let mut open = self.touches.alters.clone();

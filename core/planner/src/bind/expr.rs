@@ -1,4 +1,4 @@
-//! Scalar expressions.
+//! Binding of scalar expressions: column references, literals, parameters, operators and casts.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::cast::CastContext;
@@ -20,12 +20,13 @@ use super::user_type::NamedType;
 use super::{At, Binder, set_returning, types};
 
 impl Binder<'_> {
-    /// A typed expression over the rows of `at`. Untyped literals and parameters stay untyped.
+    /// Binds and type-checks an expression against the scope of `at`. String literals and untyped
+    /// parameters keep the type `unknown` until the caller coerces them.
     pub fn expr(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
         self.deeper(|binder| binder.expr_here(expr, at))
     }
 
-    /// An expression that is true, false or NULL; `clause` is how errors name its place.
+    /// Binds an expression and coerces it to boolean. A type error names the clause `at.clause`.
     pub fn condition(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
         let bound = self.expr(expr, at)?;
         self.exprs.condition(at.clause, bound).map_err(|error| self.at(error, expr.span()))
@@ -46,7 +47,8 @@ impl Binder<'_> {
                 {
                     return Err(SqlError::unsupported("this form of CAST"));
                 }
-                // Only the cast tells what an empty array is of.
+                // An empty `ARRAY[]` has no element type of its own, so bind it as the literal
+                // `'{}'` and let the cast supply the type.
                 let input =
                     match is_empty_array(expr) && matches!(data_type, ast::DataType::Array(_)) {
                         true => Expr::literal("{}"),
@@ -88,7 +90,7 @@ impl Binder<'_> {
                 self.in_list(expr, elements_of_list(list), *negated, at)
             }
             E::Between { expr, negated, low, high } => self.between(expr, low, high, *negated, at),
-            // Before ANY they are operators.
+            // `LIKE ANY (…)` does not reach this arm, because the parser turns it into an operator.
             E::Like { negated, expr, pattern, escape_char, .. } => {
                 let form = LikeForm { negated: *negated, case_insensitive: false };
                 self.like(expr, pattern, escape_char.as_deref(), form, at)
@@ -125,7 +127,8 @@ impl Binder<'_> {
         list.iter().map(|e| self.expr(e, at)).collect()
     }
 
-    /// `column`, `table.column` or `schema.table.column`.
+    /// Resolves a column reference: `column`, `table.column` or `schema.table.column`. A name that
+    /// is not a column in scope may be an outer reference or a whole-row reference.
     fn column(&mut self, parts: &[Ident], at: &mut At<'_>) -> SqlResult<Expr> {
         let found = match parts {
             [name] => match at.scope.column(&fold(name)) {
@@ -152,7 +155,7 @@ impl Binder<'_> {
                     {
                         return Ok(outer);
                     }
-                    // A row of a function that returns values is its value.
+                    // A whole-row reference to a scalar function in `FROM` is the function's value.
                     if let Some(table) = at.scope.table(None, &name).filter(|t| t.is_value) {
                         let first = table.first;
                         return Ok(column_at(at, first, parts[0].span));
@@ -182,7 +185,9 @@ impl Binder<'_> {
         parts: &[Ident],
         at: &mut At<'_>,
     ) -> SqlResult<Expr> {
-        let [.., table, name] = parts else { return Err(SqlError::internal("a name in parts")) };
+        let [.., table, name] = parts else {
+            return Err(SqlError::internal("qualified name has too few parts"));
+        };
         let table_name = fold(table);
         let Some(entry) = at.scope.table(schema.as_deref(), &table_name) else {
             let look = |scope: &Scope| match scope.table(schema.as_deref(), &table_name) {
@@ -192,7 +197,9 @@ impl Binder<'_> {
             if let Some(outer) = self.outer_column(parts, at, look)? {
                 return Ok(outer);
             }
-            let [row @ .., _] = parts else { return Err(SqlError::internal("a name in parts")) };
+            let [row @ .., _] = parts else {
+                return Err(SqlError::internal("qualified name has too few parts"));
+            };
             if let Ok(row) = self.column(row, at)
                 && matches!(row.ty(), SqlType::Composite(_))
             {
@@ -226,7 +233,8 @@ impl Binder<'_> {
         }
     }
 
-    /// 42P01 for a qualifier that is no table here.
+    /// Returns the `42P01` error for a table qualifier that is not in scope, with a hint if the
+    /// table is in `FROM` but is not visible without `LATERAL`.
     pub(super) fn no_table(&self, schema: Option<&str>, name: &str, span: Span) -> SqlError {
         if !self.siblings.iter().any(|sibling| sibling.has_table(schema, name)) {
             let message = format!("missing FROM-clause entry for table \"{name}\"");
@@ -261,7 +269,8 @@ impl Binder<'_> {
         Ok(Expr::literal(text))
     }
 
-    /// int4, int8 or numeric: the first that holds it, as PostgreSQL.
+    /// Binds a numeric literal as the first of `int4`, `int8` and `numeric` that can represent it,
+    /// as PostgreSQL does.
     pub(super) fn number(&mut self, digits: &str, span: Span) -> SqlResult<Expr> {
         if let Ok(value) = digits.parse::<i32>() {
             return Ok(Expr::constant(Datum::Int4(value), SqlType::Int4));
@@ -290,7 +299,8 @@ impl Binder<'_> {
         self.exprs.param(number).map_err(|e| self.at(e, span))
     }
 
-    /// A chain of binary operators, which the parser nests to the left: read without recursion.
+    /// Binds a left-deep chain of binary operators iteratively, so that a long chain cannot
+    /// overflow the stack.
     fn chain(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
         let mut steps = Vec::new();
         let mut first = expr;
@@ -330,7 +340,8 @@ impl Binder<'_> {
         self.binary(left, span, op, right, at)
     }
 
-    /// `left op right`; `span` is where `left` stands.
+    /// Binds `right` and applies `op` to it and the already bound `left`. `span` is the source span
+    /// of `left`, for error positions.
     fn binary(
         &mut self,
         left: Expr,
@@ -370,7 +381,9 @@ impl Binder<'_> {
         }
     }
 
-    /// The error at the operator between two operands: the first sign behind the left one.
+    /// Sets an error's position to the operator between two operands, unless it already has a
+    /// position. The operator is taken to be the first character after the left operand that is not
+    /// whitespace or a parenthesis.
     fn at_operator(&self, error: SqlError, left: Span, right: Span) -> SqlError {
         let between = self.source.slice(Span { start: left.end, end: right.start });
         let skipped =
@@ -382,7 +395,7 @@ impl Binder<'_> {
         }
     }
 
-    /// `(a, b) = (c, d)` and `<>`.
+    /// Binds a comparison of two row constructors, such as `(a, b) = (c, d)`, or `OVERLAPS`.
     fn compare_rows(
         &mut self,
         left: &[ast::Expr],
@@ -410,7 +423,9 @@ impl Binder<'_> {
         if negated { self.exprs.not(all) } else { Ok(all) }
     }
 
-    /// `(a, b) < (c, d)`: the first pair that differs decides. Written so that the first columns bound an index.
+    /// Binds an ordering comparison of two row constructors, which the first unequal pair of fields
+    /// decides. `(a, b) < (c, d)` becomes `a <= c AND (a < c OR b < d)`, so that the leading column
+    /// can bound an index scan.
     fn order_rows(
         &mut self,
         left: &[ast::Expr],
@@ -467,7 +482,8 @@ impl Binder<'_> {
     pub(super) fn cast(&mut self, input: Expr, ty: &ast::DataType) -> SqlResult<Expr> {
         let NamedType { ty, typmod, domain } = self.type_of(ty)?;
         let mut value = self.exprs.coerce(input, ty, typmod, CastContext::Explicit)?;
-        // `c::varchar` has no length, even if `c` is a `varchar(5)`.
+        // The result has the cast's type modifier: `c::varchar` has no length limit even if `c` is
+        // a `varchar(5)`.
         if typmod != value.typmod() {
             value = Expr::Cast { input: Box::new(value), ty, typmod, explicit: true };
         }
@@ -510,7 +526,8 @@ impl Binder<'_> {
         self.exprs.case(operand, bound, otherwise)
     }
 
-    /// The condition under which CASE evaluates what follows: no condition of `arms` was true, and `last`, if given, was.
+    /// Returns the condition under which `CASE` evaluates its next subexpression: no condition in
+    /// `arms` was true, and `last`, if given, was true.
     fn reach_condition(
         &mut self,
         operand: Option<&Expr>,
@@ -531,7 +548,7 @@ impl Binder<'_> {
     fn is_null(&mut self, input: &ast::Expr, negated: bool, at: &mut At<'_>) -> SqlResult<Expr> {
         let input = self.expr(input, at)?;
         if let Some(fields) = fields_of_record(&input) {
-            // All of them are NULL, or none is.
+            // A row `IS NULL` if all its fields are null, and `IS NOT NULL` if none is.
             let is_null = |field: &Expr| Expr::IsNull { input: Box::new(field.clone()), negated };
             return Ok(Expr::and(fields.iter().map(is_null)));
         }
@@ -594,7 +611,7 @@ impl Binder<'_> {
             let mut any = Vec::with_capacity(list.len());
             for element in list {
                 let Some(element) = row_parts(element) else {
-                    return Err(SqlError::unsupported("IN of a row and a scalar"));
+                    return Err(SqlError::unsupported("IN with a row and a scalar"));
                 };
                 any.push(self.compare_rows(parts, &BinaryOperator::Eq, element, at)?);
             }
@@ -651,7 +668,7 @@ impl Binder<'_> {
         {
             return self.field_of_set(&name.name, call, &fold(field), at);
         }
-        // `t.a[1]`: the column comes first.
+        // In `t.a[1]`, the leading dotted names form the column reference.
         let names = chain.iter().map_while(|access| match access {
             AccessExpr::Dot(ast::Expr::Identifier(name)) => Some(name.clone()),
             _ => None,
@@ -687,7 +704,8 @@ impl Binder<'_> {
         self.slice(value, chain, at)
     }
 
-    /// `array[1:2][3]`: where one of the subscripts is a slice, another one is the end of one that begins at 1.
+    /// Binds an array slice such as `array[1:2][3]`. As in PostgreSQL, if any subscript is a slice,
+    /// a plain subscript `n` means `1:n`.
     fn slice(&mut self, array: Expr, chain: &[AccessExpr], at: &mut At<'_>) -> SqlResult<Expr> {
         let (mut first, mut last) = (Vec::new(), Vec::new());
         let open = |bound: i32| Expr::constant(Datum::Int4(bound), SqlType::Int4);
@@ -718,7 +736,8 @@ impl Binder<'_> {
         self.exprs.call(SLICE, vec![array, first, last])
     }
 
-    /// `left op ANY (right)` or ALL, over an array or a subquery.
+    /// Binds `left op ANY (right)` or `left op ALL (right)`, where `right` is an array or a
+    /// subquery.
     fn quantified(
         &mut self,
         left: &ast::Expr,
@@ -749,7 +768,8 @@ impl Binder<'_> {
         })
     }
 
-    /// `expr` as the value of a column, or 42804.
+    /// Coerces `expr` to the type of `column` with an assignment cast, or returns `42804` if there
+    /// is no such cast.
     pub(super) fn assign(
         &mut self,
         expr: Expr,
@@ -758,7 +778,7 @@ impl Binder<'_> {
         let from = expr.ty();
         let result = self.exprs.coerce(expr, column.ty, column.typmod, CastContext::Assignment);
         result.map_err(|error| match error.state {
-            // It says more by itself.
+            // An error with a detail is more specific than the generic mismatch, so keep it.
             SqlState::CannotCoerce if error.fields.detail.is_none() => {
                 not_of_type(column, "expression", from)
             }
@@ -767,7 +787,8 @@ impl Binder<'_> {
     }
 }
 
-/// The comparison that an operator between rows is.
+/// Converts the operator of a row comparison to a `CompareOp`, or returns `0A000` if it is not a
+/// comparison.
 fn comparison(op: &BinaryOperator) -> SqlResult<CompareOp> {
     Ok(match op {
         BinaryOperator::Eq => CompareOp::Eq,
@@ -780,6 +801,8 @@ fn comparison(op: &BinaryOperator) -> SqlResult<CompareOp> {
     })
 }
 
+/// Returns a reference to the scope's column `index`. Outside aggregate calls, also records `span`
+/// so that later errors about the column can report its position.
 pub(super) fn column_at(at: &mut At<'_>, index: usize, span: Span) -> Expr {
     if !at.in_aggregate {
         at.columns.push((index, span));
@@ -788,19 +811,20 @@ pub(super) fn column_at(at: &mut At<'_>, index: usize, span: Span) -> Expr {
     Expr::Column { index, ty: column.ty, typmod: column.typmod }
 }
 
-/// What PostgreSQL has for a name that is no column: a system column, or a table's whole row.
+/// Returns a `0A000` error if an unresolved name would be a system column or a whole-row reference
+/// in PostgreSQL, and `None` otherwise.
 fn missing_feature(name: &str, scope: &Scope) -> Option<SqlError> {
     if is_system_column(name) && scope.tables.iter().any(|table| is_stored(table, scope)) {
         return Some(system_column(name));
     }
-    scope.table(None, name).map(|_| SqlError::unsupported("a whole row as a value"))
+    scope.table(None, name).map(|_| SqlError::unsupported("a whole-row reference"))
 }
 
 fn is_stored(table: &ScopeTable, scope: &Scope) -> bool {
     !table.key.is_empty() && scope.columns[table.first].origin.is_some()
 }
 
-/// Where and by which transactions PostgreSQL has written a row.
+/// Returns whether `name` is one of PostgreSQL's system columns for tuple location and MVCC.
 fn is_system_column(name: &str) -> bool {
     matches!(name, "ctid" | "xmin" | "xmax" | "cmin" | "cmax")
 }
@@ -809,8 +833,11 @@ fn system_column(name: &str) -> SqlError {
     SqlError::unsupported(format_args!("the system column {name}"))
 }
 
-/// A system column of the table whose first column this is, if all rows have the same value: `tableoid`, and `xmin` of
-/// tables that are computed. In a row that an outer join has filled up it is NULL, as all of the table's columns are.
+/// Binds a system column that is constant for a table: `tableoid`, or `xmin` of a `pg_catalog`
+/// table. Returns `None` for any other name.
+///
+/// `first` is the scope index of the table's first column. Like the table's other columns, the
+/// value is NULL in a row that an outer join has null-extended.
 fn same_in_all_rows(
     at: &mut At<'_>,
     name: &str,
@@ -843,7 +870,8 @@ fn is_empty_array(mut expr: &ast::Expr) -> bool {
     matches!(expr, ast::Expr::Array(array) if array.elem.is_empty())
 }
 
-/// The parts of a row constructor of several columns.
+/// Returns the fields of a row constructor with at least two fields, or `None` for any other
+/// expression.
 pub(super) fn row_parts(expr: &ast::Expr) -> Option<&[ast::Expr]> {
     match expr {
         ast::Expr::Tuple(parts) if parts.len() > 1 => Some(parts),
@@ -851,7 +879,7 @@ pub(super) fn row_parts(expr: &ast::Expr) -> Option<&[ast::Expr]> {
     }
 }
 
-/// The name an operator has in `pg_operator`.
+/// Returns the name of a binary operator as it appears in `pg_operator`.
 fn operator_name(op: &BinaryOperator) -> SqlResult<String> {
     use BinaryOperator as B;
     let name = match op {

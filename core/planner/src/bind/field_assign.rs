@@ -1,6 +1,8 @@
-//! Parts of columns that a statement assigns to: `SET a[2] = 7`, `SET j['x'] = '1'`, `SET address.city = 'Riga'`.
+//! Assignment to an element or field of a column: `SET a[2] = 7`, `SET j['x'] = '1'`,
+//! `SET address.city = 'Riga'`.
 //!
-//! The column gets the value it has had, with the part in it.
+//! Each is bound as an assignment to the whole column, of an expression that computes the old value
+//! with the element or field replaced.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::typecheck::{BOUND_OMITTED, SET_ELEMENT, SET_SLICE};
@@ -15,7 +17,7 @@ use super::dml::is_default;
 use super::expr::column_at;
 use super::{At, Binder};
 
-/// The value that a column of the changed row has had.
+/// Returns a reference to the old value of a column in the row being updated.
 pub(super) fn column_of_row(
     table: &TableRef,
     column: ColumnIndex,
@@ -26,11 +28,12 @@ pub(super) fn column_of_row(
     let columns = &at.scope.columns;
     let is_it = |place: &usize| columns[*place].origin == Some((table.id, number));
     let mut places = (0..columns.len()).filter(is_it);
-    // MERGE has the rows of its source before it; elsewhere the table comes first.
+    // The table may also appear as a source. In `MERGE` the target's columns come last, and in
+    // other statements they come first.
     let place = if at.clause.starts_with("MERGE") { places.next_back() } else { places.next() };
     match place {
         Some(place) => Ok(column_at(at, place, span)),
-        None => Err(SqlError::internal("a changed table that is not in scope")),
+        None => Err(SqlError::internal("target table is not in scope")),
     }
 }
 
@@ -38,11 +41,11 @@ fn mismatch(message: String) -> SqlError {
     SqlError::new(SqlState::DatatypeMismatch, message)
 }
 
-/// Subscripts of a dimension; the first is absent where there is only one.
+/// The subscript or slice bounds for one dimension. For a plain subscript, `lower` is `None`.
 struct Subscripts {
     first: Option<Expr>,
     last: Expr,
-    /// Where the last one stands in the statement's text.
+    /// The character position of the subscript in the statement text, for errors.
     position: Option<u32>,
 }
 
@@ -56,8 +59,9 @@ impl Subscripts {
 }
 
 impl Binder<'_> {
-    /// `whole`, the value of a column, with another one in a part of it. `target` is the column's name, that of the part, and
-    /// its value.
+    /// Returns an expression for the column value `current` with one element, slice or field
+    /// replaced. `target` holds the column name, the field name or encoded subscripts, and the new
+    /// value.
     pub(super) fn with_part(
         &mut self,
         whole: Expr,
@@ -98,7 +102,8 @@ impl Binder<'_> {
     ) -> SqlResult<Vec<Subscripts>> {
         let omitted = |bound: i32| Expr::constant(Datum::Int4(bound), SqlType::Int4);
         let begin = self.source.position(span.start);
-        // They were read behind a letter of their own.
+        // The subscripts were parsed separately with a one-letter prefix, so convert their column
+        // numbers back to positions in the statement.
         let position = |subscript: &ast::Expr| {
             let column = u32::try_from(subscript.span().start.column).ok()?;
             begin?.checked_add(column.checked_sub(2)?)
@@ -179,7 +184,8 @@ impl Binder<'_> {
             format!("subscripted assignment to \"{}\" requires type {ty}", column.name)
         })?;
         let mut path = Vec::with_capacity(chain.len());
-        // NULL becomes an array or an object, as the first subscript wants it.
+        // The type of the first subscript decides whether a NULL value becomes an array or an
+        // object.
         let mut of_array = false;
         for subscripts in chain {
             if subscripts.first.is_some() {
@@ -221,7 +227,8 @@ impl Binder<'_> {
         self.exprs.coerce(row, ty, -1, CastContext::Explicit)
     }
 
-    /// The assigned value in the type of the part. `wants` says which that is, for `42804`.
+    /// Coerces an assigned value to the type of the element or field. On a mismatch (`42804`),
+    /// `describe` receives the required type's name and returns the start of the message.
     fn value_of_part(
         &mut self,
         given: Expr,

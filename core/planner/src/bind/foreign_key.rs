@@ -1,4 +1,5 @@
-//! Foreign keys: as a statement declares them, and as a change of rows has to observe them.
+//! Foreign keys: binds their declarations, and plans the checks and referential actions that a DML
+//! statement needs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,17 +22,17 @@ use sqlparser::ast::{
 
 use super::Binder;
 
-/// What happens to rows of a table.
+/// The kind of modification that a statement makes to the rows of a table.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Change {
     Insert,
-    /// These columns get other values.
+    /// An update that assigns to these columns.
     Update(BTreeSet<ColumnIndex>),
     Delete,
 }
 
 impl Change {
-    /// Whether rows may get other values in one of these columns.
+    /// Returns whether the modification may write new values to any of `columns`.
     fn gives(&self, columns: &[ColumnIndex]) -> bool {
         match self {
             Change::Insert => true,
@@ -40,7 +41,7 @@ impl Change {
         }
     }
 
-    /// Whether values of these columns may be gone afterwards.
+    /// Returns whether the modification may remove existing values from any of `columns`.
     fn takes(&self, columns: &[ColumnIndex]) -> bool {
         match self {
             Change::Insert => false,
@@ -51,7 +52,7 @@ impl Change {
 }
 
 impl Binder<'_> {
-    /// Adds a `REFERENCES` or `FOREIGN KEY` constraint to a new table, for these columns of it.
+    /// Adds a `REFERENCES` or `FOREIGN KEY` constraint on `columns` to the table being defined.
     pub(super) fn foreign_key(
         &mut self,
         key: &ForeignKeyConstraint,
@@ -62,7 +63,7 @@ impl Binder<'_> {
         let named = object_name(&key.foreign_table)?;
         let is_own = named.name == table.name
             && named.schema.as_ref().is_none_or(|schema| *schema == table.schema);
-        // The new table hides those of its name that are behind it in the search path.
+        // The new table shadows tables of the same name that come later in the search path.
         let hides = |parent: &TableDef| {
             let is_one = |schema: &&str| **schema == table.schema || **schema == parent.schema;
             is_own && self.schemas().find(is_one) == Some(&table.schema)
@@ -104,7 +105,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// The foreign keys that the statement's changes concern, directly or by what they change; `None` for none.
+    /// Plans the foreign keys affected by the statement's modifications, following referential
+    /// actions transitively. Returns `None` if no foreign key is affected.
     pub fn references(&mut self) -> SqlResult<Option<Arc<References>>> {
         let mut found = References { tables: Vec::new(), keys: Vec::new() };
         let mut open: Vec<(usize, Change)> = Vec::new();
@@ -120,7 +122,8 @@ impl Binder<'_> {
                 continue;
             }
             let table = found.tables[at].table.clone();
-            // A row that waits for its parent may go to another place.
+            // A row with a pending deferred check must be tracked when its primary key changes,
+            // even if its referencing columns do not.
             let may_wait = |key: &ForeignKeyDef| {
                 key.deferral != Deferral::NotDeferrable && change.gives(&table.primary_key)
             };
@@ -158,10 +161,12 @@ impl Binder<'_> {
 
     fn table_of(&self, id: TableId) -> SqlResult<TableRef> {
         let found = self.context.catalog.table(id);
-        found.ok_or_else(|| SqlError::internal(format!("a foreign key leads to table {id}")))
+        found
+            .ok_or_else(|| SqlError::internal(format!("foreign key references missing table {id}")))
     }
 
-    /// The position of a table among those of the keys.
+    /// Returns the index of `table` in the foreign key plan. On first use, adds the table and
+    /// records the statement's dependency on it.
     fn related(&mut self, table: &TableRef, found: &mut References) -> SqlResult<usize> {
         if let Some(at) = found.tables.iter().position(|known| known.table.id == table.id) {
             return Ok(at);
@@ -234,7 +239,10 @@ impl Binder<'_> {
     }
 }
 
-/// The plan that finds the rows whose columns equal the parameters, if a key helps it; else one that reads all.
+/// Plans the scan that finds the referencing rows of a foreign key.
+///
+/// If an index or the primary key helps, returns a lookup of the rows whose `columns` equal the
+/// parameters, and true. Otherwise returns an unfiltered full scan, and false.
 fn children(table: &TableRef, columns: &[ColumnIndex]) -> (Physical, bool) {
     let scan = |conditions| {
         lower(Logical::Scan(Scan {

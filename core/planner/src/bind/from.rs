@@ -1,7 +1,8 @@
-//! FROM: tables, subqueries and joins.
+//! Binding of the `FROM` clause: tables, subqueries, functions and joins.
 //!
-//! Functions, and subqueries behind LATERAL, may name the tables before them. These are scopes around them, as for a
-//! subquery in an expression, and the join has what they take from its left row:
+//! Functions and `LATERAL` subqueries may reference the tables that precede them. Those tables are
+//! treated as outer scopes, as for a correlated subquery, and the join sets the resulting
+//! parameters from each left row:
 //!
 //! ```text
 //!   FROM t, LATERAL (SELECT u.b FROM u WHERE u.a = t.a LIMIT 1) AS x
@@ -35,9 +36,11 @@ use super::subquery::Outer;
 use super::{At, Binder, BoundQuery};
 
 impl Binder<'_> {
-    /// The cross join of a FROM list; one row without columns when it is empty.
+    /// Binds a `FROM` list as the cross join of its items and returns the plan and its scope. An
+    /// empty list yields one row with no columns.
     pub(super) fn table_list(&mut self, from: &[TableWithJoins]) -> SqlResult<(Logical, Scope)> {
-        // What stands around this query is seen as any scope around.
+        // `LATERAL` in this list must not expose the `FROM` items of enclosing queries. If they are
+        // visible at all, it is as ordinary outer scopes.
         let around = std::mem::replace(&mut self.first_sibling, self.siblings.len());
         let joined = self.joined_list(from);
         self.first_sibling = around;
@@ -73,7 +76,8 @@ impl Binder<'_> {
         Ok((plan.unwrap_or_else(Logical::one_row), scope))
     }
 
-    /// Binds an item behind tables that it may name, and gives what it takes from their rows.
+    /// Runs `bind` on a `FROM` item with `scope`, the preceding items, available to `LATERAL`
+    /// references. Also returns the correlated parameters that the item needs from those items.
     fn beside<T>(
         &mut self,
         scope: &Scope,
@@ -85,7 +89,7 @@ impl Binder<'_> {
         Ok((bound?, arguments))
     }
 
-    /// Binds what may name the tables before it.
+    /// Runs `bind` with the preceding `FROM` items of the current query visible as outer scopes.
     fn lateral<T>(&mut self, bind: impl FnOnce(&mut Self) -> SqlResult<T>) -> SqlResult<T> {
         let around = self.outer.len();
         self.outer.extend(self.siblings.drain(self.first_sibling..));
@@ -105,7 +109,9 @@ impl Binder<'_> {
         Ok((plan, scope))
     }
 
-    /// A function behind the tables that its arguments may name.
+    /// Binds a built-in function in `FROM` and joins it to `left`, whose columns (`scope`) its
+    /// arguments may reference. `is_left_join` keeps left rows for which the function returns
+    /// nothing. Returns the joined plan and a scope with only the function's columns.
     fn after(
         &mut self,
         call: &TableFunction<'_>,
@@ -115,7 +121,8 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         self.count_relation()?;
         if call.name == "generate_series" && !call.with_ordinality && !keeps_left {
-            // A series that depends on no row takes no memory, and is joined as any table.
+            // An uncorrelated series is streamed instead of built as an array, and can be joined
+            // like a table.
             let mut at = At::new(scope, "FROM");
             let mut bounds = Vec::with_capacity(3);
             for arg in &call.args {
@@ -132,7 +139,9 @@ impl Binder<'_> {
         self.function_in_from(call, left, scope, keeps_left)
     }
 
-    /// `t CROSS JOIN f(t.a)`, `t JOIN f(t.a) ON …`, `t LEFT JOIN f(t.a) ON true`; the left side back for another join.
+    /// Binds a join whose right side is a built-in function: `t CROSS JOIN f(t.a)`,
+    /// `t JOIN f(t.a) ON …` or `t LEFT JOIN f(t.a) ON true`. For any other join, the inner `Err`
+    /// returns the left plan and scope unchanged.
     fn join_function(
         &mut self,
         left: Logical,
@@ -157,14 +166,14 @@ impl Binder<'_> {
         let mut at = At::new(&scope, "JOIN/ON");
         let mut condition = self.condition(condition, &mut at)?;
         let plan = match plan {
-            // What the function was joined by just now.
+            // Attach the condition to the cross join that was just built for the function.
             Logical::Join(join) if join.on.is_empty() && at.no_marks().is_ok() => {
                 Logical::Join(Join { on: condition.conjuncts(), ..join })
             }
             plan => {
                 let input = Box::new(at.settle(plan, [&mut condition]));
                 let kept = Logical::Filter { input, conditions: condition.conjuncts() };
-                // Without the columns of subqueries.
+                // Project away the columns that subqueries in the condition added.
                 let exprs = (0..scope.columns.len()).map(|at| scope_expr(&scope, at)).collect();
                 Logical::Project { input: Box::new(kept), exprs }
             }
@@ -172,7 +181,8 @@ impl Binder<'_> {
         Ok(Ok((plan, scope)))
     }
 
-    /// The function that an item of FROM is, unless a user has written it.
+    /// Returns the built-in function call that a `FROM` item consists of, or `None` if the item is
+    /// not a call or calls a user-defined function.
     fn built_in_call<'q>(&self, factor: &'q TableFactor) -> SqlResult<Option<TableFunction<'q>>> {
         if self.sql_function_in_from(factor)?.is_some() { Ok(None) } else { function(factor) }
     }
@@ -241,7 +251,8 @@ impl Binder<'_> {
         }
     }
 
-    /// A function that gives the rows of a query.
+    /// Binds a catalog function that is defined by a SQL query (see [`QUERY_FUNCTIONS`]) as a
+    /// subquery in `FROM`.
     fn rows_of_query(
         &mut self,
         (name, query): (&str, &str),
@@ -253,7 +264,7 @@ impl Binder<'_> {
             _ => None,
         });
         let Some(ast::Statement::Query(query)) = statement else {
-            return Err(SqlError::internal("a function of the catalog that is no query"));
+            return Err(SqlError::internal("catalog function is not defined by a query"));
         };
         let (ctes, outer) = (std::mem::take(&mut self.ctes), std::mem::take(&mut self.outer));
         let edits = self.edits.take();
@@ -262,7 +273,8 @@ impl Binder<'_> {
         self.aliased(bound?, name, alias)
     }
 
-    /// `TABLESAMPLE`: each row is taken with the same probability, also where whole blocks were asked for.
+    /// Applies a table's `TABLESAMPLE` clause, if any, as a random filter. Rows are sampled
+    /// independently for both `BERNOULLI` and `SYSTEM`.
     fn sampled(
         &mut self,
         (plan, scope): (Logical, Scope),
@@ -277,7 +289,7 @@ impl Binder<'_> {
             matches!(sample.name, Some(TableSampleMethod::Bernoulli | TableSampleMethod::System));
         let Some(quantity) = sample.quantity.as_ref().filter(|_| is_known) else {
             return Err(SqlError::unsupported(
-                "TABLESAMPLE by another method than BERNOULLI or SYSTEM",
+                "a TABLESAMPLE method other than BERNOULLI or SYSTEM",
             ));
         };
         if sample.seed.is_some() {
@@ -335,7 +347,8 @@ impl Binder<'_> {
         self.scan(relation, alias)
     }
 
-    /// A scan of all columns of a relation.
+    /// Returns a scan of all columns of a relation and its scope, with table and column aliases
+    /// applied.
     pub(super) fn scan(
         &mut self,
         relation: Relation,
@@ -404,7 +417,7 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         let plan = self.series(bounds)?;
         let Logical::Series(series) = &plan else {
-            return Err(SqlError::internal("a series that is none"));
+            return Err(SqlError::internal("generate_series did not produce a series plan"));
         };
         let column = call.alias.map_or_else(|| call.name.clone(), |alias| fold(&alias.name));
         let column = ResultColumn { name: column, ty: series.ty, typmod: -1, origin: None };
@@ -449,11 +462,11 @@ impl Binder<'_> {
         Ok(Logical::Series(Series { start, stop, step, ty }))
     }
 
-    /// `generate_series(start, stop, step)` over timestamps; the step is an interval.
+    /// Binds `generate_series(start, stop, step)` over timestamps, where `step` is an interval.
     fn series_of_moments(&mut self, bounds: Vec<Expr>) -> SqlResult<Logical> {
         let types: Vec<SqlType> = bounds.iter().map(Expr::ty).collect();
         let arguments = |ty| vec![ty, ty, SqlType::Interval];
-        // A date is taken for a timestamp with time zone, the preferred type.
+        // A date resolves to `timestamptz`, the preferred type of its category.
         let candidates = [SqlType::Timestamp, SqlType::TimestampTz].map(|ty| (ty, arguments(ty)));
         let ty = match overload::choose(candidates.into(), &types, &types) {
             overload::Choice::One(ty) => ty,
@@ -463,8 +476,9 @@ impl Binder<'_> {
         for (bound, ty) in bounds.into_iter().zip(arguments(ty)) {
             converted.push(self.exprs.coerce(bound, ty, -1, CastContext::Implicit)?);
         }
-        let [start, stop, step] =
-            converted.try_into().map_err(|_| SqlError::internal("a series has three bounds"))?;
+        let [start, stop, step] = converted
+            .try_into()
+            .map_err(|_| SqlError::internal("generate_series requires three arguments"))?;
         Ok(Logical::Series(Series { start, stop, step, ty }))
     }
 
@@ -489,13 +503,13 @@ impl Binder<'_> {
         if *constraint == JoinConstraint::None && !is_cross {
             let message = "syntax error: a JOIN needs ON or USING";
             return Err(SqlError::new(SqlState::SyntaxError, message)
-                .with_hint("Write CROSS JOIN for all pairs of rows."));
+                .with_hint("Use CROSS JOIN for a Cartesian product."));
         }
         if flipped || kind == JoinKind::Full {
             refuse_arguments(&arguments, &left_scope)?;
         }
         let left_width = left_scope.columns.len();
-        // How many columns subqueries have put before those of the right side.
+        // The number of subquery result columns inserted before the right side's columns.
         let mut moved = 0;
         let mut scope = left_scope;
         let outer = |scope: &mut Scope| scope.tables.iter_mut().for_each(|t| t.is_outer = true);
@@ -532,7 +546,7 @@ impl Binder<'_> {
             let mut at = At::new(&scope, "JOIN/ON");
             let mut condition = self.condition(condition, &mut at)?;
             if kind == JoinKind::Inner && at.no_marks().is_err() {
-                // Of all pairs, those for which it holds.
+                // An inner join with a subquery in `ON` becomes a cross join followed by a filter.
                 let join = Join { arguments, ..Join::new(kind, left, right, on) };
                 let input = Box::new(at.settle(Logical::Join(join), [&mut condition]));
                 let kept = Logical::Filter { input, conditions: condition.conjuncts() };
@@ -567,7 +581,8 @@ impl Binder<'_> {
         self.convert_merged(plan, scope, left_width, &pairs)
     }
 
-    /// Gives merged columns the type that both sides have in common, where the side that stays has another one.
+    /// Casts each `USING` column to the common type of both sides, if the side that represents it
+    /// has a different type. The cast value is appended as a new column.
     fn convert_merged(
         &mut self,
         plan: Logical,
@@ -577,7 +592,7 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         let width = scope.columns.len();
         let mut exprs: Vec<Expr> = (0..width).map(|at| scope_expr(&scope, at)).collect();
-        // Merged columns are the first ones of `*`.
+        // The merged columns come first in the expansion of `*`.
         for (at, (left, right)) in pairs.iter().enumerate() {
             let types = [scope.columns[*left].ty, scope.columns[left_width + right].ty];
             let (stays, common) = (scope.star[at], overload::common_type("JOIN/USING", &types)?);
@@ -598,7 +613,8 @@ impl Binder<'_> {
         Ok((Logical::Project { input: Box::new(plan), exprs }, scope))
     }
 
-    /// The merged columns of a full join: either side's may be NULL, so they are columns of their own.
+    /// Appends the `USING` columns of a full join as `COALESCE(left, right)`, because either side
+    /// may be NULL, and hides the original columns from unqualified names.
     fn merge_full(
         &mut self,
         join: Logical,
@@ -627,7 +643,8 @@ impl Binder<'_> {
     }
 }
 
-/// Errors: 42P10 where the right side of a join names the left one, whose rows are not there for each of it.
+/// Rejects lateral references (`42P10`) from the right side of a right or full join, which must
+/// also produce right rows that have no left row.
 fn refuse_arguments(arguments: &[MarkArgument], left: &Scope) -> SqlResult<()> {
     let Some(column) = arguments.iter().find_map(|argument| argument.value.columns().next()) else {
         return Ok(());
@@ -638,7 +655,7 @@ fn refuse_arguments(arguments: &[MarkArgument], left: &Scope) -> SqlResult<()> {
     Err(SqlError::new(SqlState::InvalidColumnReference, message).with_detail(why))
 }
 
-/// Functions of the catalog with the queries whose rows they give.
+/// The catalog functions that are defined by a SQL query, as (name, query) pairs.
 #[rustfmt::skip]
 const QUERIES: &[(&str, &str)] = &[
     ("pg_show_all_settings", "SELECT * FROM pg_catalog.pg_settings"),
@@ -647,7 +664,7 @@ const QUERIES: &[(&str, &str)] = &[
     ("pg_get_keywords", include_str!("keywords.sql")),
 ];
 
-/// The function of an item of FROM, if it gives the rows of a query.
+/// Returns the entry of [`QUERY_FUNCTIONS`] that a `FROM` item calls, if any.
 fn with_query(factor: &TableFactor) -> Option<(&'static str, &'static str)> {
     let TableFactor::Table { name, args: Some(args), with_ordinality: false, .. } = factor else {
         return None;
@@ -656,7 +673,8 @@ fn with_query(factor: &TableFactor) -> Option<(&'static str, &'static str)> {
     QUERIES.iter().find(|(known, _)| *known == name).copied()
 }
 
-/// The function that an item of FROM is, if it is one.
+/// Returns the function call that a `FROM` item consists of, or `None` if the item is not a call or
+/// calls one of [`QUERY_FUNCTIONS`].
 fn function(factor: &TableFactor) -> SqlResult<Option<TableFunction<'_>>> {
     let (name, args, alias, with_ordinality) = match factor {
         _ if with_query(factor).is_some() => return Ok(None),
@@ -691,7 +709,8 @@ fn is_true(expr: &ast::Expr) -> bool {
     matches!(expr, ast::Expr::Value(value) if value.value == ast::Value::Boolean(true))
 }
 
-/// A right join: the left join of the exchanged sides, with `columns` of theirs put back in order.
+/// Builds a right join as a left join with swapped inputs, followed by a projection of `columns`
+/// that restores the original column order.
 fn flip(left: Logical, right: Logical, mut on: Vec<Expr>, mut columns: Vec<Expr>) -> Logical {
     let (left_width, right_width) = (left.width(), right.width());
     for expr in on.iter_mut().chain(&mut columns) {
@@ -723,7 +742,7 @@ fn shared_names(left: &Scope, right: &Scope) -> Vec<String> {
     names.filter(|name| right.star.iter().any(|at| right.columns[*at].name == *name)).collect()
 }
 
-/// Positions of the merged columns in the left and in the right scope.
+/// Returns the (left, right) scope indexes of each `USING` column.
 fn using_pairs(left: &Scope, right: &Scope, names: &[String]) -> SqlResult<Vec<(usize, usize)>> {
     let find = |scope: &Scope, side: &str, name: &str| match scope.column(name) {
         Found::Column(index) => Ok(index),
@@ -736,8 +755,9 @@ fn using_pairs(left: &Scope, right: &Scope, names: &[String]) -> SqlResult<Vec<(
     names.iter().map(|name| Ok((find(left, "left", name)?, find(right, "right", name)?))).collect()
 }
 
-/// Hides one of each pair of merged columns and puts the other first in `*`. The one that stays is
-/// of the side that a left or right join keeps, or of the type that both have in common.
+/// Updates `scope` for `USING`: hides one column of each pair and moves the other to the front of
+/// `*`. The visible column is the one from the preserved side of an outer join. In an inner join it
+/// is the left one, unless only the right one has the common type.
 fn merge(
     scope: &mut Scope,
     left_width: usize,
@@ -772,13 +792,13 @@ fn scope_table(relation: &Relation, alias: Option<&TableAlias>) -> ScopeTable {
     };
     let name = alias.map_or_else(|| relation.name().to_owned(), |alias| fold(&alias.name));
     let schema = alias.is_none().then(|| schema.clone());
-    // An alias may have other names for the columns.
+    // Column aliases hide the relation's own column names.
     let relation = alias.is_none_or(|alias| alias.columns.is_empty()).then_some(relation.id());
     let (first, count) = (0, 0);
     ScopeTable { name, schema, first, count, relation, key, ..ScopeTable::default() }
 }
 
-/// The columns of a relation, as a scope has them.
+/// Returns all columns of a relation, including hidden ones, as scope columns.
 pub(super) fn scope_columns(relation: &Relation) -> Vec<ScopeColumn> {
     (0..relation.width())
         .filter_map(|index| {

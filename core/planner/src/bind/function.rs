@@ -1,4 +1,4 @@
-//! Calls: functions, aggregates, and the syntax that stands for a call.
+//! Binding of function calls, aggregate calls, and special function syntax such as `EXTRACT`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
@@ -21,7 +21,8 @@ use super::{
     types,
 };
 
-/// Functions whose VARIADIC form, over an array of texts, is an operator.
+/// Functions whose `VARIADIC text[]` form is implemented by an operator, as (function, type of the
+/// first argument, operator).
 const OVER_ARRAYS: &[(&str, SqlType, &str)] = &[
     ("json_extract_path", SqlType::Json, "#>"),
     ("jsonb_extract_path", SqlType::Jsonb, "#>"),
@@ -30,7 +31,8 @@ const OVER_ARRAYS: &[(&str, SqlType, &str)] = &[
     ("jsonb_delete", SqlType::Jsonb, "-"),
 ];
 
-/// Whether there are functions of this name without a user making one.
+/// Returns whether `name` is a built-in scalar or set-returning function, or one of `COALESCE`,
+/// `GREATEST`, `LEAST` and `NULLIF`.
 pub(super) fn is_built_in(name: &str) -> bool {
     const SPELLED: [&str; 4] = ["coalesce", "greatest", "least", "nullif"];
     SPELLED.contains(&name)
@@ -51,7 +53,7 @@ impl Binder<'_> {
         at: &mut At<'_>,
     ) -> SqlResult<Expr> {
         if call.null_treatment.is_some() {
-            return Err(SqlError::unsupported("a treatment of NULLs"));
+            return Err(SqlError::unsupported("IGNORE NULLS or RESPECT NULLS"));
         }
         if let (FunctionArguments::Subquery(query), "array") = (&call.args, name.name.as_str()) {
             return self.array_of_rows(query, at);
@@ -121,7 +123,7 @@ impl Binder<'_> {
             for (arg, ty) in args.into_iter().zip([*ty, SqlType::TextArray]) {
                 converted.push(self.exprs.coerce(arg, ty, -1, CastContext::Implicit)?);
             }
-            let array = converted.pop().expect("there are two");
+            let array = converted.pop().expect("two arguments were converted");
             return self.exprs.binary(operator, converted.remove(0), array);
         }
         if arguments.variadic {
@@ -129,7 +131,8 @@ impl Binder<'_> {
             match Arguments::spread(args)? {
                 Some(spread) => args = spread,
                 None => {
-                    // With any element it has the same type.
+                    // A NULL array makes the result NULL. Resolve the call with one element to find
+                    // the result type.
                     one.pop();
                     one.push(Expr::null(SqlType::Text));
                     return Ok(Expr::null(self.named_call(&name.name, one)?.ty()));
@@ -158,7 +161,8 @@ impl Binder<'_> {
         }
     }
 
-    /// `GROUPING(a, b)`: which of its arguments the group's set is without.
+    /// Binds `GROUPING(a, b)` as a placeholder column, which is resolved once the grouping sets are
+    /// known.
     fn grouping(&mut self, arguments: &Arguments<'_>, at: &mut At<'_>) -> SqlResult<Expr> {
         if arguments.exprs.len() > 31 {
             let message = "GROUPING must have fewer than 32 arguments";
@@ -203,7 +207,8 @@ impl Binder<'_> {
         let mut bound = self.aggregate_call(call, name, arguments, at);
         at.in_aggregate = false;
         at.marks_are_of_call(marks);
-        // It belongs to the innermost query that its arguments, and subqueries in them, name a column of.
+        // An aggregate belongs to the innermost query whose columns its arguments reference,
+        // including references from subqueries in the arguments.
         let names_outer = self.outermost < self.outer.len();
         self.outermost = self.outermost.min(around);
         let of_marks = at.marks[marks..].iter_mut().flat_map(PendingMark::exprs_mut);
@@ -234,7 +239,11 @@ impl Binder<'_> {
         })
     }
 
-    /// The second part is the type of its value if that is an enum, of which the aggregate sees the places.
+    /// Resolves an aggregate call and binds its arguments, `FILTER` and `ORDER BY`.
+    ///
+    /// Aggregates such as `min` process an enum as its sort position. In that case the second
+    /// result is the enum (or enum array) type to which the caller must convert the aggregate's
+    /// value.
     pub(super) fn aggregate_call(
         &mut self,
         call: &ast::Function,
@@ -273,7 +282,7 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
         for (arg, ty) in args.iter_mut().zip(aggregate.args) {
-            // `Unknown` in the table stands for any type.
+            // An `Unknown` parameter in an aggregate's signature accepts any type.
             let ty = match *ty {
                 SqlType::Unknown if arg.ty() == SqlType::Unknown => SqlType::Text,
                 SqlType::Unknown => arg.ty(),
@@ -302,7 +311,8 @@ impl Binder<'_> {
         self.exprs.condition("FILTER", filter).map(Some)
     }
 
-    /// `count(DISTINCT (a, b))`: none of the rows is NULL, and all fields together tell them apart.
+    /// Binds `count(DISTINCT (a, b))`. A row constructor is never NULL, so the call counts a
+    /// constant and passes the fields as extra arguments that only determine distinctness.
     fn count_distinct_rows(
         &mut self,
         call: &ast::Function,
@@ -331,7 +341,8 @@ impl Binder<'_> {
             for part in parts {
                 let mut expr = self.expr(part, at)?;
                 if arguments.distinct {
-                    // The argument may have been converted to what the aggregate takes.
+                    // Match the key against the argument as written, because the argument may since
+                    // have been coerced to the aggregate's parameter type.
                     let place = written.iter().position(|arg| *arg == expr);
                     expr = place.and_then(|place| args.get(place)).cloned().ok_or_else(|| {
                         let message = "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list";
@@ -344,7 +355,8 @@ impl Binder<'_> {
         Ok(keys)
     }
 
-    /// Syntax of its own that stands for a function.
+    /// Binds SQL syntax that is equivalent to a function call, such as `EXTRACT`, `TRIM` and
+    /// `AT TIME ZONE`. Returns `0A000` for an unsupported kind of expression.
     pub(super) fn special_function(
         &mut self,
         expr: &ast::Expr,
@@ -403,11 +415,16 @@ impl Binder<'_> {
         }
     }
 
-    /// `CURRENT_TIMESTAMP(p)` and its like.
+    /// Binds `CURRENT_TIMESTAMP(p)`, `CURRENT_TIME(p)`, `LOCALTIMESTAMP(p)` or `LOCALTIME(p)`.
     fn rounded_now(&mut self, name: &str, precision: &Expr) -> SqlResult<Expr> {
         let digits = match precision.as_constant() {
             Some(Datum::Int4(digits)) if *digits >= 0 => *digits,
-            _ => return Err(SqlError::new(SqlState::SyntaxError, "a precision is a number")),
+            _ => {
+                return Err(SqlError::new(
+                    SqlState::SyntaxError,
+                    "precision must be a non-negative integer constant",
+                ));
+            }
         };
         let name = if name == "current_timestamp" { "now" } else { name };
         let now = self.exprs.call(name, Vec::new())?;
@@ -415,7 +432,7 @@ impl Binder<'_> {
         self.exprs.coerce(now, ty, digits.min(6), CastContext::Explicit)
     }
 
-    /// `INTERVAL '1-2' YEAR TO MONTH`.
+    /// Binds an interval literal such as `INTERVAL '1-2' YEAR TO MONTH`.
     fn interval(&mut self, interval: &ast::Interval, at: &mut At<'_>) -> SqlResult<Expr> {
         let name = |field: &Option<DateTimeField>| field.as_ref().map(field_name).transpose();
         let (first, last) = (name(&interval.leading_field)?, name(&interval.last_field)?);
@@ -427,7 +444,7 @@ impl Binder<'_> {
         let (ty, typmod) = types::interval(fields.as_deref(), precision)?;
         let text = self.expr(&interval.value, at)?;
         if !matches!(text, Expr::Constant { ty: SqlType::Unknown, .. }) {
-            return Err(SqlError::new(SqlState::SyntaxError, "INTERVAL needs a string"));
+            return Err(SqlError::new(SqlState::SyntaxError, "INTERVAL requires a string literal"));
         }
         self.exprs.coerce(text, ty, typmod, CastContext::Explicit)
     }
@@ -484,16 +501,19 @@ impl Binder<'_> {
     }
 }
 
-/// The argument of `EXTRACT`, in lower case.
+/// Returns the lowercase name of a date/time field, as used by `EXTRACT` and interval literals.
 fn field_name(field: &DateTimeField) -> SqlResult<String> {
     match field {
-        DateTimeField::Week(Some(_)) => Err(SqlError::unsupported("EXTRACT of such a week")),
+        DateTimeField::Week(Some(_)) => {
+            Err(SqlError::unsupported("EXTRACT of WEEK with a start day"))
+        }
         DateTimeField::Custom(ident) => Ok(ident.value.to_lowercase()),
         field => Ok(field.to_string().to_lowercase()),
     }
 }
 
-/// Whether one call gives the value of both, to the last digit: 1.0 and 1.00 are equal and shown otherwise.
+/// Returns whether two aggregate calls can share one result. They must be nonvolatile and encode to
+/// the same bytes, because constants such as 1.0 and 1.00 compare equal but print differently.
 fn is_same_call(a: &AggregateCall, b: &AggregateCall) -> bool {
     let exprs = |call: &AggregateCall| {
         let order = call.order.iter().map(|key| key.expr.clone());

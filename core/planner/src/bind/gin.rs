@@ -1,15 +1,17 @@
-//! `CREATE INDEX … USING gin`, of `jsonb` and arrays. What PostgreSQL takes is kept in the catalog, so that migrations
-//! and dumps have it, and nothing more: queries look at the rows.
+//! Validation of `CREATE INDEX … USING gin` on `jsonb` and array columns.
+//!
+//! A definition that PostgreSQL accepts is recorded in the catalog, so that migrations and dumps
+//! work. Queries never use the index and scan the table instead.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::SqlType;
 use basalt_types::schema::IndexMethod;
 use sqlparser::ast::{CreateIndex, OrderByOptions};
 
-/// What the client is told.
+/// The notice sent to a client that creates a GIN index.
 pub const UNUSED: &str = "queries do not use GIN indexes yet";
 
-/// `0A000`, as PostgreSQL words it.
+/// Rejects `UNIQUE` and `INCLUDE` on a GIN index with PostgreSQL's `0A000` errors.
 pub fn refuse_extras(create: &CreateIndex) -> SqlResult<()> {
     if create.unique {
         return Err(without("unique indexes"));
@@ -17,10 +19,12 @@ pub fn refuse_extras(create: &CreateIndex) -> SqlResult<()> {
     if create.include.is_empty() { Ok(()) } else { Err(without("included columns")) }
 }
 
-/// The index method for a column with this operator class; `None` for an array, which goes with either.
+/// Returns the index method for a GIN key of type `ty` with operator class `class`. Returns `None`
+/// for an array, which is compatible with both GIN methods.
 ///
 /// # Errors
-/// `42704` for a type or a class that GIN has not, `42804` for the class of another type, `0A000` for an order.
+/// `42704` if GIN has no such operator class or no default one for the type, `42804` if the class
+/// is for another type, `0A000` if a sort order is specified.
 pub fn method(
     ty: SqlType,
     class: Option<&str>,
@@ -60,7 +64,8 @@ pub fn method(
     }
 }
 
-/// The method of an index, by what its columns ask for; a tree has none.
+/// Returns the method of an index from the results of [`method`] for its keys. An empty list means
+/// a B-tree. Returns `0A000` if the keys use different `jsonb` operator classes.
 pub fn common_method(methods: &[Option<IndexMethod>]) -> SqlResult<IndexMethod> {
     let mut of_json = methods.iter().flatten();
     let first = match (of_json.next(), methods) {

@@ -1,10 +1,10 @@
-//! GROUP BY: keys, GROUPING SETS, ROLLUP and CUBE.
+//! Binding of `GROUP BY`, including `GROUPING SETS`, `ROLLUP` and `CUBE`.
 //!
 //! ```text
 //!   GROUP BY a, ROLLUP (b, c)         keys a, b, c       sets (a b c) (a b) (a)
 //! ```
 //!
-//! Several items of sets are multiplied: each set of the one with each of the other.
+//! With several items, the grouping sets are the cross product of the items' sets.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
@@ -19,23 +19,24 @@ use super::{At, Binder};
 const SETS_MAX: usize = 4_096;
 const CUBE_MAX: usize = 12;
 
-/// What GROUP BY says, over the ungrouped rows.
+/// A bound `GROUP BY` clause. The keys are expressions over the ungrouped rows.
 #[derive(Default)]
 pub(super) struct GroupBy {
     pub keys: Vec<Expr>,
-    /// Positions of keys, where there are sets of them.
+    /// The grouping sets, each a list of indexes into `keys`. `None` for a plain `GROUP BY`.
     pub sets: Option<Vec<Vec<usize>>>,
 }
 
-/// An item as written.
+/// An unbound item of a `GROUP BY` list.
 enum Item<'q> {
     Key(&'q ast::Expr),
-    /// Sets of groups of expressions, by which group of them is in each set.
+    /// The grouping sets that the item expands to, each a list of key expressions.
     Sets(Vec<Vec<&'q ast::Expr>>),
 }
 
 impl Binder<'_> {
-    /// `None` without the clause.
+    /// Binds a `GROUP BY` clause, whose items may refer to the select list `outputs`. Returns
+    /// `None` if the query has no such clause.
     pub(super) fn group_by(
         &mut self,
         group_by: &GroupByExpr,
@@ -81,7 +82,8 @@ impl Binder<'_> {
         Ok(Some(GroupBy { keys, sets: has_sets.then_some(sets) }))
     }
 
-    /// The place of a key among those known, where it is put if it is new.
+    /// Returns the index of `key` in `keys`, appending it if it is new. Rejects keys that contain
+    /// aggregates or window functions.
     fn key_place(&mut self, mut key: Expr, keys: &mut Vec<Expr>) -> SqlResult<usize> {
         self.sortable(&mut key)?;
         let has = |columns: std::ops::Range<usize>| key.columns().any(|at| columns.contains(&at));
@@ -101,7 +103,9 @@ impl Binder<'_> {
         }))
     }
 
-    /// A position, else an input column, else an output column's name, else an expression. A row is all of its fields.
+    /// Binds one `GROUP BY` expression. It is interpreted, in order of preference, as an output
+    /// position, an input column, an output column name or an expression. An output that is a row
+    /// constructor yields one key per field.
     fn group_keys(
         &mut self,
         item: &ast::Expr,
@@ -131,7 +135,7 @@ fn item_of(item: &ast::Expr) -> SqlResult<Item<'_>> {
         E::GroupingSets(groups) => {
             let mut sets = Vec::new();
             for group in groups {
-                // A single one may be sets itself.
+                // A single-element group may itself be a `ROLLUP`, `CUBE` or `GROUPING SETS`.
                 match group.as_slice() {
                     [only] => match item_of(only)? {
                         Item::Key(key) => sets.push(vec![key]),
@@ -142,7 +146,7 @@ fn item_of(item: &ast::Expr) -> SqlResult<Item<'_>> {
             }
             Item::Sets(sets)
         }
-        // Within GROUPING SETS the parser takes them for calls.
+        // Inside `GROUPING SETS`, sqlparser parses `ROLLUP` and `CUBE` as function calls.
         E::Function(call) => match (object_name(&call.name)?.name.as_str(), &call.args) {
             (name @ ("rollup" | "cube"), FunctionArguments::List(list)) => {
                 let groups = list.args.iter().map(|arg| match arg {
@@ -150,7 +154,7 @@ fn item_of(item: &ast::Expr) -> SqlResult<Item<'_>> {
                         Ok(keys.iter().collect())
                     }
                     FunctionArg::Unnamed(FunctionArgExpr::Expr(key)) => Ok(vec![key]),
-                    _ => Err(SqlError::unsupported("such an item of GROUP BY")),
+                    _ => Err(SqlError::unsupported("this GROUP BY item")),
                 });
                 let groups = groups.collect::<SqlResult<Vec<Vec<&E>>>>()?;
                 Item::Sets(if name == "cube" { cube(&groups)? } else { rollup(&groups) })
@@ -165,12 +169,13 @@ fn by_reference(groups: &[Vec<ast::Expr>]) -> Vec<Vec<&ast::Expr>> {
     groups.iter().map(|group| group.iter().collect()).collect()
 }
 
-/// All groups, then without the last one, and so on up to none.
+/// Returns the grouping sets of `ROLLUP`: every prefix of `groups`, from the longest to the empty
+/// one.
 fn rollup<'q>(groups: &[Vec<&'q ast::Expr>]) -> Vec<Vec<&'q ast::Expr>> {
     (0..=groups.len()).rev().map(|count| groups[..count].concat()).collect()
 }
 
-/// Every choice of groups.
+/// Returns the grouping sets of `CUBE`: every subset of `groups`.
 fn cube<'q>(groups: &[Vec<&'q ast::Expr>]) -> SqlResult<Vec<Vec<&'q ast::Expr>>> {
     if groups.len() > CUBE_MAX {
         let message = format!("CUBE is limited to {CUBE_MAX} elements");
@@ -183,7 +188,8 @@ fn cube<'q>(groups: &[Vec<&'q ast::Expr>]) -> SqlResult<Vec<Vec<&'q ast::Expr>>>
     Ok((0..1 << groups.len()).rev().map(chosen).collect())
 }
 
-/// Each set of the one with each of the other.
+/// Returns the cross product of two lists of grouping sets: the union of each left set with each
+/// right set. Returns `54001` if there would be more than [`SETS_MAX`].
 fn product(left: &[Vec<usize>], right: &[Vec<usize>]) -> SqlResult<Vec<Vec<usize>>> {
     if left.len().saturating_mul(right.len()) > SETS_MAX {
         let message = format!("too many grouping sets present (maximum {SETS_MAX})");

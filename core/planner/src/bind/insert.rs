@@ -1,4 +1,4 @@
-//! INSERT.
+//! Binding of `INSERT`, including `ON CONFLICT`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
@@ -56,7 +56,8 @@ impl Binder<'_> {
         Ok(BoundInsert { table, source, on_conflict, checks, returning })
     }
 
-    /// The columns that get values: those listed, else all declared ones. The flag says which.
+    /// Resolves the column list of an `INSERT`. Without a list, the targets are all visible
+    /// columns.
     fn insert_targets(&self, target: &Target, listed: &[ast::ObjectName]) -> SqlResult<Targets> {
         if listed.is_empty() {
             return Ok(Targets { columns: target.columns(), listed: false, overriding: None });
@@ -76,7 +77,8 @@ impl Binder<'_> {
         Ok(Targets { columns, listed: true, overriding: None })
     }
 
-    /// Rows of all columns of the table.
+    /// Binds the source of an `INSERT` as a plan that produces every column of the table, with
+    /// defaults for the omitted ones.
     fn insert_source(
         &mut self,
         table: &TableRef,
@@ -116,7 +118,7 @@ impl Binder<'_> {
         Ok(values_plan(table.columns.len(), rows))
     }
 
-    /// The values of all columns, of which the statement gives some.
+    /// Binds one row of `VALUES` and returns a value for every column of the table.
     fn given_row(
         &mut self,
         table: &TableRef,
@@ -138,7 +140,7 @@ impl Binder<'_> {
         self.full_row(table, &targets.columns, given)
     }
 
-    /// The row that an INSERT in a MERGE makes of one of the source.
+    /// Binds the `INSERT` action of a `MERGE` and returns a value for every column of the table.
     pub(super) fn inserted_row(
         &mut self,
         table: &TableRef,
@@ -177,7 +179,8 @@ impl Binder<'_> {
         Ok(Logical::Project { input: Box::new(bound.plan), exprs })
     }
 
-    /// The values of all columns in table order: those given for `targets`, else the defaults.
+    /// Returns a value for every column in table order: the one in `supplied` for a column in
+    /// `targets`, otherwise the column's default.
     fn full_row(
         &mut self,
         table: &TableRef,
@@ -251,7 +254,8 @@ impl Binder<'_> {
         Ok(BoundConflict::Update { arbiter, change: BoundChange { assignments, condition } })
     }
 
-    /// The unique index with exactly the named columns, or of the constraint's name.
+    /// Resolves an `ON CONFLICT` target to the unique index with exactly the listed columns, or to
+    /// the named constraint.
     fn arbiter(&self, table: &TableRef, target: &ConflictTarget) -> SqlResult<Arbiter> {
         match target {
             ConflictTarget::OnConstraint(name) => {
@@ -279,7 +283,8 @@ impl Binder<'_> {
         }
     }
 
-    /// The unique index on these columns and expressions that has all rows for which a condition holds.
+    /// Infers the arbiter for an `ON CONFLICT` target that has expressions or a `WHERE` clause: a
+    /// unique index on exactly those keys whose predicate, if any, the clause implies.
     fn inferred_arbiter(&mut self, table: &TableRef, inference: &Inference) -> SqlResult<Arbiter> {
         let draft = draft_of(table);
         let mut named = Vec::with_capacity(inference.keys.len());
@@ -315,20 +320,23 @@ impl Binder<'_> {
     }
 }
 
-/// The columns an INSERT gives values for.
+/// The target columns of an `INSERT`.
 struct Targets {
     columns: Vec<ColumnIndex>,
+    /// Whether the statement has an explicit column list.
     listed: bool,
     overriding: Option<Overriding>,
 }
 
 impl Targets {
-    /// Whether a column gets its default although a value is given.
+    /// Returns whether `OVERRIDING USER VALUE` makes `column` ignore the supplied value and use its
+    /// default.
     fn takes_default(&self, column: &ColumnDef) -> bool {
         self.overriding == Some(Overriding::User) && column.identity.is_some()
     }
 
-    /// `428C9` for a value that only the column's sequence may give.
+    /// Rejects an explicit value (`428C9`) for a generated column, or for a `GENERATED ALWAYS`
+    /// identity column without `OVERRIDING SYSTEM VALUE`.
     fn check_given(&self, column: &ColumnDef) -> SqlResult<()> {
         if column.generated.is_some() {
             let name = &column.name;
@@ -343,7 +351,8 @@ impl Targets {
         }
     }
 
-    /// Whether a row of `width` values fits. Without a column list it may be shorter.
+    /// Checks that a row of `width` values matches the target columns (`42601`). Without a column
+    /// list, the row may be shorter.
     fn check(&self, width: usize) -> SqlResult<()> {
         let what = if width > self.columns.len() {
             "INSERT has more expressions than target columns"
@@ -356,7 +365,8 @@ impl Targets {
     }
 }
 
-/// What an INSERT does to the rows of its table: a conflict may have it change them.
+/// Returns the kinds of modification that an `INSERT` can make: an insert, plus an update if it has
+/// `ON CONFLICT DO UPDATE`.
 fn changes_of(table: &TableRef, on_conflict: &BoundConflict) -> impl Iterator<Item = Change> {
     let update = match on_conflict {
         BoundConflict::Update { change, .. } => {
@@ -368,7 +378,7 @@ fn changes_of(table: &TableRef, on_conflict: &BoundConflict) -> impl Iterator<It
     std::iter::once(Change::Insert).chain(update)
 }
 
-/// `42P10`.
+/// Returns the `42P10` error for an `ON CONFLICT` target that matches no unique index.
 fn no_arbiter() -> SqlError {
     SqlError::new(
         SqlState::InvalidColumnReference,
@@ -394,7 +404,7 @@ fn arbiter_of(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -> 
     table.indexes.iter().position(matches).map(Arbiter::Index)
 }
 
-/// The columns of a table that a statement changes, under a name.
+/// Returns a scope with the columns of a DML target table, qualified by `name`.
 pub(super) fn target_scope(table: &TableRef, name: &str) -> SqlResult<Scope> {
     let mut scope = Scope::default();
     let key = table.primary_key.iter().map(|c| usize::from(*c)).collect();
@@ -408,7 +418,8 @@ pub(super) fn target_scope(table: &TableRef, name: &str) -> SqlResult<Scope> {
     Ok(scope)
 }
 
-/// The rows of a query that is nothing but VALUES.
+/// Returns the `VALUES` list of a query that has no `WITH`, `ORDER BY` or row limit, and `None` for
+/// any other query.
 fn plain_values(query: &Query) -> Option<&ast::Values> {
     let plain = query.with.is_none()
         && query.order_by.is_none()

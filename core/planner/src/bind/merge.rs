@@ -1,9 +1,12 @@
-//! MERGE: a row of the source finds rows of the table, or none, and the first clause that fits says what is done.
+//! Binding of `MERGE`.
+//!
+//! The source is left-joined to the target table. For each joined row, the first `WHEN` clause that
+//! applies determines the action.
 //!
 //! ```text
 //!   MERGE INTO stock t USING delivery s ON t.id = s.id WHEN MATCHED … WHEN NOT MATCHED …
 //!
-//!   Left join  t.id = s.id       a row of s, then one of t, or NULLs
+//!   Left join  t.id = s.id       columns of s, then columns of t (NULL if not matched)
 //!   ├── Scan s
 //!   └── Scan t
 //! ```
@@ -19,11 +22,12 @@ use super::foreign_key::Change;
 use super::scope::Scope;
 use super::{At, Binder};
 
-/// `MERGE`, as in [`crate::sql::plan::Merge`].
+/// A bound `MERGE` statement, whose source is still a logical plan.
 #[derive(Clone, Debug)]
 pub struct BoundMerge {
     pub table: TableRef,
     pub source: Logical,
+    /// The index of the target table's first column in the rows of `source`.
     pub first: usize,
     pub checks: Vec<Check>,
     pub clauses: Vec<MergeClause>,
@@ -66,7 +70,8 @@ impl Binder<'_> {
         Ok(BoundMerge { table, source, first, checks, clauses })
     }
 
-    /// `scopes`: of the source, and with the table behind it.
+    /// Binds one `WHEN` clause of a `MERGE`. `scopes` holds the scope of the source alone, for
+    /// `NOT MATCHED`, and the scope of the source followed by the target, for `MATCHED`.
     fn merge_clause(
         &mut self,
         clause: &ast::MergeClause,
@@ -114,7 +119,7 @@ impl Binder<'_> {
                 let [row] = values.rows.as_slice() else {
                     return Err(SqlError::new(
                         SqlState::SyntaxError,
-                        "MERGE inserts one row for each of the source",
+                        "INSERT in MERGE must specify exactly one row",
                     ));
                 };
                 self.changes.push((table.clone(), Change::Insert));

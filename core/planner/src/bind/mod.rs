@@ -1,4 +1,5 @@
-//! From parsed statements to typed plans: names, types, and PostgreSQL's errors about both.
+//! The binder: turns parsed statements into typed logical plans. It resolves names, checks types
+//! and reports PostgreSQL's errors for both.
 //!
 //! ```text
 //!   SELECT a + $1 AS s FROM t WHERE b = 'x' ORDER BY s
@@ -9,8 +10,13 @@
 //!           └── Scan t
 //! ```
 //!
-//! A [`Scope`] says which names stand for which column of the input row; [`At`] says what else an
-//! expression may contain where it stands. Subqueries are described in [`subquery`].
+//! A [`Scope`] maps names to columns of the input row. An [`ExprBinder`] holds the state of the
+//! clause being bound, including whether it allows aggregates or window functions.
+//!
+//! Aggregates, window functions, set-returning functions and correlated subqueries need plan nodes
+//! of their own. Until those nodes are built, each is represented by a *placeholder column* whose
+//! index lies in a reserved range. A subquery that is evaluated by a `Mark` node, which appends its
+//! result to each input row, is called a *mark*. See [`subquery`].
 
 mod aggregate;
 mod alter;
@@ -85,154 +91,172 @@ use sqlparser::tokenizer::Span;
 use subquery::{Outer, PendingMark};
 use window::PendingWindow;
 
-/// The first index of the parameters that stand for subqueries, while binding; a statement's own
-/// parameters are below it. [`super::prepare`] moves them behind the last of those.
+/// The first parameter index reserved during binding for the results of uncorrelated subqueries.
+/// The statement's own parameters have lower indexes. The planner later renumbers the reserved ones
+/// to follow them.
 pub const SUBQUERY_PARAM: usize = 1 << 20;
-/// The first index of the parameters that carry a column into a correlated subquery; behind the former.
+/// The first parameter index reserved for correlated parameters, which pass an outer column into a
+/// subquery. This range follows that of [`SUBQUERY_PARAM`].
 pub const OUTER_PARAM: usize = 1 << 21;
-/// The first column index that stands for an aggregate, while a SELECT is bound.
+/// The first placeholder column index for aggregate results, used while a `SELECT` is bound.
 const AGGREGATE_COLUMN: usize = 1 << 24;
-/// The first column index that stands for a GROUPING; above those of aggregates.
+/// The first placeholder column index for `GROUPING(…)` results. This range follows that of the
+/// aggregates.
 const GROUPING_COLUMN: usize = 1 << 25;
-/// The first column index that stands for a mark, while a clause is bound.
+/// The first placeholder column index for subqueries evaluated by a `Mark` node. All lower indexes
+/// are real input columns.
 const MARK_COLUMN: usize = 1 << 23;
-/// The first column index that stands for a window function, while a select list is bound.
+/// The first placeholder column index for window function results.
 const WINDOW_COLUMN: usize = MARK_COLUMN + (1 << 21);
-/// The first column index that stands for a function that returns a set.
+/// The first placeholder column index for set-returning function results.
 const SET_COLUMN: usize = MARK_COLUMN + (1 << 22);
-/// The schema searched when the search path does not say otherwise.
+/// The schema on the default search path.
 pub const DEFAULT_SCHEMA: &str = "public";
-/// The schema searched before all others.
+/// The system schema, which is searched first unless the search path lists it explicitly.
 pub const CATALOG_SCHEMA: &str = "pg_catalog";
 
-/// The type that a spelling stands for.
+/// Resolves the name of a built-in type, ignoring its type modifier.
 ///
 /// # Errors
-/// `42704`, `0A000`.
+/// `42704` if the type does not exist, `0A000` if it is not supported.
 pub fn type_named(ty: &sqlparser::ast::DataType) -> SqlResult<SqlType> {
     types::resolve(ty).map(|(ty, _)| ty)
 }
 
-/// Who asks, and over what.
+/// The catalog and session state that a statement is bound against.
 #[derive(Clone, Copy)]
 pub struct BindContext<'a> {
     pub catalog: &'a dyn Catalog,
-    /// Schemas to look for unqualified names in, after `pg_catalog`.
+    /// The schemas searched for unqualified names. `pg_catalog` implicitly comes first if it is not
+    /// listed.
     pub search_path: &'a [String],
-    /// Owner of what is created.
+    /// The current user, who owns any objects that the statement creates.
     pub user: UserId,
-    /// How literals are read: dates, times and intervals depend on it.
+    /// The session settings used to parse date, time and interval literals.
     pub style: &'a TextStyle,
 }
 
-/// Binds one statement.
+/// The state for binding one statement.
 pub struct Binder<'a> {
     context: BindContext<'a>,
     source: &'a Source<'a>,
     exprs: ExprBuilder,
     pub subqueries: Vec<BoundSubquery>,
     pub touches: Touches,
-    /// Common table expressions in scope; later ones hide earlier ones.
+    /// The common table expressions in scope. Later entries shadow earlier ones of the same name.
     ctes: Vec<CommonTable>,
-    /// Scopes around the query being bound, innermost last.
+    /// The scopes of the enclosing queries, innermost last.
     outer: Vec<Outer>,
-    /// What stands before the item of FROM that is being bound: LATERAL may name it.
+    /// The scopes of the `FROM` items that precede the one being bound. They are visible only to
+    /// `LATERAL` items and functions.
     siblings: Vec<Outer>,
-    /// The first one of them that belongs to the query being bound; those before are out of its sight.
+    /// The index of the first entry of `siblings` that belongs to the current query. Earlier
+    /// entries are not visible to it.
     first_sibling: usize,
-    /// Parameters given to columns of scopes around.
+    /// The number of correlated parameters allocated so far.
     pub outer_params: usize,
-    /// The outermost of those scopes of which a column was named; `usize::MAX` for none. What binds a query
-    /// resets it, to see whether the query depends on what is around it.
+    /// The lowest index in `outer` from which a column has been referenced, or `usize::MAX` if
+    /// there is none. It is reset before a subquery is bound, to detect whether the subquery is
+    /// correlated.
     outermost: usize,
     depth: usize,
-    /// Queries of WITH RECURSIVE met so far.
+    /// The number of recursive CTEs bound so far.
     recursions: usize,
-    /// Items of FROM clauses met so far, in the whole statement.
+    /// The number of `FROM` items bound so far in the whole statement.
     relations: usize,
-    /// What the statement does to rows, by table.
+    /// The modifications that the statement makes to each table, used to plan foreign key checks.
     changes: Vec<(TableRef, foreign_key::Change)>,
-    /// Whether the next WITH clause is the statement's own, which may change rows.
+    /// Whether the next `WITH` clause is at the top level, where it may contain data-modifying
+    /// statements.
     with_may_change: bool,
-    /// Whether a query of WITH is being bound, which may be run more than once.
+    /// Whether the binder is inside a CTE, which may be executed more than once.
     in_with: bool,
-    /// Whether CASE or COALESCE may pass by what is being bound.
+    /// Whether the binder is inside a branch that `CASE` or `COALESCE` may skip.
     in_branch: bool,
-    /// The owner of the view whose query is being bound.
+    /// The owner of the view being expanded, whose privileges apply to the relations that it reads.
+    /// `None` outside views.
     view_owner: Option<UserId>,
-    /// The functions of users whose queries are being bound, by their oids.
+    /// The OIDs of the SQL functions currently being inlined, outermost first.
     calls: Vec<u32>,
-    /// Nodes of expressions that functions have come to so far.
+    /// The number of expression nodes that function inlining has added to the statement so far.
     inlined_nodes: usize,
-    /// While the query of a new view is bound: what its text is to say in other words.
+    /// The edits to apply to the query text before it is stored as a view definition. `None` unless
+    /// such a query is being bound.
     edits: Option<Vec<view::Edit>>,
-    /// Of what that text names.
+    /// The rename to apply to a view's text, while the view is rebound for `ALTER … RENAME`.
     renaming: Option<view_rename::Renaming>,
 }
 
-/// A query of a WITH clause.
+/// A bound common table expression (CTE).
 struct CommonTable {
     name: String,
     bound: Rc<BoundQuery>,
-    /// See [`Binder::outermost`].
+    /// The outermost enclosing scope that the CTE references. See [`Binder::outermost`].
     outermost: usize,
     is_volatile: bool,
-    /// Its place among the statement's subqueries, unless it depends on columns around it: then it is run
-    /// wherever it is named.
+    /// The CTE's index in the statement's subqueries. `None` for a correlated CTE or a recursive
+    /// self-reference, whose plan is inlined at each reference.
     subquery: Option<usize>,
-    /// Whether it has rows: a change without RETURNING has none.
+    /// Whether the CTE can be read. False for a data-modifying statement without `RETURNING`.
     has_rows: bool,
-    /// Named more often than this, it is run once for all.
+    /// The highest number of references at which the CTE is still inlined. With more, it is
+    /// materialized once.
     most_inline: usize,
     uses: usize,
 }
 
-/// A subquery that depends on nothing around it.
+/// An uncorrelated subquery or CTE, which can be evaluated independently of the main query.
 #[derive(Debug)]
 pub struct BoundSubquery {
     pub kind: SubqueryKind,
     pub body: SubqueryBody,
-    /// For a query of WITH: whether it is run once; else its plan stands where it is named.
+    /// Whether the subquery is evaluated once and its result shared. If false, it is a CTE whose
+    /// plan is inlined at each reference.
     pub is_shared: bool,
 }
 
 #[derive(Debug)]
 pub enum SubqueryBody {
     Query(Logical),
-    /// INSERT, UPDATE or DELETE in a WITH clause.
+    /// An `INSERT`, `UPDATE` or `DELETE` in a `WITH` clause.
     Change {
         change: Bound,
         is_named: bool,
     },
 }
 
-/// Where an expression stands.
+/// The state for binding the expressions of one clause: the input scope, the constructs that are
+/// allowed, and the aggregates, subqueries and window functions collected so far.
 pub struct At<'s> {
     pub scope: &'s Scope,
-    /// The clause, as errors name it: `WHERE`, `RETURNING`.
+    /// The clause's name as used in error messages, such as `WHERE` or `RETURNING`.
     pub clause: &'static str,
-    /// Aggregates met so far; `None` where they are not allowed.
+    /// The aggregate calls collected so far. `None` if the clause does not allow aggregates.
     aggregates: Option<Vec<AggregateCall>>,
-    /// Arguments of each GROUPING met so far.
+    /// The argument lists of the `GROUPING(…)` calls collected so far.
     groupings: Vec<Vec<Expr>>,
-    /// Subqueries met so far that become columns of the input: [`MARK_COLUMN`] and following.
+    /// The subqueries that need a `Mark` node. Entry `i` is the placeholder column
+    /// [`MARK_COLUMN`] + `i`.
     marks: Vec<PendingMark>,
-    /// Whether the input can get such columns.
+    /// Whether `Mark` nodes can be added to the clause's input.
     takes_marks: bool,
-    /// Window functions met so far: columns from [`WINDOW_COLUMN`] on.
+    /// The window function calls collected so far. Entry `i` is the placeholder column
+    /// [`WINDOW_COLUMN`] + `i`.
     windows: Vec<PendingWindow>,
-    /// The WINDOW clause.
+    /// The definitions in the query's `WINDOW` clause.
     named_windows: &'s [NamedWindowDefinition],
-    /// Functions met so far that return sets: columns from [`SET_COLUMN`] on.
+    /// The set-returning function calls collected so far. Entry `i` is the placeholder column
+    /// [`SET_COLUMN`] + `i`.
     sets: Vec<Rows>,
     in_aggregate: bool,
     in_window: bool,
-    /// Columns named outside of aggregates, with their places.
+    /// The input columns referenced outside aggregate calls, with their source spans for error
+    /// positions.
     columns: Vec<(usize, Span)>,
 }
 
 impl<'s> At<'s> {
-    /// A clause without aggregates, over the rows of a scope.
+    /// Creates the state for a clause that reads rows of `scope` and does not allow aggregates.
     pub fn new(scope: &'s Scope, clause: &'static str) -> At<'s> {
         At {
             scope,
@@ -284,12 +308,13 @@ impl<'a> Binder<'a> {
         }
     }
 
-    /// The types of the statement's parameters.
+    /// Returns the declared or inferred type of each statement parameter.
     pub fn param_types(&self) -> SqlResult<Vec<SqlType>> {
         self.exprs.params.clone().finish()
     }
 
-    /// Runs `bind` one level deeper; 54001 when that is too deep to recurse.
+    /// Runs `bind` one nesting level deeper, or returns `54001` if that would exceed the depth
+    /// limit.
     fn deeper<T>(&mut self, bind: impl FnOnce(&mut Self) -> SqlResult<T>) -> SqlResult<T> {
         if self.depth >= EXPR_DEPTH_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
@@ -300,9 +325,9 @@ impl<'a> Binder<'a> {
         result
     }
 
-    /// The error at a place of the text.
+    /// Sets an error's position to the start of `span`, unless it already has a position.
     fn at(&self, error: SqlError, span: Span) -> SqlError {
-        // A place in the text of a view or of a function is none in the statement's.
+        // Spans inside a view or function body do not refer to the statement's text.
         let is_elsewhere = self.view_owner.is_some() || !self.calls.is_empty();
         if error.fields.position.is_some() || is_elsewhere {
             return error;
@@ -317,7 +342,8 @@ impl<'a> Binder<'a> {
         self.at(SqlError::new(state, message), span)
     }
 
-    /// The relation of a name, or 42P01.
+    /// Resolves a relation name and records the plan's dependency on its definition. Returns
+    /// `42P01` if there is no such relation.
     fn relation(&mut self, name: &QualifiedName) -> SqlResult<Relation> {
         match self.find_relation(name) {
             Some(relation) => {
@@ -343,7 +369,7 @@ impl<'a> Binder<'a> {
         self.schemas().find_map(|schema| catalog.relation(schema, &name.name))
     }
 
-    /// The schemas to look in, in order.
+    /// Returns the schemas to search for an unqualified name, in order.
     fn schemas(&self) -> impl Iterator<Item = &'a str> {
         let path = self.context.search_path.iter().map(String::as_str);
         let implicit = (!self.context.search_path.iter().any(|s| s == CATALOG_SCHEMA))
@@ -351,7 +377,8 @@ impl<'a> Binder<'a> {
         implicit.into_iter().chain(path)
     }
 
-    /// The schema that an unqualified name is created in.
+    /// Returns the schema in which to create the object `name`: its explicit schema, or the first
+    /// existing non-temporary schema on the search path. Returns `3F000` if there is none.
     fn creation_schema(&self, name: &QualifiedName) -> SqlResult<String> {
         let catalog = self.context.catalog;
         if let Some(schema) = &name.schema {

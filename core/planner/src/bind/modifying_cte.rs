@@ -1,10 +1,11 @@
-//! INSERT, UPDATE and DELETE in a WITH clause.
+//! Binding of data-modifying CTEs: `INSERT`, `UPDATE` and `DELETE` in a `WITH` clause.
 //!
 //! ```text
 //!   WITH gone AS (DELETE FROM a RETURNING id) INSERT INTO b SELECT id FROM gone
 //! ```
-//! Each is a part of the statement that is run once, whoever names its rows. All parts read the rows as they were before
-//! the statement.
+//!
+//! Each is executed exactly once, whether or not its result is referenced. All parts of the
+//! statement read the rows as they were before the statement began.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::{Logical, SubqueryKind};
@@ -13,9 +14,10 @@ use sqlparser::ast::{Cte, Statement};
 use super::{Binder, Bound, BoundQuery, BoundSubquery, CommonTable, SubqueryBody};
 
 impl Binder<'_> {
-    /// Binds a change of rows in WITH.
+    /// Binds a data-modifying CTE and registers it as a subquery of the statement.
     ///
-    /// Errors: `0A000` unless it stands at the top of the statement.
+    /// # Errors
+    /// `0A000` if the `WITH` clause is not at the top level, `42P19` if the CTE is recursive.
     pub(super) fn changing_table(
         &mut self,
         cte: &Cte,
@@ -43,7 +45,11 @@ impl Binder<'_> {
             Bound::Insert(insert) => &insert.returning,
             Bound::Update(update) => &update.returning,
             Bound::Delete(delete) => &delete.returning,
-            _ => return Err(SqlError::internal("a change that changes no rows")),
+            _ => {
+                return Err(SqlError::internal(
+                    "data-modifying WITH query is not INSERT, UPDATE or DELETE",
+                ));
+            }
         };
         let has_rows = returning.is_some();
         let columns = returning.as_ref().map_or(Vec::new(), |(_, columns)| columns.clone());

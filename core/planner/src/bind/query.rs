@@ -1,4 +1,5 @@
-//! Queries: WITH, set operations, VALUES, and what stands around a SELECT.
+//! Binding of queries: `WITH`, set operations, `VALUES`, and the `ORDER BY`, `LIMIT` and locking
+//! clauses that follow a query body.
 
 use std::fmt;
 use std::rc::Rc;
@@ -20,27 +21,27 @@ use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::values::{ValuesRow, values_plan};
 use super::{At, Binder, BoundSubquery, CommonTable, SUBQUERY_PARAM, SubqueryBody};
 
-/// A bound query: its plan and the columns of its rows.
+/// A bound query: its logical plan and its output columns.
 #[derive(Clone, Debug)]
 pub struct BoundQuery {
     pub plan: Logical,
     pub columns: Vec<ResultColumn>,
 }
 
-/// What follows the body of a query.
+/// The clauses that follow a query body: `ORDER BY`, `LIMIT`, `OFFSET` and row locking.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Ending<'q> {
     pub order: &'q [ast::OrderByExpr],
     pub limit: Option<&'q ast::Expr>,
     pub offset: Option<&'q ast::Expr>,
-    /// Rows that the order does not tell apart from the last one come, too.
+    /// Whether `WITH TIES` was specified, which also returns rows that sort equal to the last row.
     pub with_ties: bool,
-    /// `FOR UPDATE` and the like.
+    /// The locking clauses, such as `FOR UPDATE`.
     pub locks: &'q [ast::LockClause],
 }
 
 impl<'q> Ending<'q> {
-    /// The locking clauses that say `SKIP LOCKED`.
+    /// Returns the locking clauses that specify `SKIP LOCKED`.
     pub fn skipping(&self) -> impl Iterator<Item = &'q ast::LockClause> {
         self.locks.iter().filter(|lock| lock.nonblock == Some(NonBlock::SkipLocked))
     }
@@ -54,14 +55,14 @@ impl<'q> Ending<'q> {
 }
 
 impl Binder<'_> {
-    /// A query whose untyped columns became text.
+    /// Binds a query and resolves any output column of type `unknown` to `text`.
     pub fn query(&mut self, query: &Query) -> SqlResult<BoundQuery> {
         let mut bound = self.untyped_query(query)?;
         self.resolve_unknown(&mut bound)?;
         Ok(bound)
     }
 
-    /// A query whose untyped columns take their type from where it is used.
+    /// Binds a query and leaves untyped output columns as `unknown`, for the caller to coerce.
     pub(super) fn untyped_query(&mut self, query: &Query) -> SqlResult<BoundQuery> {
         self.deeper(|binder| {
             let before = binder.ctes.len();
@@ -85,13 +86,14 @@ impl Binder<'_> {
             });
         }
         if self.touches.skips_locked && self.touches.locks_rows.is_some() {
-            return Err(SqlError::unsupported("SKIP LOCKED beside a lock that waits"));
+            return Err(SqlError::unsupported("SKIP LOCKED combined with another locking clause"));
         }
         let ending = ending(query)?;
         self.body(&query.body, ending)
     }
 
-    /// Binds the common table expressions of a query and puts them in scope.
+    /// Binds a query's `WITH` clause, if any, and brings its CTEs into scope. The caller removes
+    /// them from `ctes` afterward.
     pub(super) fn with(&mut self, query: &Query) -> SqlResult<()> {
         let may_change = std::mem::take(&mut self.with_may_change);
         let Some(with) = &query.with else { return Ok(()) };
@@ -118,7 +120,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// A query of WITH, noted among those that are run before the statement if it may be one.
+    /// Binds a read-only CTE. An uncorrelated one is also registered as a subquery of the
+    /// statement, so that it can be materialized.
     fn common_table(
         &mut self,
         cte: &Cte,
@@ -161,9 +164,11 @@ impl Binder<'_> {
         })
     }
 
-    /// What stands for a query of WITH where it is named.
+    /// Returns the plan and columns for a reference to the CTE at index `at`. Marks the CTE as
+    /// materialized if the number of references or its volatility requires that.
     pub(super) fn use_common_table(&mut self, at: usize) -> SqlResult<BoundQuery> {
-        // Where it stands in the statement itself it is run once anyway, and no further than its rows are wanted.
+        // A reference from the top-level query is executed only once, so even a volatile CTE can be
+        // inlined there. It then produces only as many rows as are consumed.
         let is_run_once = self.outer.is_empty() && !self.in_with && self.view_owner.is_none();
         let table = &mut self.ctes[at];
         table.uses += 1;
@@ -190,7 +195,7 @@ impl Binder<'_> {
                 });
             }
             None if table.uses > 1 && table.is_volatile => {
-                let what = "a volatile WITH query over outer columns that is named twice";
+                let what = "more than one reference to a volatile correlated WITH query";
                 return Err(SqlError::unsupported(what));
             }
             None => {}
@@ -204,7 +209,7 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Gives the columns of a query in WITH the names that its alias lists.
+    /// Renames the output columns of a CTE according to its column alias list.
     pub(super) fn name_columns(&self, cte: &Cte, bound: &mut BoundQuery) -> SqlResult<()> {
         let names: Vec<String> = cte.alias.columns.iter().map(|c| fold(&c.name)).collect();
         let name = fold(&cte.alias.name);
@@ -228,14 +233,15 @@ impl Binder<'_> {
                 let bound = self.set_operations(body)?;
                 self.end_by_output(bound, ending, true)
             }
-            SetExpr::Table(_) => Err(SqlError::unsupported("TABLE t here")),
+            SetExpr::Table(_) => Err(SqlError::unsupported("TABLE in this position")),
             SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
                 Err(SqlError::unsupported("a data-modifying statement inside a query"))
             }
         }
     }
 
-    /// A chain of set operations, which the parser nests to the left: read without recursion.
+    /// Binds a left-deep chain of set operations iteratively, so that a long chain cannot overflow
+    /// the stack.
     fn set_operations(&mut self, body: &SetExpr) -> SqlResult<BoundQuery> {
         let mut steps = Vec::new();
         let mut first = body;
@@ -319,7 +325,8 @@ impl Binder<'_> {
         for index in 0..width {
             let mut cells: Vec<&mut Expr> =
                 rows.iter_mut().map(|row| &mut row.exprs[index]).collect();
-            // Only the literals of a plain list can get their type later.
+            // A column can stay `unknown` only in a plain `Values` node, where its literals can be
+            // coerced later.
             let ty = if !has_marks && cells.iter().all(|cell| cell.ty() == SqlType::Unknown) {
                 SqlType::Unknown
             } else {
@@ -331,7 +338,8 @@ impl Binder<'_> {
         Ok(BoundQuery { plan: values_plan(width, rows), columns })
     }
 
-    /// ORDER BY, LIMIT and OFFSET over the output columns of a query.
+    /// Applies `ORDER BY`, `LIMIT` and `OFFSET` to a bound query. The sort keys can refer only to
+    /// its output columns.
     fn end_by_output(
         &mut self,
         mut bound: BoundQuery,
@@ -339,7 +347,7 @@ impl Binder<'_> {
         is_set_operation: bool,
     ) -> SqlResult<BoundQuery> {
         if ending.skipping().next().is_some() {
-            return Err(SqlError::unsupported("SKIP LOCKED of what is no table"));
+            return Err(SqlError::unsupported("SKIP LOCKED on a relation that is not a table"));
         }
         if !ending.order.is_empty() {
             self.resolve_unknown(&mut bound)?;
@@ -377,7 +385,8 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// LIMIT and OFFSET of a query with these columns, which they must not name.
+    /// Binds `LIMIT` and `OFFSET`. `scope` is used only to reject references to the query's
+    /// columns.
     pub(super) fn row_counts(&mut self, ending: Ending<'_>, scope: &Scope) -> SqlResult<RowCounts> {
         let limit = self.row_count(ending.limit, "LIMIT", scope)?;
         let offset = self.row_count(ending.offset, "OFFSET", scope)?;
@@ -391,7 +400,8 @@ impl Binder<'_> {
         Ok(RowCounts { limit, offset, last })
     }
 
-    /// A number of rows, of a clause that may not name columns.
+    /// Binds a row count such as the argument of `LIMIT` and coerces it to `bigint`. Returns `None`
+    /// if `expr` is `None`, and `42P10` if it references a column of `scope`.
     pub(super) fn row_count(
         &mut self,
         expr: Option<&ast::Expr>,
@@ -420,7 +430,11 @@ impl Binder<'_> {
         })
     }
 
-    /// The output column an ORDER BY or GROUP BY item names by its number.
+    /// Returns the zero-based index of the output column that an `ORDER BY` or `GROUP BY` item
+    /// selects by position, or `None` if the item is not a constant.
+    ///
+    /// # Errors
+    /// `42601` for a non-integer constant, `42P10` for a position out of range.
     pub(super) fn output_position(
         &mut self,
         item: &ast::Expr,
@@ -435,7 +449,8 @@ impl Binder<'_> {
                 let sign = if is_negative { "-" } else { "" };
                 format!("{sign}{digits}").parse::<i32>().ok()
             }
-            // PostgreSQL makes constants of signed numbers only.
+            // PostgreSQL folds a minus sign only into numeric literals, so any other negated
+            // literal is an expression.
             _ if !std::ptr::eq(constant, item) => return Ok(None),
             _ => None,
         };
@@ -453,7 +468,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Makes text of the columns that are still untyped.
+    /// Coerces every output column of type `unknown` to `text`.
     pub(super) fn resolve_unknown(&mut self, bound: &mut BoundQuery) -> SqlResult<()> {
         for index in 0..bound.columns.len() {
             if bound.columns[index].ty == SqlType::Unknown {
@@ -463,7 +478,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Converts a column of a query's rows.
+    /// Coerces output column `index` of a query to `ty`, adding a projection if necessary.
     pub(super) fn convert(
         &mut self,
         bound: &mut BoundQuery,
@@ -491,7 +506,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// Converts an untyped column where it is computed; false if that place is not found.
+    /// Coerces an `unknown` output column in the plan node that produces it, so that its literal or
+    /// parameter takes the type `ty` directly. Returns false if that node cannot be found.
     fn convert_inside(&mut self, plan: &mut Logical, index: usize, ty: SqlType) -> SqlResult<bool> {
         let mut cells: Vec<&mut Expr> = match plan {
             Logical::Project { exprs, .. } => vec![&mut exprs[index]],
@@ -536,7 +552,7 @@ impl Binder<'_> {
     }
 }
 
-/// An expression without parentheses around it: `ORDER BY (1)` is `ORDER BY 1`.
+/// Strips the enclosing parentheses from an expression, so that `ORDER BY (1)` means `ORDER BY 1`.
 pub(super) fn bare(mut expr: &ast::Expr) -> &ast::Expr {
     while let ast::Expr::Nested(inner) = expr {
         expr = inner;
@@ -544,7 +560,8 @@ pub(super) fn bare(mut expr: &ast::Expr) -> &ast::Expr {
     expr
 }
 
-/// What is under the minus signs and parentheses of an expression, and whether they negate it.
+/// Strips leading minus signs and parentheses from an expression. Returns whether the number of
+/// signs is odd, and the remaining operand.
 fn signed(expr: &ast::Expr) -> (bool, &ast::Expr) {
     let mut is_negative = false;
     let mut expr = bare(expr);
@@ -555,21 +572,21 @@ fn signed(expr: &ast::Expr) -> (bool, &ast::Expr) {
     (is_negative, expr)
 }
 
-/// How many rows a query gives, and how many before it passes over.
+/// The bound `LIMIT` and `OFFSET` of a query.
 pub(super) struct RowCounts {
     limit: Option<Expr>,
     offset: Option<Expr>,
-    /// WITH TIES: how many rows there are up to the last one that is not there as a tie.
+    /// For `WITH TIES`, the highest rank to return: the limit plus the offset.
     last: Option<Expr>,
 }
 
 impl RowCounts {
-    /// Whether all rows are needed to tell which ones it gives.
+    /// Returns whether the limit has `WITH TIES`.
     pub fn has_ties(&self) -> bool {
         self.last.is_some()
     }
 
-    /// The plan with the counts over it.
+    /// Returns `plan` with the limit and offset applied.
     pub fn over(self, plan: Logical) -> SqlResult<Logical> {
         let RowCounts { limit, offset, last } = self;
         if let (Some(limit), Some(last)) = (&limit, last) {
@@ -582,7 +599,8 @@ impl RowCounts {
     }
 }
 
-/// The rows whose rank is at most `last`, without the first `offset`.
+/// Implements `WITH TIES` on a sorted plan: keeps the rows whose `rank()` is at most `max_rank`,
+/// then skips `offset` rows.
 fn rows_with_ties(
     plan: Logical,
     limit: &Expr,
@@ -594,7 +612,7 @@ fn rows_with_ties(
         return Err(SqlError::new(SqlState::SyntaxError, message));
     };
     if !keys.iter().all(|key| matches!(key.expr, Expr::Column { .. })) {
-        return Err(SqlError::unsupported("WITH TIES over such an ORDER BY"));
+        return Err(SqlError::unsupported("WITH TIES with this ORDER BY clause"));
     }
     let columns: Vec<Expr> =
         plan.types().into_iter().enumerate().map(|(at, ty)| Expr::column(at, ty)).collect();
@@ -630,7 +648,7 @@ fn rows_with_ties(
     Ok(Logical::Project { input: Box::new(rows), exprs: columns })
 }
 
-/// What the rows of a plan are sorted by.
+/// Returns the sort keys of a plan that ends in a `Sort`, looking through `Distinct`.
 fn sort_keys(plan: &Logical) -> Option<&[SortKey]> {
     match plan {
         Logical::Sort { keys, .. } => Some(keys),
@@ -639,12 +657,12 @@ fn sort_keys(plan: &Logical) -> Option<&[SortKey]> {
     }
 }
 
-/// The column at `index` of rows with these columns.
+/// Returns a reference to column `index` of a row with the given columns.
 pub(super) fn column_expr(columns: &[ResultColumn], index: usize) -> Expr {
     Expr::Column { index, ty: columns[index].ty, typmod: columns[index].typmod }
 }
 
-/// The scope of a query's output columns, in no table.
+/// Returns a scope with a query's output columns and no table name.
 fn output_scope(bound: &BoundQuery) -> Scope {
     let columns = bound.columns.iter().map(|column| ScopeColumn {
         name: column.name.clone(),
@@ -656,7 +674,7 @@ fn output_scope(bound: &BoundQuery) -> Scope {
     Scope { columns: columns.collect(), tables: Vec::new(), star: Vec::new() }
 }
 
-/// The scope of a query used as a table.
+/// Returns the scope of a subquery used as the table `name`. An empty name adds no qualifier.
 pub(super) fn table_scope(bound: &BoundQuery, name: &str) -> Scope {
     let mut scope = output_scope(bound);
     scope.star = (0..scope.columns.len()).collect();
@@ -670,7 +688,8 @@ pub(super) fn table_scope(bound: &BoundQuery, name: &str) -> Scope {
     scope
 }
 
-/// Gives the first columns the names of an alias's list. `what` has them, as an error says it.
+/// Renames the leading output columns according to an alias list. Returns `42P10` if there are more
+/// names than columns, with `subject` naming the table or CTE in the message.
 pub(super) fn rename(
     bound: &mut BoundQuery,
     what: fmt::Arguments<'_>,
@@ -740,7 +759,8 @@ fn refuse_extras(query: &Query) -> SqlResult<()> {
     Ok(())
 }
 
-/// The statement that a query of WITH is, if it changes rows.
+/// Returns the `INSERT`, `UPDATE` or `DELETE` that is the body of a CTE, or `None` for any other
+/// body.
 pub(super) fn changes_rows(query: &Query) -> Option<&ast::Statement> {
     match &*query.body {
         SetExpr::Insert(change) | SetExpr::Update(change) | SetExpr::Delete(change) => Some(change),
@@ -748,7 +768,8 @@ pub(super) fn changes_rows(query: &Query) -> Option<&ast::Statement> {
     }
 }
 
-/// Whether the text of a query names `name` as a table; over-approximated.
+/// Returns whether `name` occurs as a word in the query's text. This overapproximates whether the
+/// query references a table of that name.
 fn mentions(query: &Query, name: &str) -> bool {
     let text = query.to_string().to_lowercase();
     text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == name)

@@ -1,9 +1,10 @@
-//! Rows as values, which functions of JSON take with the names of their columns, and rows made of JSON.
+//! Conversions between rows and JSON: whole-row arguments of JSON functions, and functions that
+//! expand JSON into rows.
 //!
 //! ```text
-//!   SELECT to_json(t) FROM t                                    t   the columns of t, with their names
-//!   FROM json_to_record(x) AS r(a int, b text)                  (x ->> 'a')::int, (x ->> 'b')::text
-//!   FROM json_populate_record(NULL::t, x)                       as t's columns want them
+//!   SELECT to_json(t) FROM t                      the columns of t, with their names
+//!   FROM json_to_record(x) AS r(a int, b text)    (x ->> 'a')::int, (x ->> 'b')::text
+//!   FROM json_populate_record(NULL::t, x)         likewise, with the columns of t
 //! ```
 
 use std::borrow::Cow;
@@ -27,7 +28,7 @@ use super::scope::{Found, ScopeTable};
 use super::set_returning::TableFunction;
 use super::{At, Binder, types};
 
-/// Functions that take a row for an argument.
+/// The functions whose row arguments are converted to JSON objects during binding.
 const TAKE_ROWS: &[&str] = &[
     "count",
     "json_agg",
@@ -43,13 +44,14 @@ const TAKE_ROWS: &[&str] = &[
     "to_jsonb",
 ];
 
-/// Whether a function in FROM makes rows of JSON, whose columns are given with it.
+/// Returns whether `name` is a function that expands JSON into records, such as `json_to_record` or
+/// `jsonb_populate_recordset`.
 pub(super) fn makes_record(name: &str) -> bool {
     let name = name.strip_prefix("jsonb_").or_else(|| name.strip_prefix("json_"));
     matches!(name, Some("to_record" | "to_recordset" | "populate_record" | "populate_recordset"))
 }
 
-/// The fields of `ROW(…)`.
+/// Returns the unbound fields of a `ROW(…)` constructor, or `0A000` for `ROW(table.*)`.
 pub(super) fn fields_of(call: &ast::Function) -> SqlResult<Vec<Cow<'_, ast::Expr>>> {
     let fields = Arguments::of(&call.args)?.exprs;
     let ast::FunctionArguments::List(list) = &call.args else { return Ok(fields) };
@@ -57,12 +59,13 @@ pub(super) fn fields_of(call: &ast::Function) -> SqlResult<Vec<Cow<'_, ast::Expr
         matches!(arg, ast::FunctionArg::Unnamed(ast::FunctionArgExpr::QualifiedWildcard(_)))
     };
     if list.args.iter().any(is_star) {
-        return Err(SqlError::unsupported("ROW(table.*)").with_hint("Name the table alone."));
+        return Err(SqlError::unsupported("ROW(table.*)")
+            .with_hint("Use the table name without .* instead."));
     }
     Ok(fields)
 }
 
-/// A column of a row that is made of JSON.
+/// An output column of a function that expands JSON into records.
 struct Field {
     name: String,
     ty: SqlType,
@@ -70,7 +73,8 @@ struct Field {
 }
 
 impl Binder<'_> {
-    /// An argument of a function, which may be a row.
+    /// Binds an argument of `function`. If the function is one of [`ROW_ARGUMENT_FUNCTIONS`], a row
+    /// argument is converted to a JSON object that keeps its column names.
     pub(super) fn argument(
         &mut self,
         function: &str,
@@ -111,7 +115,7 @@ impl Binder<'_> {
         }
     }
 
-    /// `ROW(a, b)`: its columns are called `f1`, `f2`.
+    /// Binds the fields of `ROW(a, b)` as a JSON object with the keys `f1`, `f2` and so on.
     fn row_of(&mut self, parts: &[&ast::Expr], at: &mut At<'_>) -> SqlResult<Expr> {
         let mut columns = Vec::with_capacity(parts.len());
         for (place, part) in parts.iter().enumerate() {
@@ -120,7 +124,8 @@ impl Binder<'_> {
         self.exprs.json_record(columns)
     }
 
-    /// The fields of a row constructor, `(a, b)` or `ROW(a, b)`; `None` for another expression.
+    /// Binds the fields of a row constructor, `(a, b)` or `ROW(a, b)`. Returns `None` for any other
+    /// expression.
     pub(super) fn constructed(
         &mut self,
         expr: &ast::Expr,
@@ -140,7 +145,8 @@ impl Binder<'_> {
         Ok(Some(fields))
     }
 
-    /// The row of a table; NULL where an outer join has no row of it.
+    /// Binds a whole-row reference as a JSON object. The value is NULL in rows that an outer join
+    /// has null-extended.
     fn whole_row(
         &mut self,
         table: &ScopeTable,
@@ -156,7 +162,8 @@ impl Binder<'_> {
         if !table.is_outer {
             return Ok(record);
         }
-        // A row that is there has a key, or else most likely a value.
+        // A real row has a non-null primary key. Without a key, a row of all NULLs is treated as
+        // null-extended.
         let marks = if table.key.is_empty() { at.scope.star_of(table) } else { table.key.clone() };
         let is_there = marks.into_iter().map(|index| Expr::IsNull {
             input: Box::new(column_at(at, index, span)),
@@ -166,7 +173,8 @@ impl Binder<'_> {
         Ok(Expr::Case { operand: None, arms: vec![arm], otherwise: None, ty: SqlType::Json })
     }
 
-    /// The row of a table as a value; NULL where an outer join has no row of it.
+    /// Binds a whole-row reference as a `record`. The value is NULL in rows that an outer join has
+    /// null-extended.
     pub(super) fn record_of_table(
         &mut self,
         table: &ScopeTable,
@@ -188,7 +196,9 @@ impl Binder<'_> {
         Ok(Expr::Case { operand: None, arms: vec![arm], otherwise: None, ty: SqlType::Record })
     }
 
-    /// A function that makes rows of JSON, behind the tables that its argument may name.
+    /// Binds a call in `FROM` to a function that expands JSON into records. Its argument may
+    /// reference the columns of `left`. Returns a plan that appends the record's fields to the rows
+    /// of `left`, and the appended columns.
     pub(super) fn record_in_from(
         &mut self,
         call: &TableFunction<'_>,
@@ -213,7 +223,7 @@ impl Binder<'_> {
         let checked = if is_set { "json_record_rows" } else { "json_record_row" };
         let name = Expr::literal(&call.name);
         let value = self.exprs.call(checked, vec![json, name])?;
-        // The value is behind the input's columns; once it is taken apart it is dropped.
+        // Append the JSON value as a temporary column, then replace it with its fields.
         let input = if is_set {
             let rows = vec![Rows { array: value, ty: SqlType::Json }];
             let input = Box::new(left);
@@ -238,7 +248,7 @@ impl Binder<'_> {
         let args = vec![json, Expr::literal(&field.name)];
         let value = match field.ty {
             ty if ty.element().is_some() => self.exprs.call("json_array_literal", args)?,
-            // JSON's null is SQL's, here too.
+            // A JSON null becomes SQL NULL even in a `json` or `jsonb` column.
             SqlType::Json | SqlType::Jsonb => {
                 let value = self.exprs.call("json_object_field", args.clone())?;
                 let text = self.exprs.call("json_object_field_text", args)?;
@@ -251,7 +261,8 @@ impl Binder<'_> {
         self.exprs.coerce(value, field.ty, field.typmod, CastContext::Explicit)
     }
 
-    /// The columns of the table whose NULL is the first argument: `NULL::t`.
+    /// Returns the output columns of `json_populate_record` from its first argument, which must
+    /// have the form `NULL::t` for a table `t`.
     fn fields_of_type(&mut self, base: &ast::Expr) -> SqlResult<Vec<Field>> {
         let refused = || SqlError::unsupported("a base row other than NULL of a table's type");
         let ast::Expr::Cast { expr, data_type: ast::DataType::Custom(name, _), .. } = base else {
@@ -272,7 +283,8 @@ impl Binder<'_> {
     }
 }
 
-/// The fields of a row as a value, as texts.
+/// Returns the field expressions (in text form) of a bound row constructor, or `None` for any other
+/// expression.
 pub(super) fn fields_of_record(record: &Expr) -> Option<&[Expr]> {
     match record {
         Expr::Call { function, args } if function.name == RECORD_OF => match args.as_slice() {
@@ -287,7 +299,8 @@ fn columns_of(plan: &Logical) -> Vec<Expr> {
     plan.types().into_iter().enumerate().map(|(at, ty)| Expr::column(at, ty)).collect()
 }
 
-/// The columns behind `AS`: `r(a int, b text)`.
+/// Returns the columns of a column definition list such as `AS r(a int, b text)`, or `42601` if the
+/// list is missing or invalid.
 fn defined_fields(alias: Option<&TableAlias>) -> SqlResult<Vec<Field>> {
     let columns = alias.map_or(&[][..], |alias| &alias.columns);
     let fields = columns.iter().map(|column| {

@@ -1,8 +1,9 @@
-//! WITH RECURSIVE: a query that reads its own rows.
+//! Binding of recursive CTEs (`WITH RECURSIVE`).
 //!
 //! ```text
 //!   WITH RECURSIVE t(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM t WHERE n < 3)
-//!                           first               next, over the rows found last
+//!                           non-recursive      recursive term, which reads the
+//!                           term               rows of the previous iteration
 //! ```
 
 use basalt_base::{SqlError, SqlResult, SqlState};
@@ -15,9 +16,10 @@ use super::query::Ending;
 use super::{Binder, BoundQuery, BoundSubquery, CommonTable, SubqueryBody};
 
 impl Binder<'_> {
-    /// A query of WITH RECURSIVE that may name itself; `None` for one that has not the form.
+    /// Binds a CTE that may reference itself. Returns `None` if its body is not a `UNION`.
     ///
-    /// Errors: 42P19 where it names itself in a place that PostgreSQL refuses.
+    /// # Errors
+    /// `42P19` if the self-reference appears more than once or inside an uncorrelated subquery.
     pub(super) fn recursive(&mut self, cte: &Cte, name: &str) -> SqlResult<Option<BoundQuery>> {
         let SetExpr::SetOperation { left, op: SetOperator::Union, set_quantifier, right } =
             &*cte.query.body
@@ -49,7 +51,8 @@ impl Binder<'_> {
         bound.map(Some)
     }
 
-    /// The term that names the query, the parameter its rows go by, and how often it names it: once at most.
+    /// Binds the recursive term with `name` in scope as the working table. Returns the bound term,
+    /// the parameter index of the working table, and the number of references to it (0 or 1).
     fn recursive_term(
         &mut self,
         term: &SetExpr,
@@ -83,7 +86,7 @@ impl Binder<'_> {
         if uses > 1 {
             return refused("more than once");
         }
-        // Those are run once, before the statement.
+        // Uncorrelated subqueries run once before the statement, when there is no working table.
         let reads_rows = |subquery: &mut BoundSubquery| match &mut subquery.body {
             SubqueryBody::Query(plan) => plan.reads(param),
             SubqueryBody::Change { .. } => false,
@@ -94,7 +97,8 @@ impl Binder<'_> {
         Ok((next, param, uses))
     }
 
-    /// Gives the rows of the recursive term the types of the first ones.
+    /// Coerces the columns of the recursive term to the types of the non-recursive term. Returns
+    /// `42804` if the common type of a column differs from its non-recursive type.
     fn fit_recursive_term(
         &mut self,
         first: &BoundQuery,

@@ -1,4 +1,5 @@
-//! Expressions over a row that belong to its table: the conditions of `CHECK`, generated columns, and what indexes are on.
+//! Binding of expressions that are stored with a table and evaluated on a single row: `CHECK`
+//! conditions, generated columns, index expressions and index predicates.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{CreateTableRequest, IndexExpression};
@@ -12,7 +13,8 @@ use super::constraint::scope_of;
 use super::{At, Binder};
 
 impl Binder<'_> {
-    /// Binds an expression over the columns of a table; `what` it is, as messages call it.
+    /// Binds an expression against the columns of `table`, rejecting subqueries and parameters.
+    /// `kind` holds the singular and plural name of the construct, for error messages.
     pub(super) fn row_expression(
         &mut self,
         expr: &ast::Expr,
@@ -41,7 +43,8 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Binds what generates the columns of a table, once all of its columns are known.
+    /// Binds the generation expressions of `columns` and stores them in `table`. All columns must
+    /// have been added first.
     pub(super) fn generated_columns(
         &mut self,
         columns: &[ast::ColumnDef],
@@ -96,7 +99,7 @@ impl Binder<'_> {
             SqlState::CannotCoerce => not_of_type(column, "default expression", from),
             _ => error,
         })?;
-        // The conversion counts, too.
+        // The cast to the column's type must be immutable too.
         if is_immutable(&value) {
             Ok(value)
         } else {
@@ -104,7 +107,8 @@ impl Binder<'_> {
         }
     }
 
-    /// What `bind` gives, and the functions of users that it calls.
+    /// Runs `bind` and returns its expression with the sorted, distinct OIDs of the user-defined
+    /// functions that it calls.
     pub(super) fn with_calls(
         &mut self,
         bind: impl FnOnce(&mut Self) -> SqlResult<Expr>,
@@ -118,7 +122,7 @@ impl Binder<'_> {
         Ok((bound?, calls))
     }
 
-    /// What an index is on beside columns, as the catalog keeps it.
+    /// Runs `bind` to get an index expression or predicate, and encodes the result for the catalog.
     pub(super) fn index_part(
         &mut self,
         bind: impl FnOnce(&mut Self) -> SqlResult<Expr>,
@@ -128,7 +132,7 @@ impl Binder<'_> {
         Ok(IndexExpression { value: value.to_bytes(), ty, typmod, calls })
     }
 
-    /// Binds what an index is on beside columns.
+    /// Binds an index key expression, which must be immutable (`42P17`).
     pub(super) fn index_expression(
         &mut self,
         expr: &ast::Expr,
@@ -141,7 +145,7 @@ impl Binder<'_> {
         self.exprs.output(bound)
     }
 
-    /// Binds the condition of a partial index.
+    /// Binds the predicate of a partial index, which must be boolean and immutable (`42P17`).
     pub(super) fn index_predicate(
         &mut self,
         expr: &ast::Expr,
@@ -157,7 +161,8 @@ impl Binder<'_> {
     }
 }
 
-/// The expression of `GENERATED ALWAYS AS (…) STORED`.
+/// Returns the expression of a `GENERATED ALWAYS AS (…)` column option, or `None` for any other
+/// option.
 fn generation(option: &ColumnOption) -> Option<&ast::Expr> {
     match option {
         ColumnOption::Generated { generation_expr, .. } => generation_expr.as_ref(),
@@ -165,7 +170,7 @@ fn generation(option: &ColumnOption) -> Option<&ast::Expr> {
     }
 }
 
-/// Refuses what no generated column can be declared with.
+/// Checks that a generated column is declared `ALWAYS` and `STORED`, and has no default.
 pub(super) fn check_generated(
     table: &CreateTableRequest,
     at: ColumnIndex,
@@ -189,7 +194,8 @@ pub(super) fn check_generated(
     Ok(())
 }
 
-/// `42804` for a value that no assignment makes one of its column's type; `what` is an expression or a default one.
+/// Returns the `42804` error for a value of type `from` that has no assignment cast to the column's
+/// type. `kind` is "expression" or "default expression".
 pub(super) fn not_of_type(column: &ColumnDef, what: &str, from: SqlType) -> SqlError {
     let message = format!(
         "column \"{}\" is of type {} but {what} is of type {}",
@@ -201,11 +207,12 @@ pub(super) fn not_of_type(column: &ColumnDef, what: &str, from: SqlType) -> SqlE
         .with_hint("You will need to rewrite or cast the expression.")
 }
 
-/// Whether an expression has the same value wherever and whenever it is computed.
+/// Returns whether an expression's value depends only on its input row, and not on the session or
+/// the time.
 fn is_immutable(expr: &Expr) -> bool {
     let mut depends = false;
     expr.walk(&mut |part| {
-        // The labels of an enum may get other names.
+        // A cast to or from an enum is not immutable, because labels can be renamed.
         let shows_label =
             matches!(part, Expr::Cast { input, ty, .. } if input.ty().is_enum() != ty.is_enum());
         depends |= shows_label || part.depends_on_session();

@@ -1,4 +1,5 @@
-//! The columns an expression may name, and where they are in its input row.
+//! Name resolution scopes: the tables and columns that an expression can reference, and their
+//! positions in its input row.
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_parser::fold;
@@ -6,49 +7,52 @@ use basalt_types::SqlType;
 use sqlparser::ast::Ident;
 use sqlparser::tokenizer::Span;
 
-/// A column in scope. Its position in [`Scope::columns`] is its position in the row.
+/// A column in scope. Its index in [`Scope::columns`] is its index in the input row.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScopeColumn {
     pub name: String,
     pub ty: SqlType,
     pub typmod: i32,
     pub origin: Option<(TableId, i16)>,
-    /// Only a qualified name finds it: a column a user did not declare, or the right one of two
-    /// that USING merged.
+    /// Whether the column is invisible to unqualified names and `*`. This applies to hidden columns
+    /// and to join columns that `USING` has merged into another.
     pub shy: bool,
 }
 
-/// A table in scope.
+/// A table, subquery or function in scope. Its columns are the `count` scope columns starting at
+/// index `first`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ScopeTable {
-    /// Its alias, or its name.
+    /// The alias if there is one, otherwise the relation's name.
     pub name: String,
-    /// `None` once it has an alias.
+    /// The relation's schema, or `None` if the table has an alias.
     pub schema: Option<String>,
     pub first: usize,
     pub count: usize,
-    /// The relation that it is, with the relation's names for its columns.
+    /// The id of the underlying relation. `None` if there is none or its columns have been renamed.
     pub relation: Option<TableId>,
-    /// Columns of the primary key, by position in the row; none where rows have no key.
+    /// The scope indexes of the primary key columns. Empty if there is no primary key.
     pub key: Vec<usize>,
-    /// Its rows are values, not records: those of `unnest(a) AS x`, which `x` means as well.
+    /// Whether this is a scalar function such as `unnest(a) AS x`, where a whole-row reference `x`
+    /// means the value rather than a record.
     pub is_value: bool,
-    /// An outer join may have no row of it, and NULL for its columns.
+    /// Whether the table is on the nullable side of an outer join.
     pub is_outer: bool,
-    /// What `table.*` stands for, counted from `first`; none: its columns as they are.
+    /// The columns that `table.*` expands to, as offsets from `first`. Empty means the table's own
+    /// column order.
     pub order: Vec<usize>,
 }
 
-/// What is in scope, in row order.
+/// The tables and columns visible to an expression, in input row order.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Scope {
     pub columns: Vec<ScopeColumn>,
     pub tables: Vec<ScopeTable>,
-    /// What `*` stands for, in order.
+    /// The indexes of the columns that `*` expands to, in output order.
     pub star: Vec<usize>,
 }
 
-/// Result of looking a name up.
+/// The result of looking up a column name in a scope.
 #[derive(Debug, PartialEq)]
 pub enum Found {
     Column(usize),
@@ -57,9 +61,11 @@ pub enum Found {
 }
 
 impl Scope {
-    /// Adds a table whose columns follow those in scope.
+    /// Adds a table and appends its columns to the scope. `table.key` is given relative to the
+    /// table's own columns.
     ///
-    /// Errors: 42712 when the name is taken.
+    /// # Errors
+    /// `42712` if a table of that name is already in scope.
     pub fn add(&mut self, mut table: ScopeTable, columns: Vec<ScopeColumn>) -> SqlResult<()> {
         if let Some(error) = self.taken(&table) {
             return Err(error);
@@ -76,7 +82,8 @@ impl Scope {
         Ok(())
     }
 
-    /// Appends another scope: its row follows this one.
+    /// Appends the tables and columns of `other`, as for the right side of a join. Returns `42712`
+    /// for a duplicate table name.
     pub fn append(&mut self, other: Scope) -> SqlResult<()> {
         let shift = self.columns.len();
         for mut table in other.tables {
@@ -107,7 +114,7 @@ impl Scope {
         })
     }
 
-    /// Looks up an unqualified column.
+    /// Looks up an unqualified column name.
     pub fn column(&self, name: &str) -> Found {
         let mut matches = self.columns.iter().enumerate().filter(|(_, c)| !c.shy && c.name == name);
         match (matches.next(), matches.next()) {
@@ -117,14 +124,14 @@ impl Scope {
         }
     }
 
-    /// The table that a qualifier names.
+    /// Returns the table with the given name or alias, also matching `schema` if it is given.
     pub fn table(&self, schema: Option<&str>, name: &str) -> Option<&ScopeTable> {
         self.tables
             .iter()
             .find(|t| t.name == name && (schema.is_none() || t.schema.as_deref() == schema))
     }
 
-    /// Looks up a column of a table in scope.
+    /// Looks up a column name within `table`.
     pub fn column_of(&self, table: &ScopeTable, name: &str) -> Found {
         let range = table.first..table.first + table.count;
         let mut matches = range.filter(|at| self.columns[*at].name == name);
@@ -135,12 +142,13 @@ impl Scope {
         }
     }
 
-    /// The table that a column belongs to.
+    /// Returns the table that owns the column with the given scope index, or `None` if the column
+    /// belongs to no table.
     pub fn table_at(&self, column: usize) -> Option<&ScopeTable> {
         self.tables.iter().find(|t| (t.first..t.first + t.count).contains(&column))
     }
 
-    /// The columns `table.*` stands for.
+    /// Returns the scope indexes of the columns that `table.*` expands to.
     pub fn star_of(&self, table: &ScopeTable) -> Vec<usize> {
         if !table.order.is_empty() {
             return table.order.iter().map(|at| table.first + at).collect();
@@ -152,7 +160,7 @@ impl Scope {
         (table.first..table.first + table.count).filter(declared).collect()
     }
 
-    /// `table.column`, as errors name a column.
+    /// Formats the column at index `at` as `table.column` for an error message.
     pub fn display(&self, at: usize) -> String {
         let name = self.columns.get(at).map_or("?column?", |c| c.name.as_str());
         match self.table_at(at) {
@@ -162,7 +170,7 @@ impl Scope {
     }
 }
 
-/// 42703 for a name that no column has.
+/// Returns the `42703` error for an undefined column, and the span to report it at.
 pub fn no_column(qualifier: Option<&str>, ident: &Ident) -> (SqlError, Span) {
     let name = fold(ident);
     let message = match qualifier {
@@ -172,7 +180,7 @@ pub fn no_column(qualifier: Option<&str>, ident: &Ident) -> (SqlError, Span) {
     (SqlError::new(SqlState::UndefinedColumn, message), ident.span)
 }
 
-/// 42702 for a name that several columns have.
+/// Returns the `42702` error for an ambiguous column reference, and the span to report it at.
 pub fn ambiguous(ident: &Ident) -> (SqlError, Span) {
     let message = format!("column reference \"{}\" is ambiguous", fold(ident));
     (SqlError::new(SqlState::AmbiguousColumn, message), ident.span)

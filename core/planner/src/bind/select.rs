@@ -1,9 +1,9 @@
-//! SELECT: from its tables to its output columns.
+//! Binding of `SELECT`.
 //!
-//! Order of the nodes above the FROM clause, where each is left out when its clause is missing:
-//! `Filter` (WHERE), `Aggregate`, `Filter` (HAVING), `Project` (the select list, then what only
-//! ORDER BY needs), `Distinct`, `Sort`, `Project` (volatile columns), `Limit`, `Project` (drops
-//! what only ORDER BY needed).
+//! The plan nodes above the `FROM` clause are, from bottom to top: `Filter` (`WHERE`), `Aggregate`,
+//! `Filter` (`HAVING`), `Project` (the select list, then extra sort keys), `Distinct`, `Sort`,
+//! `Project` (volatile columns), `Limit`, and `Project` (drops the extra sort keys). A node is
+//! omitted if the query does not need it.
 
 use std::collections::BTreeMap;
 
@@ -28,16 +28,17 @@ use super::window::PendingWindow;
 use super::{At, Binder};
 use crate::optimizer::LateColumns;
 
-/// The select list while it is being bound.
+/// A bound select list.
 #[derive(Default)]
 pub(super) struct Outputs {
     pub exprs: Vec<Expr>,
     pub columns: Vec<ResultColumn>,
-    /// The fields of each column that is a row constructor, by its position.
+    /// The fields of each output that is a row constructor, keyed by output index.
     fields: BTreeMap<usize, Vec<Expr>>,
 }
 
-/// An ORDER BY item: a column of the select list, or an expression beside it.
+/// A key of `ORDER BY` or `DISTINCT ON`: the index of an output column, or an expression over the
+/// input.
 enum OrderItem {
     Output(usize),
     Beside(Expr),
@@ -52,14 +53,14 @@ impl OrderItem {
     }
 }
 
-/// Which rows of a SELECT are left out.
+/// The bound `DISTINCT` clause of a `SELECT`.
 enum Distinction {
     None,
-    /// DISTINCT: those that are there already.
+    /// Plain `DISTINCT`, which compares all output columns.
     Rows,
-    /// DISTINCT with row constructors in the select list, which are compared field by field.
+    /// `DISTINCT` with row constructors in the select list, which are compared field by field.
     Fields(Vec<OrderItem>),
-    /// DISTINCT ON: all but the first with these values.
+    /// `DISTINCT ON`, which keeps the first row for each value of these keys.
     On(Vec<OrderItem>),
 }
 
@@ -142,7 +143,9 @@ impl Binder<'_> {
         self.project(plan, outputs, (order, distinct), locked, counts)
     }
 
-    /// The tables whose rows `SKIP LOCKED` is about, with their primary keys: those of FROM, or those that it names.
+    /// Returns the tables that `SKIP LOCKED` applies to, each with its primary key columns, and
+    /// flags their scans in `plan`. These are the tables named after `OF`, or else all tables in
+    /// `FROM`.
     fn locked_tables(
         &mut self,
         plan: &mut Logical,
@@ -164,9 +167,11 @@ impl Binder<'_> {
                 }
                 let origin = scope.columns.get(place.first).and_then(|column| column.origin);
                 let table = origin.and_then(|(table, _)| self.context.catalog.table(table));
-                // Only rows of tables have a key.
+                // Only base tables have a primary key by which rows can be locked.
                 let Some(table) = table.filter(|_| !place.key.is_empty()) else {
-                    return Err(SqlError::unsupported("SKIP LOCKED of what is no table"));
+                    return Err(SqlError::unsupported(
+                        "SKIP LOCKED on a relation that is not a table",
+                    ));
                 };
                 let key = place.key.iter().map(|at| Expr::column(*at, scope.columns[*at].ty));
                 locked.push((table, key.collect()));
@@ -183,7 +188,8 @@ impl Binder<'_> {
         Ok(locked)
     }
 
-    /// Puts a condition over a plan.
+    /// Binds a condition and returns `plan` filtered by it, with `Mark` nodes added for the
+    /// subqueries that need them.
     pub(super) fn filter(
         &mut self,
         plan: Logical,
@@ -297,9 +303,11 @@ impl Binder<'_> {
         Ok(BoundQuery { plan, columns })
     }
 
-    /// The columns of DISTINCT ON. The rows are sorted by them, too, behind the keys of ORDER BY.
+    /// Returns the column indexes of the `DISTINCT ON` keys, and appends to the sort `keys` any
+    /// that `ORDER BY` does not include.
     ///
-    /// Errors: 42P10 where ORDER BY begins with others.
+    /// # Errors
+    /// `42P10` if the keys do not match the leading `ORDER BY` expressions.
     fn distinct_on(
         &mut self,
         items: Vec<OrderItem>,
@@ -358,7 +366,8 @@ impl Binder<'_> {
         Ok(Distinction::On(items.collect::<SqlResult<Vec<OrderItem>>>()?))
     }
 
-    /// Makes text of an untyped output column that is sorted by.
+    /// Coerces an expression of type `unknown` to `text`, so that it can be sorted, grouped or
+    /// returned.
     pub(super) fn sortable(&mut self, expr: &mut Expr) -> SqlResult<()> {
         if expr.ty() == SqlType::Unknown {
             let taken = std::mem::replace(expr, Expr::bool(true));
@@ -404,13 +413,13 @@ impl Binder<'_> {
                 }
                 _ => return Err(SqlError::unsupported("this item of a select list")),
             }
-            // Every item may be a star over a wide table.
+            // Check after every item, because each `*` can add many columns.
             check_target_count(outputs.exprs.len())?;
         }
         Ok(outputs)
     }
 
-    /// `RETURNING`: the expressions and their columns.
+    /// Binds a `RETURNING` list and returns its expressions and result columns.
     pub(super) fn returning(
         &mut self,
         items: &[SelectItem],
@@ -472,7 +481,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// `(column).*`; `false` if there is no such column of a composite type.
+    /// Expands `(column).*` into the fields of a composite column. Returns false if `name` is not a
+    /// column of a composite type.
     fn fields_of_column(
         &mut self,
         name: &QualifiedName,
@@ -485,8 +495,8 @@ impl Binder<'_> {
             return Ok(false);
         };
         if self.edits.is_some() {
-            return Err(SqlError::unsupported("the fields of a row in a view")
-                .with_hint("Name each: (column).field."));
+            return Err(SqlError::unsupported("expanding a composite column in a view")
+                .with_hint("List each field as (column).field."));
         }
         for (name, field) in self.exprs.fields(&row)? {
             let (ty, typmod) = (field.ty(), field.typmod());
@@ -504,7 +514,7 @@ impl Binder<'_> {
     ) -> SqlResult<Vec<(OrderItem, &'q ast::OrderByExpr)>> {
         let mut bound = Vec::with_capacity(items.len());
         for item in items {
-            // Rows are ordered by their columns.
+            // A row constructor sorts by each of its fields in turn.
             let parts = super::expr::row_parts(bare(&item.expr));
             for part in parts.unwrap_or(std::slice::from_ref(&item.expr)) {
                 let key = match parts {
@@ -523,7 +533,8 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// What an output column is compared by: itself, or the fields of a row.
+    /// Returns the keys by which an output column is compared: the column itself, or its fields if
+    /// it is a row constructor.
     fn compared_output(&mut self, index: usize, outputs: &Outputs) -> SqlResult<Vec<OrderItem>> {
         let Some(fields) = outputs.fields.get(&index) else {
             return Ok(vec![OrderItem::Output(index)]);
@@ -535,7 +546,8 @@ impl Binder<'_> {
         fields.collect()
     }
 
-    /// A position, else an output column's name, else an expression over the input.
+    /// Binds an `ORDER BY` or `DISTINCT ON` item. It is interpreted, in order of preference, as an
+    /// output position, an output column name or an expression over the input.
     fn order_item(
         &mut self,
         item: &ast::Expr,
@@ -560,7 +572,8 @@ impl Binder<'_> {
         Ok(expr)
     }
 
-    /// The output column of a name; 42702 when several, different ones have it.
+    /// Returns the index of the output column called `ident`, or `None` if there is none. Returns
+    /// `42702` if several outputs with different expressions have that name.
     pub(super) fn output_named(
         &self,
         ident: &ast::Ident,
@@ -578,7 +591,8 @@ impl Binder<'_> {
 }
 
 impl Outputs {
-    /// What a column is compared by: itself, or the fields of a row.
+    /// Returns the expressions by which an output column is compared: the column's own, or its
+    /// fields if it is a row constructor.
     pub fn compared(&self, index: usize) -> Vec<Expr> {
         let own = || vec![self.exprs[index].clone()];
         self.fields.get(&index).cloned().unwrap_or_else(own)
@@ -596,7 +610,9 @@ impl Outputs {
     }
 }
 
-/// Puts a grouping over a plan and makes `exprs`, and the marks in them, expressions over groups.
+/// Adds the `Aggregate` node to `plan`, and rewrites `exprs` and the pending subqueries, window
+/// functions and set-returning functions to read its output. An error carries the index of the
+/// ungrouped column, if any.
 fn group(
     plan: Logical,
     mut grouping: Grouping<'_>,
@@ -632,17 +648,18 @@ fn group(
     Ok(Logical::Aggregate(Group { input: Box::new(plan), keys, calls, sets }))
 }
 
-/// The key for an ORDER BY item: NULLs last when ascending, first when descending.
+/// Builds the sort key for an `ORDER BY` item. By default, NULLs sort last in ascending order and
+/// first in descending order.
 pub(super) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> SqlResult<SortKey> {
     if expr.ty().is_row() {
-        return Err(SqlError::unsupported("an order of rows as values"));
+        return Err(SqlError::unsupported("ordering by a row value"));
     }
     let descending = is_descending(&item.options)?;
     let nulls_first = item.options.nulls_first.unwrap_or(descending);
     Ok(SortKey { expr, descending, nulls_first })
 }
 
-/// Whether the largest comes first: `DESC`, or `USING >`.
+/// Returns whether a sort order is descending: `DESC` or `USING >`.
 pub(super) fn is_descending(options: &ast::OrderByOptions) -> SqlResult<bool> {
     let operator = match &options.sort {
         None | Some(ast::OrderBySort::Asc) => return Ok(false),
@@ -656,7 +673,7 @@ pub(super) fn is_descending(options: &ast::OrderByOptions) -> SqlResult<bool> {
     }
 }
 
-/// `54011` for more columns than a result may have; those only ORDER BY needs count, too.
+/// Returns `54011` if a target list has too many entries. Extra sort keys count toward the limit.
 pub(super) fn check_target_count(count: usize) -> SqlResult<()> {
     if count <= TARGETS_MAX {
         return Ok(());
@@ -665,7 +682,7 @@ pub(super) fn check_target_count(count: usize) -> SqlResult<()> {
     Err(SqlError::new(SqlState::TooManyColumns, message))
 }
 
-/// The place of an expression among those of the output, where it is put if it is new.
+/// Returns the index of `expr` in `exprs`, appending it if it is new.
 fn place_of(expr: Expr, exprs: &mut Vec<Expr>) -> usize {
     exprs.iter().position(|known| *known == expr).unwrap_or_else(|| {
         exprs.push(expr);
@@ -677,8 +694,9 @@ fn output_column(exprs: &[Expr], index: usize) -> Expr {
     Expr::Column { index, ty: exprs[index].ty(), typmod: exprs[index].typmod() }
 }
 
-/// Notes that the rows of a table are for [`Logical::LockRows`]. Where a subquery has another of the same name, neither
-/// is meant: what they read is compared at the commit.
+/// Flags the scan with alias `name` as feeding [`Logical::LockRows`]. If several scans have that
+/// alias, as can happen with subqueries, none is flagged and their reads are validated at commit as
+/// usual.
 fn skip_locked(plan: &mut Logical, name: &str) {
     fn find<'p>(plan: &'p mut Logical, name: &str, found: &mut Vec<&'p mut Scan>) {
         match plan {
@@ -713,12 +731,13 @@ fn refuse_extras(select: &Select) -> SqlResult<()> {
     }
 }
 
-/// The name PostgreSQL gives an output column without an alias.
+/// Returns the name that PostgreSQL gives to an output column without an alias.
 pub(super) fn column_name(expr: &ast::Expr) -> String {
     named(expr).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
 }
 
-/// The name, and whether it is a good one: a cast's type name gives way to its operand's.
+/// Derives an output column name from an expression, like PostgreSQL's `FigureColname`. The flag is
+/// false for a weak name, such as a cast's type, which an enclosing expression may override.
 fn named(expr: &ast::Expr) -> Option<(String, bool)> {
     use ast::Expr as E;
     let good = |name: &str| Some((name.to_owned(), true));
@@ -777,7 +796,7 @@ fn type_name(ty: &ast::DataType) -> Option<(String, bool)> {
         }
         _ => return None,
     };
-    // An array goes by the name of its elements.
+    // A cast to an array type is named after the element type.
     let ty = ty.element().filter(|_| !ty.is_vector()).unwrap_or(ty);
     Some((ty.info().name.to_owned(), false))
 }
@@ -787,7 +806,7 @@ fn subquery_name(query: &ast::Query) -> Option<(String, bool)> {
     match select.projection.first()? {
         SelectItem::ExprWithAlias { alias, .. } => Some((fold(alias), true)),
         SelectItem::UnnamedExpr(expr) => Some((column_name(expr), true)),
-        // `(VALUES (1))`, as the parser reads it.
+        // `(VALUES (1))`, which the parser has rewritten to `SELECT * FROM (VALUES …)`.
         SelectItem::Wildcard(_) => Some(("column1".to_owned(), true)),
         _ => None,
     }

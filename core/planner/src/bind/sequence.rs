@@ -1,4 +1,5 @@
-//! Sequences: their definitions, the columns that take values from them, and the functions that count them on.
+//! Binding of sequence DDL, serial and identity columns, and calls to sequence functions such as
+//! `nextval`.
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{
@@ -19,7 +20,7 @@ use sqlparser::ast::{
 
 use super::{Binder, types};
 
-/// Functions whose first argument is a sequence.
+/// The functions whose first argument is a sequence.
 const FUNCTIONS: [&str; 4] = ["nextval", "nextval_internal", "setval", "currval"];
 
 impl Binder<'_> {
@@ -91,7 +92,7 @@ impl Binder<'_> {
         Ok(Some(OwnedBy::Column { table, column: column.clone() }))
     }
 
-    /// Makes a new column take its values from a sequence of its own.
+    /// Makes a new column `serial`: `NOT NULL`, with a default from a new sequence that it owns.
     pub(super) fn add_serial(
         &self,
         table: &mut CreateTableRequest,
@@ -103,7 +104,7 @@ impl Binder<'_> {
         table.sequences.push(ColumnSequence { column, name: None, options });
     }
 
-    /// `GENERATED … AS IDENTITY` of a new column.
+    /// Makes a new column an identity column (`GENERATED … AS IDENTITY`) backed by a new sequence.
     pub(super) fn add_identity(
         &self,
         table: &mut CreateTableRequest,
@@ -135,7 +136,11 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// The arguments of a call that is about a sequence, which is named by its oid from here on.
+    /// Records that the statement uses sequences if `function` is a sequence function, and replaces
+    /// a literal sequence name in its first argument with the sequence's OID.
+    ///
+    /// # Errors
+    /// `42809` if the named relation is not a sequence.
     pub(super) fn sequence_arguments(
         &mut self,
         function: &str,
@@ -166,7 +171,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// The text of a default as it is kept: sequences are named by their oids, so that they may be renamed.
+    /// Returns the text of a default expression to store in the catalog. Sequence names are
+    /// replaced by OIDs, so that the default survives a rename.
     pub(super) fn kept_default(&mut self, expr: &E) -> SqlResult<String> {
         let mut kept = expr.clone();
         self.name_sequences_by_oid(&mut kept)?;
@@ -186,7 +192,7 @@ impl Binder<'_> {
                 }
                 let Some(name) = string(inner) else { return Ok(()) };
                 if name.parse::<u32>().is_ok() {
-                    // It was kept before.
+                    // The literal is already an OID.
                     return Ok(());
                 }
                 let oid = match self.relation(&parse_name(&name)?)? {
@@ -217,7 +223,7 @@ impl Binder<'_> {
     }
 }
 
-/// `428C9` for a value given to a column that only its sequence may fill.
+/// Rejects an explicit value (`428C9`) for a `GENERATED ALWAYS` identity column.
 pub(super) fn check_not_identity(column: &ColumnDef) -> SqlResult<()> {
     if column.identity != Some(Identity::Always) {
         return Ok(());
@@ -231,10 +237,11 @@ pub(super) fn check_not_identity(column: &ColumnDef) -> SqlResult<()> {
         .with_hint("Use OVERRIDING SYSTEM VALUE to override."))
 }
 
-/// `42809` for a change of the rows of what is no table.
+/// Rejects DML on a sequence (`42809`) or directly on a view (`0A000`).
 pub(super) fn check_changeable(table: &TableRef) -> SqlResult<()> {
     match table.kind {
-        // Whose rows the session itself changes, see `Touches::changes_view`.
+        // `REFRESH` modifies a materialized view with ordinary DML. User DML is rejected later,
+        // based on `TableAccess::changes_view`.
         RelationKind::Table | RelationKind::MaterializedView { .. } => Ok(()),
         RelationKind::Sequence(_) => {
             let message = format!("cannot change sequence \"{}\"", table.name);
@@ -242,12 +249,13 @@ pub(super) fn check_changeable(table: &TableRef) -> SqlResult<()> {
         }
         RelationKind::View(_) => {
             let message = format!("changing the rows of view \"{}\"", table.name);
-            Err(SqlError::unsupported(message).with_hint("Change those of its tables."))
+            Err(SqlError::unsupported(message).with_hint("Modify the view's base tables instead."))
         }
     }
 }
 
-/// The integer type of `serial` and its relatives.
+/// Returns the underlying integer type of `serial`, `bigserial` or `smallserial`, or `None` for any
+/// other type.
 pub(super) fn serial_type(ty: &DataType) -> Option<SqlType> {
     let DataType::Custom(name, arguments) = ty else { return None };
     if !arguments.is_empty() {
@@ -269,7 +277,7 @@ fn sequence_options(stmt: &SequenceStmt) -> SqlResult<SequenceOptions> {
     Ok(SequenceOptions { ty, ..stmt.options.clone() })
 }
 
-/// The options behind `AS IDENTITY`, as sqlparser reads them.
+/// Converts the sequence options after `AS IDENTITY` from sqlparser's representation.
 pub(super) fn identity_options(list: &[ast::SequenceOptions]) -> SqlResult<SequenceOptions> {
     use ast::SequenceOptions as S;
     let mut options = SequenceOptions::default();
@@ -280,7 +288,7 @@ pub(super) fn identity_options(list: &[ast::SequenceOptions]) -> SqlResult<Seque
             S::MaxValue(value) => options.max = Some(value.as_ref().map(number).transpose()?),
             S::StartWith(value, _) => options.start = Some(number(value)?),
             S::Cache(value) => options.cache = Some(number(value)?),
-            // sqlparser's flag is whether NO stands before it.
+            // sqlparser's flag is true for `NO CYCLE`.
             S::Cycle(no) => options.cycle = Some(!no),
         }
     }
@@ -295,7 +303,8 @@ fn number(expr: &E) -> SqlResult<i64> {
     })
 }
 
-/// The name in a literal argument: `'s'`, or `'s'::regclass`.
+/// Returns the text of a bound literal argument, `'s'` or `'s'::regclass`, or `None` for any other
+/// expression.
 fn literal(arg: &Expr) -> Option<String> {
     match arg {
         Expr::Constant { value: Datum::Text(text), .. } => Some(text.to_string()),
@@ -316,7 +325,8 @@ fn string(expr: &E) -> Option<String> {
     }
 }
 
-/// As PostgreSQL spells it; sqlparser's own is in upper case.
+/// Returns the type name `regclass` in lowercase, as PostgreSQL prints it. sqlparser's own variant
+/// prints in uppercase.
 fn regclass_type() -> DataType {
     DataType::Custom(ast::ObjectName::from(vec![ast::Ident::new("regclass")]), Vec::new())
 }

@@ -1,16 +1,16 @@
-//! Functions that return sets: `unnest`, `generate_series`, `regexp_matches`, ….
+//! Binding of set-returning functions such as `unnest`, `generate_series` and `regexp_matches`.
 //!
-//! Each is bound as an expression whose value is an array of its rows; an [`Expand`](Logical::Expand) node makes rows of
-//! them. In a select list they all are expanded together, side by side; in FROM the arguments may name columns of the
-//! tables before the function:
+//! A call is bound as an expression that returns its rows as an array, and a `ProjectSet` node
+//! expands the array into rows. The calls in a select list are expanded in lockstep. In `FROM`, the
+//! arguments may reference the preceding tables.
 //!
 //! ```text
 //!   SELECT id, unnest(tags) FROM t             Project id, #set
-//!                                              └── Expand  tags
+//!                                              └── ProjectSet  tags
 //!                                                  └── Scan t
 //! ```
 //!
-//! Any other function in FROM gives one row.
+//! A scalar function in `FROM` produces one row.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
@@ -26,8 +26,9 @@ use super::record::makes_record;
 use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::{AGGREGATE_COLUMN, At, Binder, BoundQuery, SET_COLUMN};
 
-/// Functions that return sets, with the names of their columns: without any, the only one is called as the function
-/// or its alias is. Their rows in the table of functions give arrays.
+/// The built-in set-returning functions and their output column names. An empty list means a single
+/// column named after the function or its alias. Their implementations in the function table return
+/// arrays.
 const COLUMNS: &[(&str, &[&str])] = &[
     ("unnest", &[]),
     ("generate_series", &[]),
@@ -62,7 +63,7 @@ pub(super) fn returns_set(name: &str) -> bool {
     COLUMNS.iter().any(|(known, _)| *known == name)
 }
 
-/// Whether its rows have several columns.
+/// Returns whether the set-returning function `name` has more than one output column.
 pub(super) fn returns_records(name: &str) -> bool {
     columns_of(name).len() > 1
 }
@@ -72,8 +73,9 @@ fn not_here(clause: &str) -> SqlError {
     SqlError::new(SqlState::FeatureNotSupported, message)
 }
 
-/// `SELECT generate_series(1, 5000000)` as a `SELECT` from the function: so its rows come one after the other, where an
-/// array of them would be too long. `None` for anything else.
+/// Rewrites `SELECT generate_series(1, 5000000)` to call the function in `FROM`, where its rows are
+/// streamed instead of collected in an array that could be too large. Returns `None` unless the
+/// query is a lone `generate_series` call with literal arguments.
 pub(super) fn series_in_from(select: &ast::Select) -> SqlResult<Option<ast::Select>> {
     use ast::{Expr, SelectItem};
     let [SelectItem::UnnamedExpr(item) | SelectItem::ExprWithAlias { expr: item, .. }] =
@@ -109,7 +111,7 @@ pub(super) fn series_in_from(select: &ast::Select) -> SqlResult<Option<ast::Sele
     Ok(Some(select))
 }
 
-/// A function in FROM, as written.
+/// An unbound function call in `FROM`.
 pub(super) struct TableFunction<'q> {
     pub name: String,
     pub args: Vec<&'q ast::Expr>,
@@ -117,7 +119,8 @@ pub(super) struct TableFunction<'q> {
     pub alias: Option<&'q TableAlias>,
 }
 
-/// The expressions of a function's parentheses.
+/// Returns the expressions of an argument list, or `0A000` if any is not a plain positional
+/// argument.
 pub(super) fn plain_arguments(args: &[FunctionArg]) -> SqlResult<Vec<&ast::Expr>> {
     let plain = args.iter().map(|arg| match arg {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Ok(expr),
@@ -127,7 +130,8 @@ pub(super) fn plain_arguments(args: &[FunctionArg]) -> SqlResult<Vec<&ast::Expr>
 }
 
 impl Binder<'_> {
-    /// A function that returns a set in an expression: a column of the rows it is expanded to.
+    /// Binds a set-returning function call in an expression and returns its placeholder column.
+    /// Such calls are allowed only in the select list, `ORDER BY` and `GROUP BY`.
     pub(super) fn set_in_list(
         &mut self,
         name: &str,
@@ -160,7 +164,7 @@ impl Binder<'_> {
             ));
         }
         let ty = rows.ty;
-        // The other clauses may name one of the list.
+        // `ORDER BY` and `GROUP BY` reuse an identical call from the select list.
         let known = at.sets.iter().position(|known| at.clause != "SELECT" && *known == rows);
         let place = known.unwrap_or(at.sets.len());
         if known.is_none() {
@@ -169,7 +173,8 @@ impl Binder<'_> {
         Ok(Expr::column(SET_COLUMN + place, ty))
     }
 
-    /// `(jsonb_each(x)).key` in a select list.
+    /// Binds a field selection from a record-returning function in a select list, such as
+    /// `(jsonb_each(x)).key`, and returns its placeholder column.
     pub(super) fn field_of_set(
         &mut self,
         name: &str,
@@ -178,7 +183,7 @@ impl Binder<'_> {
         at: &mut At<'_>,
     ) -> SqlResult<Expr> {
         let ast::FunctionArguments::List(list) = &call.args else {
-            return Err(SqlError::unsupported(format_args!("such a call of {name}")));
+            return Err(SqlError::unsupported(format_args!("this form of call to {name}")));
         };
         let [arg] = plain_arguments(&list.args)?[..] else {
             return Err(basalt_expr::overload::no_function(name, &[]));
@@ -194,11 +199,11 @@ impl Binder<'_> {
         Ok(Expr::column(SET_COLUMN + at.sets.len() - 1, ty))
     }
 
-    /// The rows of a call, as an array.
+    /// Binds a set-returning function call as an array of its rows, together with the row type.
     fn rows_of(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<Rows> {
         let array = match name {
             "unnest" if args.len() == 1 => args.swap_remove(0),
-            // These count from 0.
+            // `int2vector` and `oidvector` subscripts start at 0.
             "generate_subscripts" if args.len() == 2 && args[0].ty().is_vector() => {
                 let length = self.exprs.call("cardinality", vec![args.swap_remove(0)])?;
                 let int = |value| Expr::constant(basalt_types::Datum::Int4(value), SqlType::Int4);
@@ -207,7 +212,8 @@ impl Binder<'_> {
             }
             _ => self.exprs.call(name, args)?,
         };
-        // Rows that are arrays themselves come as an array of them, which has no type of its own.
+        // `regexp_matches` returns an array of arrays, which has the same SQL type as each of its
+        // rows.
         let ty = match (name, array.ty().element()) {
             ("regexp_matches", _) => array.ty(),
             (_, Some(element)) => element,
@@ -223,7 +229,9 @@ impl Binder<'_> {
         Ok(Rows { array, ty })
     }
 
-    /// A function in FROM behind what stands before it.
+    /// Binds a built-in function in `FROM`, evaluated for each row of `left`. `is_left_join` keeps
+    /// left rows for which the function returns nothing. Returns the combined plan and a scope with
+    /// only the function's columns.
     pub(super) fn function_in_from(
         &mut self,
         call: &TableFunction<'_>,
@@ -261,7 +269,7 @@ impl Binder<'_> {
         } else if returns_set(&call.name) {
             rows.push(self.rows_of(&call.name, args)?);
         } else {
-            // One row: the input's with the value behind it.
+            // A scalar function appends its value to each input row.
             let value = self.exprs.call(&call.name, args)?;
             column(&call.name, value.ty());
             let inputs = left.types().into_iter().enumerate();
@@ -284,7 +292,8 @@ impl Binder<'_> {
         Ok((Logical::Expand(expand), function_scope(columns, call)?))
     }
 
-    /// A column of a function that returns several: they are functions of their own.
+    /// Binds one output column of a record-returning function. Each column is implemented as a
+    /// separate set-returning function.
     fn column_of_records(&mut self, name: &str, arg: Expr, field: &str) -> SqlResult<Rows> {
         match (name, field) {
             ("_pg_expandarray", "x") => self.rows_of("unnest", vec![arg]),
@@ -293,7 +302,7 @@ impl Binder<'_> {
                 let one = Expr::constant(basalt_types::Datum::Int4(1), SqlType::Int4);
                 self.rows_of("generate_series", vec![one, length])
             }
-            // No table is partitioned.
+            // The result is always empty, because partitioned tables are not supported.
             ("pg_partition_tree", field) => {
                 let ty = match field {
                     "isleaf" => SqlType::BoolArray,
@@ -311,7 +320,8 @@ impl Binder<'_> {
     }
 }
 
-/// The scope of a function's columns. The only column is called as the function's alias is.
+/// Returns the scope for a function's output columns, with aliases applied. A single unnamed column
+/// takes the function's alias as its name.
 fn function_scope(mut columns: Vec<ResultColumn>, call: &TableFunction<'_>) -> SqlResult<Scope> {
     let name = call.alias.map_or_else(|| call.name.clone(), |alias| fold(&alias.name));
     let own = columns.len() - usize::from(call.with_ordinality);

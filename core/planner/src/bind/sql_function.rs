@@ -1,15 +1,18 @@
-//! Functions written in SQL. There are none when a statement runs: each call is bound as the function's query, with the
-//! arguments in the place of its parameters.
+//! SQL-language functions: their DDL, overload resolution and inlining.
+//!
+//! The executor never calls such a function. The binder replaces each call with the function's body
+//! and substitutes the arguments for the parameters.
 //!
 //! ```text
 //!   CREATE FUNCTION next(n int) RETURNS int LANGUAGE sql AS 'SELECT n + 1'
 //!
 //!   SELECT next(a) FROM t             SELECT a + 1 FROM t
-//!   SELECT f(a) FROM t                SELECT (the query of f, which takes a from around it) FROM t
-//!   SELECT * FROM t, f(t.a)           SELECT * FROM t, LATERAL (the query of f)
+//!   SELECT f(a) FROM t                SELECT (body of f, correlated on a) FROM t
+//!   SELECT * FROM t, f(t.a)           SELECT * FROM t, LATERAL (body of f)
 //! ```
 //!
-//! The query sees its parameters as the columns of a row around it, by name and as `$1`, and nothing else of the caller's.
+//! The body sees the parameters as the columns of an outer scope, by name or as `$n`. None of the
+//! caller's names are visible to it.
 
 use std::sync::Arc;
 
@@ -37,34 +40,35 @@ use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::subquery::Outer;
 use super::{At, Binder, OUTER_PARAM};
 
-/// Calls of functions within functions.
+/// The maximum nesting depth of SQL function calls.
 const CALLS_MAX: usize = 32;
-/// Nodes of expressions that the functions of a statement come to.
+/// The maximum number of expression nodes that inlining may add to one statement.
 const INLINED_NODES_MAX: usize = 100_000;
-/// An argument with more nodes is evaluated once, however often it is named.
+/// The maximum size, in expression nodes, of an argument that inlining may duplicate. A larger
+/// argument that is used more than once is not substituted into a scalar body.
 const COPIED_NODES_MAX: usize = 64;
 
-/// A call that was resolved: one argument for each parameter, of its type.
+/// A resolved call to a SQL function, with one coerced argument per parameter.
 pub(super) struct SqlCall {
     def: Arc<FunctionDef>,
     args: Vec<Expr>,
 }
 
-/// A call in FROM as it is written, with the functions of its name.
+/// An unbound call in `FROM`, with the user-defined functions that match its name.
 pub(super) struct NamedCall<'q> {
     pub name: QualifiedName,
     pub known: Vec<Arc<FunctionDef>>,
     pub args: &'q [ast::FunctionArg],
 }
 
-/// The relation whose rows a function gives: its name, and its columns.
+/// The name and columns of a table that is used as a function's return type.
 struct RowType {
     name: String,
     columns: Vec<(String, SqlType)>,
 }
 
 impl Binder<'_> {
-    /// The functions of users that a name stands for, those of earlier schemas first.
+    /// Returns the user-defined functions called `name`, in search path order.
     pub(super) fn sql_functions(&self, name: &QualifiedName) -> Vec<Arc<FunctionDef>> {
         let catalog = self.context.catalog;
         match &name.schema {
@@ -75,10 +79,11 @@ impl Binder<'_> {
         }
     }
 
-    /// The function that a call means; `names` are those of the last arguments.
+    /// Resolves a call to one of `overloads`, fills in defaults and coerces the arguments. `names`
+    /// holds the names of the trailing named arguments.
     ///
     /// # Errors
-    /// `42883`, `42725`.
+    /// `42883` if no function matches, `42725` if the call is ambiguous.
     pub(super) fn sql_call(
         &mut self,
         name: &QualifiedName,
@@ -122,7 +127,8 @@ impl Binder<'_> {
         Ok(SqlCall { def, args: all })
     }
 
-    /// The value of a parameter that a call leaves out. It is looked at alone: places in it are none in the statement.
+    /// Binds the stored default of a parameter in an empty scope. Subqueries and statement
+    /// parameters are rejected.
     fn parameter_default(&mut self, text: &str) -> SqlResult<Expr> {
         let parsed = parse_expression(text)?;
         let edits = self.edits.take();
@@ -144,7 +150,8 @@ impl Binder<'_> {
         Ok(value)
     }
 
-    /// A call in an expression.
+    /// Inlines a SQL function call in an expression. A simple body becomes an expression, and any
+    /// other body becomes a subquery.
     pub(super) fn sql_call_value(&mut self, call: SqlCall, at: &mut At<'_>) -> SqlResult<Expr> {
         let SqlCall { def, args } = call;
         let Some(ty) = def.returns.ty else {
@@ -170,7 +177,8 @@ impl Binder<'_> {
         let is_volatile = bound.plan.is_volatile();
         let mut around = self.put_arguments(&mut bound.plan, arguments, &args)?;
         if is_volatile && around.0.is_empty() && !at.scope.columns.is_empty() {
-            // With an argument, though nothing reads it, the query is run for each row.
+            // Add an unused correlated parameter, so that the volatile body is evaluated for every
+            // row.
             let param = Expr::Param { index: OUTER_PARAM + self.outer_params, ty: SqlType::Bool };
             self.outer_params += 1;
             around = (vec![MarkArgument { param, value: Expr::bool(true) }], true);
@@ -182,7 +190,8 @@ impl Binder<'_> {
         self.value_of_bound(bound, around, at)
     }
 
-    /// Counts the nodes of an expression with arguments in the places of its parameters, before they are put there.
+    /// Charges the size that `expr` will have after argument substitution against the inlining
+    /// limit. Call this before substituting, so that an oversized expression is never built.
     fn count_copies(
         &mut self,
         expr: &Expr,
@@ -195,18 +204,21 @@ impl Binder<'_> {
         self.count_nodes(count)
     }
 
-    /// Counts what functions add to the statement.
+    /// Adds `count` to the number of inlined nodes, and returns `54001` if the total exceeds
+    /// [`INLINED_NODES_MAX`].
     fn count_nodes(&mut self, count: usize) -> SqlResult<()> {
         self.inlined_nodes += count;
         if self.inlined_nodes > INLINED_NODES_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
-                .with_hint("The functions that the statement calls make it too long."));
+                .with_hint("The statement is too large after inlining its SQL functions."));
         }
         Ok(())
     }
 
-    /// Gives the query of a function its arguments. What remains are those that depend on what is around the call, and
-    /// whether the query does.
+    /// Passes `args` to a function body. If none is volatile or reads a column, they are
+    /// substituted into `plan`. Otherwise they become correlated parameters.
+    ///
+    /// Returns the correlated parameters, and whether the body now depends on an enclosing query.
     fn put_arguments(
         &mut self,
         plan: &mut Logical,
@@ -241,7 +253,8 @@ impl Binder<'_> {
         Ok((Vec::new(), takes_outer))
     }
 
-    /// A call in FROM. Its arguments may name columns of what stands before it: these are parameters by now.
+    /// Inlines a SQL function call in `FROM`. Any lateral references in the arguments have already
+    /// been bound as correlated parameters.
     pub(super) fn sql_call_rows(
         &mut self,
         call: SqlCall,
@@ -271,8 +284,10 @@ impl Binder<'_> {
         Ok((plan, scope))
     }
 
-    /// The query of a function, with the columns and types that it is declared to give, and the parameters that stand for
-    /// its arguments: the value of each is a column with the number of the argument.
+    /// Binds a function's body and coerces its output to the declared return type.
+    ///
+    /// Also returns the correlated parameters that represent the function's arguments. The value of
+    /// each is a column whose index is the argument's position.
     fn function_query(&mut self, def: &FunctionDef) -> SqlResult<(BoundQuery, Vec<MarkArgument>)> {
         if self.calls.contains(&def.oid) {
             let message = format!("function {}, which calls itself", def.signature());
@@ -285,7 +300,7 @@ impl Binder<'_> {
         let query = match parsed.as_deref().map(|parsed| &parsed.stmt) {
             Some(Stmt::Sql(statement)) => match &**statement {
                 Statement::Query(query) if changes_rows(query).is_none() => query,
-                _ => return Err(SqlError::unsupported("a function that changes rows")),
+                _ => return Err(SqlError::unsupported("a data-modifying function")),
             },
             None => {
                 return Err(mismatch(
@@ -293,7 +308,7 @@ impl Binder<'_> {
                     "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.",
                 ));
             }
-            _ => return Err(SqlError::unsupported("a function whose statement is no query")),
+            _ => return Err(SqlError::unsupported("a function whose body is not a query")),
         };
         self.calls.push(def.oid);
         let ctes = std::mem::take(&mut self.ctes);
@@ -302,11 +317,12 @@ impl Binder<'_> {
         let first_sibling = std::mem::take(&mut self.first_sibling);
         let outermost = std::mem::replace(&mut self.outermost, usize::MAX);
         let edits = self.edits.take();
-        // It reads with the rights of the caller, in a view too.
+        // The body runs with the caller's privileges, even if it is called from a view.
         let view_owner = self.view_owner.take();
         let bound = self.deeper(|binder| binder.query(query));
         if def.is_strict && bound.is_ok() {
-            // It looks at all of them.
+            // A strict function tests every argument for NULL, so each needs a parameter even if
+            // the body does not use it.
             (0..def.parameters.len()).for_each(|at| drop(self.take_outer(0, at)));
         }
         let own = std::mem::replace(&mut self.outer, outer).pop();
@@ -360,7 +376,8 @@ impl Binder<'_> {
         }
         let plan = match plan {
             plan if is_same => plan,
-            // A function of a value stays one.
+            // Merge the casts into the existing projection, so that a simple body can still be
+            // inlined as an expression.
             Logical::Project { input, exprs: values } if input.is_one_row() => {
                 for expr in &mut exprs {
                     expr.rewrite(&mut |part| {
@@ -376,7 +393,7 @@ impl Binder<'_> {
         Ok(BoundQuery { plan, columns })
     }
 
-    /// Notes the schema of a function that a new view calls without one.
+    /// Records an edit that schema-qualifies a function name in the view being defined.
     fn name_function_in_full(&mut self, name: &QualifiedName, def: &FunctionDef) {
         if self.edits.is_some() && name.schema.is_none() && name.span != Span::empty() {
             let schema = quote_identifier(&def.schema);
@@ -384,7 +401,8 @@ impl Binder<'_> {
         }
     }
 
-    /// An item of FROM that calls a function of a user.
+    /// Returns the call if a `FROM` item calls a user-defined function, and `None` otherwise.
+    /// Built-in functions take precedence for unqualified names.
     pub(super) fn sql_function_in_from<'q>(
         &self,
         factor: &'q ast::TableFactor,
@@ -484,9 +502,12 @@ impl Binder<'_> {
         Ok(Ddl::new("CREATE FUNCTION", request))
     }
 
-    /// Refuses a function whose query does not give what it is declared to.
+    /// Validates a new function by binding its body and checking the result against the declared
+    /// return type.
     fn check_function(&mut self, def: &FunctionDef) -> SqlResult<()> {
-        // Rights are looked at when it is called, and places are those of another text.
+        // Discard the recorded table accesses, because privileges are checked when the function is
+        // called. Setting `view_owner` suppresses error positions, which would refer to the body's
+        // text.
         let touches = std::mem::take(&mut self.touches);
         let owner = self.view_owner.replace(def.owner);
         let subqueries = self.subqueries.len();
@@ -530,7 +551,7 @@ impl Binder<'_> {
         }
     }
 
-    /// The relation whose rows a type stands for, and its columns.
+    /// Returns the row type of the table that `ty` names, or `None` if it does not name a table.
     fn row_type(&mut self, ty: &ast::DataType) -> SqlResult<Option<RowType>> {
         let ast::DataType::Custom(name, arguments) = ty else { return Ok(None) };
         let name = object_name(name)?;
@@ -548,14 +569,15 @@ impl Binder<'_> {
         let named = self.type_of(spelled)?;
         match named.ty {
             _ if named.domain.is_some() => {
-                Err(SqlError::unsupported("a function with values of a domain"))
+                Err(SqlError::unsupported("a domain in a function signature"))
             }
             SqlType::Void => Err(SqlError::unsupported("a function that returns void")),
             ty => Ok(ty),
         }
     }
 
-    /// The oids of functions, and what is told of those that may be missing.
+    /// Resolves function signatures to OIDs. With `if_exists`, a missing function adds a notice to
+    /// the second result instead of failing.
     pub(super) fn functions_named(
         &mut self,
         functions: &[FunctionName],
@@ -600,7 +622,8 @@ impl Binder<'_> {
     }
 }
 
-/// The parameters that arguments are for, if the function can be called with them.
+/// Returns the parameter index for each of `count` arguments, of which the last ones are named by
+/// `names`. Returns `None` if the arguments do not fit the function's signature.
 fn places_of(def: &FunctionDef, count: usize, names: &[String]) -> Option<Vec<usize>> {
     let positional = count.checked_sub(names.len())?;
     let mut places: Vec<usize> = (0..positional).collect();
@@ -616,7 +639,8 @@ fn places_of(def: &FunctionDef, count: usize, names: &[String]) -> Option<Vec<us
     fits.then_some(places)
 }
 
-/// The parameters of a function as columns: by their names, and behind them as `$1`….
+/// Returns a scope with one column per function parameter. Unnamed parameters are called `$1`, `$2`
+/// and so on.
 fn scope_of(def: &FunctionDef) -> SqlResult<Scope> {
     let column = |(at, parameter): (usize, &Parameter)| ScopeColumn {
         name: match parameter.name.as_str() {
@@ -635,7 +659,8 @@ fn scope_of(def: &FunctionDef) -> SqlResult<Scope> {
     Ok(scope)
 }
 
-/// The value of a query that gives one without reading anything.
+/// Returns the expression of a plan of the form `SELECT expr` without `FROM`, and `None` for any
+/// other plan.
 fn single_value(plan: &Logical) -> Option<Expr> {
     match plan {
         Logical::Project { input, exprs } if input.is_one_row() => match exprs.as_slice() {
@@ -646,7 +671,8 @@ fn single_value(plan: &Logical) -> Option<Expr> {
     }
 }
 
-/// The number of the argument that a parameter stands for.
+/// Returns the position of the function argument that `part` represents, or `None` if it is not one
+/// of the parameters in `arguments`.
 fn argument_of(part: &Expr, arguments: &[MarkArgument]) -> Option<usize> {
     match arguments.iter().find(|argument| argument.param == *part)?.value {
         Expr::Column { index, .. } => Some(index),
@@ -654,14 +680,15 @@ fn argument_of(part: &Expr, arguments: &[MarkArgument]) -> Option<usize> {
     }
 }
 
-/// Puts an argument in the place of the parameter that stands for it.
+/// Replaces `part` with the corresponding entry of `args` if it represents a function argument.
 fn put_argument(part: &mut Expr, arguments: &[MarkArgument], args: &[Expr]) {
     if let Some(at) = argument_of(part, arguments) {
         *part = args[at].clone();
     }
 }
 
-/// Whether arguments may stand wherever a function's value names them: none is volatile, nor long and named twice.
+/// Returns whether `args` can be substituted into the body `value`: no argument is volatile, and no
+/// large argument is used more than once.
 fn may_copy(value: &Expr, arguments: &[MarkArgument], args: &[Expr]) -> bool {
     let mut uses = vec![0; args.len()];
     value.walk(&mut |part| {
@@ -681,7 +708,7 @@ fn check_depth(value: Expr) -> SqlResult<Expr> {
     if value.depth() > EXPR_DEPTH_MAX { Err(too_deep()) } else { Ok(value) }
 }
 
-/// The query of a strict function, which gives NULL, or no rows, where an argument is NULL.
+/// Wraps the body of a strict function so that it yields NULL, or no rows, if any argument is NULL.
 fn strict_query(plan: Logical, arguments: &[MarkArgument], is_set: bool) -> Logical {
     let params: Vec<Expr> = arguments.iter().map(|argument| argument.param.clone()).collect();
     match plan {
@@ -708,7 +735,7 @@ fn first_row(plan: Logical) -> Logical {
     Logical::Limit { input: Box::new(plan), limit: one, offset: None }
 }
 
-/// A value that is NULL where an argument is.
+/// Wraps `value` in a `CASE` that yields NULL if any of `args` is NULL.
 fn strict(value: Expr, args: &[Expr], ty: SqlType) -> Expr {
     let may_be_null = |arg: &&Expr| arg.as_constant().is_none_or(|value| value.is_null());
     let is_null = |arg: &Expr| Expr::IsNull { input: Box::new(arg.clone()), negated: false };
@@ -722,7 +749,7 @@ fn strict(value: Expr, args: &[Expr], ty: SqlType) -> Expr {
     Expr::Case { operand: None, arms, otherwise: Some(Box::new(value)), ty }
 }
 
-/// `42P13`.
+/// Returns the `42P13` error for a body that does not match the declared return type.
 fn mismatch(def: &FunctionDef, detail: &str) -> SqlError {
     let declared = match def.returns.ty {
         Some(ty) => ty.info().sql_name,

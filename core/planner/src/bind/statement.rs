@@ -1,4 +1,5 @@
-//! Statements: from the parsed form to a bound one that the rules can work on.
+//! The entry point for binding queries, DML and `EXPLAIN`, and the bound statement types that the
+//! optimizer consumes.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
@@ -8,7 +9,7 @@ use sqlparser::ast::{self, SetExpr, Statement, UtilityOption};
 
 use super::{Binder, BoundMerge};
 
-/// A bound statement: logical plans, before any rule.
+/// A bound statement, whose logical plans have not been optimized yet.
 #[derive(Clone, Debug)]
 pub enum Bound {
     Query {
@@ -19,7 +20,7 @@ pub enum Bound {
     Update(BoundUpdate),
     Delete(BoundDelete),
     Merge(BoundMerge),
-    /// `analyze`: the statement is to run, too.
+    /// `EXPLAIN`. `analyze` is set if the statement is also to be executed.
     Explain {
         of: Box<Bound>,
         analyze: Option<Analyze>,
@@ -28,7 +29,8 @@ pub enum Bound {
     },
 }
 
-/// Columns and expressions of RETURNING.
+/// The expressions and result columns of a `RETURNING` clause, or `None` if there is no such
+/// clause.
 pub type Returning = Option<(Vec<Expr>, Vec<ResultColumn>)>;
 
 #[derive(Clone, Debug)]
@@ -40,7 +42,7 @@ pub struct BoundInsert {
     pub returning: Returning,
 }
 
-/// `ON CONFLICT`, as in [`crate::sql::plan::OnConflict`].
+/// The bound `ON CONFLICT` action of an `INSERT`. `Error` means that there is no such clause.
 #[derive(Clone, Debug)]
 pub enum BoundConflict {
     Error,
@@ -48,7 +50,7 @@ pub enum BoundConflict {
     Update { arbiter: Arbiter, change: BoundChange },
 }
 
-/// Assignments, and the condition under which they are made.
+/// The assignments and optional `WHERE` condition of `ON CONFLICT DO UPDATE`.
 #[derive(Clone, Debug)]
 pub struct BoundChange {
     pub assignments: Vec<(ColumnIndex, Expr)>,
@@ -72,7 +74,8 @@ pub struct BoundDelete {
 }
 
 impl Binder<'_> {
-    /// Binds a query, a change of rows, or an EXPLAIN of one.
+    /// Binds a query, a DML statement, or an `EXPLAIN` of either. Returns `0A000` for any other
+    /// statement.
     pub fn statement(&mut self, statement: &Statement) -> SqlResult<Bound> {
         match statement {
             Statement::Query(query) => self.query_statement(query),
@@ -158,7 +161,7 @@ fn option_is_on(option: &UtilityOption) -> SqlResult<bool> {
     }
 }
 
-/// The first words of a statement, as a user knows it.
+/// Returns up to two leading keywords of a statement, to name it in an error message.
 pub(super) fn statement_name(statement: &Statement) -> String {
     let text = statement.to_string();
     let words: Vec<&str> = text.split_whitespace().take(2).collect();

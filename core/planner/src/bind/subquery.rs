@@ -1,14 +1,18 @@
-//! Subqueries in expressions.
+//! Binding of subqueries in expressions.
 //!
-//! One that depends on nothing around it is run once, before the statement: `(SELECT …)` and
-//! `EXISTS` become a parameter ([`super::SUBQUERY_PARAM`]), `IN` a [`Mark`] column over a hash of
-//! its rows. Where a parameter's subquery fails, the error waits until something looks at the
-//! parameter: CASE may pass it by. What a volatile one does would not wait: in a branch of CASE or
-//! COALESCE it is a `Mark` as well, run for the first row that needs it.
+//! An uncorrelated subquery is evaluated once. A scalar or `EXISTS` subquery runs before the
+//! statement and becomes a parameter (see [`super::SUBQUERY_PARAM`]). An `IN` subquery becomes a
+//! [`Mark`] node that probes a hash table of its rows.
 //!
-//! A correlated one is a `Mark` column too, run anew for each row of its input: the columns it takes
-//! from around it are parameters ([`super::OUTER_PARAM`]) that the mark sets. It is not run for rows
-//! for which CASE, COALESCE, AND or OR [pass it by](At::guard_marks).
+//! If a parameter's subquery fails, the error is deferred until the parameter is read, because
+//! `CASE` may never read it. Side effects cannot be deferred in this way. A volatile subquery in a
+//! branch of `CASE` or `COALESCE` therefore also becomes a `Mark`, evaluated for the first row that
+//! needs it.
+//!
+//! A correlated subquery becomes a `Mark` that is reevaluated for each input row. Its outer
+//! references are parameters (see [`super::OUTER_PARAM`]) that the node sets. A
+//! [guard](ExprBinder::guard_marks) skips it for rows where `CASE`, `COALESCE`, `AND` or `OR` does
+//! not need its value.
 //!
 //! ```text
 //!   SELECT a FROM t WHERE EXISTS (SELECT 1 FROM u WHERE u.x = t.a)
@@ -38,10 +42,11 @@ use super::{
     SubqueryBody, WINDOW_COLUMN,
 };
 
-/// The scope around a subquery that is being bound.
+/// An enclosing scope of the subquery being bound.
 pub(super) struct Outer {
     scope: Rc<Scope>,
-    /// Columns of the scope that the subquery takes, and the parameters that carry them.
+    /// The columns of this scope that the subquery references, each with the parameter that carries
+    /// it.
     pub arguments: Vec<MarkArgument>,
 }
 
@@ -55,20 +60,21 @@ impl Outer {
     }
 }
 
-/// A mark not yet put over its input.
+/// A bound subquery whose `Mark` node has not been added to the plan yet.
 pub(super) struct PendingMark {
     pub subquery: Logical,
     pub kind: MarkKind,
     pub arguments: Vec<MarkArgument>,
-    /// As [`Mark::guard`](crate::sql::plan::logical::Mark::guard).
+    /// A condition on the input row. The subquery is skipped for rows where it is false.
     pub guard: Option<Expr>,
-    /// It is an argument of an aggregate, a window function or a set, which need it for rows that the expression around the
-    /// call is not about.
+    /// Whether the subquery is an argument of an aggregate, window or set-returning function. It
+    /// then ignores guards from outside the call, because the function needs its value for every
+    /// input row.
     pub is_of_call: bool,
     pub ty: SqlType,
 }
 
-/// A subquery and how it depends on what is around it.
+/// A bound subquery and its references to enclosing queries.
 struct Inner {
     bound: BoundQuery,
     arguments: Vec<MarkArgument>,
@@ -76,8 +82,9 @@ struct Inner {
 }
 
 impl Binder<'_> {
-    /// Looks a column up in the scopes around, innermost first; what is found is a parameter. `parts` are its name,
-    /// `at` is where that stands.
+    /// Looks up a column in the enclosing scopes, innermost first, using `lookup`. Returns the
+    /// correlated parameter that carries the column, or `None` if no scope has it. `parts` is the
+    /// name as written.
     pub(super) fn outer_column(
         &mut self,
         parts: &[ast::Ident],
@@ -105,7 +112,8 @@ impl Binder<'_> {
         Ok(None)
     }
 
-    /// The parameter that carries a column of a scope around.
+    /// Returns the correlated parameter for column `index` of the enclosing scope at `level`,
+    /// allocating it on first use.
     pub(super) fn take_outer(&mut self, level: usize, index: usize) -> Expr {
         self.outermost = self.outermost.min(level);
         let outer = &mut self.outer[level];
@@ -120,7 +128,8 @@ impl Binder<'_> {
         param
     }
 
-    /// `$1` in the query of a function: its parameters are around all of it.
+    /// Resolves `$number` in a SQL function body, where the function's parameters form the
+    /// outermost scope. Returns `None` if there is no such parameter.
     pub(super) fn function_parameter(&mut self, number: usize) -> Option<Expr> {
         let count = self.outer.first().filter(|_| !self.calls.is_empty())?.scope.columns.len();
         (1..=count).contains(&number).then(|| self.take_outer(0, number - 1))
@@ -149,8 +158,9 @@ impl Binder<'_> {
         Ok(self.value_of(inner, SubqueryKind::Scalar, ty, at))
     }
 
-    /// The values of a query's only row, or NULL for no row. It is run once: its row comes as one value, of which they are
-    /// fields.
+    /// Binds a subquery that returns at most one row, and returns an expression for each column.
+    /// The values are NULL if there is no row. The row is packed into one record, so that the
+    /// subquery is evaluated only once.
     pub(super) fn row_of_query(
         &mut self,
         query: &ast::Query,
@@ -168,14 +178,15 @@ impl Binder<'_> {
         columns.iter().enumerate().map(field).collect()
     }
 
-    /// `ARRAY(SELECT …)`: the values of the only column, an empty array for no row.
+    /// Binds `ARRAY(SELECT …)`, which collects a single-column subquery into an array. No rows
+    /// yield an empty array.
     pub(super) fn array_of_rows(&mut self, query: &ast::Query, at: &mut At<'_>) -> SqlResult<Expr> {
         let inner = self.inner(query, at)?;
         self.array_of(inner, at)
     }
 
-    /// The values of a query before ANY or ALL, to be compared one by one. An array of arrays is compared by its innermost
-    /// elements, so those are refused.
+    /// Binds the subquery of `ANY` or `ALL` as an array of its values. A subquery that returns
+    /// arrays is rejected, because the comparison would use their elements instead.
     pub(super) fn compared_rows(&mut self, query: &ast::Query, at: &mut At<'_>) -> SqlResult<Expr> {
         let inner = self.inner(query, at)?;
         let ty = inner.bound.columns.first().map(|column| column.ty);
@@ -185,7 +196,7 @@ impl Binder<'_> {
         self.array_of(inner, at)
     }
 
-    /// The rows of a query that is bound already, with what it takes from around it.
+    /// Like [`Binder::array_subquery`], for an already bound query and its correlated parameters.
     pub(super) fn array_of_bound(
         &mut self,
         bound: BoundQuery,
@@ -195,7 +206,8 @@ impl Binder<'_> {
         self.array_of(Inner { bound, arguments, is_correlated }, at)
     }
 
-    /// The only value of a query that is bound already, with what it takes from around it.
+    /// Returns a scalar subquery expression for an already bound query and its correlated
+    /// parameters.
     pub(super) fn value_of_bound(
         &mut self,
         bound: BoundQuery,
@@ -251,7 +263,7 @@ impl Binder<'_> {
         Ok(if negated { Expr::Not(Box::new(exists)) } else { exists })
     }
 
-    /// Binds what CASE or COALESCE evaluates for some rows only.
+    /// Binds an expression that `CASE` or `COALESCE` evaluates only for some rows.
     pub(super) fn branch(&mut self, expr: &ast::Expr, at: &mut At<'_>) -> SqlResult<Expr> {
         let around = std::mem::replace(&mut self.in_branch, true);
         let bound = self.expr(expr, at);
@@ -280,7 +292,7 @@ impl Binder<'_> {
         at.mark(PendingMark { subquery, kind, arguments, guard: None, is_of_call: false, ty })
     }
 
-    /// `key IN (SELECT …)`.
+    /// Binds `key [NOT] IN (SELECT …)`, where `key` may be a row constructor.
     pub(super) fn in_subquery(
         &mut self,
         key: &ast::Expr,
@@ -317,7 +329,8 @@ impl Binder<'_> {
     }
 }
 
-/// The rows of a subquery of which only counts whether there are any. What it computes for them is never evaluated.
+/// Simplifies the plan of an `EXISTS` subquery by removing its sorting and any volatile select
+/// list, whose values must never be evaluated.
 fn without_outputs(mut plan: Logical) -> Logical {
     fn is_sorted(plan: &Logical) -> bool {
         match plan {
@@ -345,15 +358,16 @@ fn one_column() -> SqlError {
 }
 
 impl At<'_> {
-    /// Notes a mark; the expression stands for its column.
+    /// Registers a subquery that needs a `Mark` node and returns its placeholder column.
     fn mark(&mut self, mark: PendingMark) -> Expr {
         let ty = mark.ty;
         self.marks.push(mark);
         Expr::column(MARK_COLUMN + self.marks.len() - 1, ty)
     }
 
-    /// Makes one of subqueries that are the same: GROUP BY may repeat one of the select list. `exprs` are all that may use
-    /// their columns, but for those noted here.
+    /// Merges identical pending subqueries, so that a subquery in `GROUP BY` matches its copy in
+    /// the select list. `exprs` must include every expression outside `self` that may contain their
+    /// placeholders.
     pub(super) fn share_marks<'e>(&mut self, exprs: impl IntoIterator<Item = &'e mut Expr>) {
         let mut places: Vec<usize> = Vec::with_capacity(self.marks.len());
         let mut kept: Vec<PendingMark> = Vec::with_capacity(self.marks.len());
@@ -373,13 +387,15 @@ impl At<'_> {
         noted.for_each(|expr| move_marks(expr, &places));
     }
 
-    /// Guards all marks but the first `before`: their subqueries are needed only for rows for which `condition` holds.
+    /// Adds `condition` to the guard of every subquery from index `before` on, so that it runs only
+    /// for rows where the condition holds. A volatile condition is not used as a guard.
     pub(super) fn guard_marks(&mut self, before: usize, condition: impl FnOnce() -> Expr) {
         if self.marks.len() == before {
             return;
         }
         let condition = condition();
-        // A guard is evaluated before the columns of window functions and sets are there.
+        // A guard cannot use window or set-returning function results, because they are computed
+        // after it.
         let is_known = |at: usize| !(WINDOW_COLUMN..AGGREGATE_COLUMN).contains(&at);
         if condition.is_volatile() || !condition.columns().all(is_known) {
             return;
@@ -390,12 +406,14 @@ impl At<'_> {
         }
     }
 
-    /// The marks but the first `before` are arguments of a [call](PendingMark::is_of_call).
+    /// Flags every subquery from index `before` on as a [function
+    /// argument](PendingMark::is_call_argument).
     pub(super) fn marks_are_of_call(&mut self, before: usize) {
         self.marks[before..].iter_mut().for_each(|mark| mark.is_of_call = true);
     }
 
-    /// Refuses marks where the input cannot be widened.
+    /// Returns `0A000` if any subquery needs a `Mark` node. Used for clauses whose input cannot be
+    /// extended with more columns.
     pub(super) fn no_marks(&self) -> SqlResult<()> {
         let what = match self.marks.first().map(|mark| &mark.kind) {
             None => return Ok(()),
@@ -406,7 +424,7 @@ impl At<'_> {
     }
 }
 
-/// Gives the columns of marks their new places among these.
+/// Renumbers the subquery placeholders in `expr`, so that subquery `i` becomes `new_indexes[i]`.
 fn move_marks(expr: &mut Expr, places: &[usize]) {
     expr.rewrite(&mut |part| {
         if let Expr::Column { index, .. } = part
@@ -418,7 +436,8 @@ fn move_marks(expr: &mut Expr, places: &[usize]) {
 }
 
 impl PendingMark {
-    /// Whether it says the same as another one, which has other parameters for the columns that it takes.
+    /// Returns whether two nonvolatile subqueries are identical apart from the numbering of their
+    /// correlated parameters.
     fn is_same(&mut self, other: &PendingMark) -> bool {
         let values = |mark: &PendingMark| {
             mark.arguments.iter().map(|argument| argument.value.clone()).collect::<Vec<Expr>>()
@@ -444,14 +463,16 @@ impl PendingMark {
         self.subquery == subquery && own.iter().zip(&others).all(|(a, b)| a.is_same(b))
     }
 
-    /// The expressions over the input's rows.
+    /// Returns all expressions that are evaluated on the input row: correlated values, `IN` keys
+    /// and the guard.
     pub(super) fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let (mut all, others) = self.parts_mut();
         all.extend(others);
         all
     }
 
-    /// What the subquery takes from the input's rows, and the other expressions over them.
+    /// Returns the expressions evaluated on the input row in two lists: the correlated values, and
+    /// the `IN` keys with the guard.
     pub(super) fn parts_mut(&mut self) -> (Vec<&mut Expr>, Vec<&mut Expr>) {
         let keys = match &mut self.kind {
             MarkKind::In { keys, .. } => keys.as_mut_slice(),

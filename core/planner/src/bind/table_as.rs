@@ -1,7 +1,9 @@
-//! `CREATE TABLE … AS` and `SELECT … INTO`: a table with the columns of a query, and the `INSERT` that fills it.
+//! Binding of `CREATE TABLE … AS`, `SELECT … INTO` and materialized views. Each creates a table
+//! with the query's columns and populates it with a generated `INSERT`.
 //!
-//! The query's text is kept as a view's is: it means the same when the table is there. A materialized view is such a
-//! table that keeps it for good: `REFRESH` deletes the rows and inserts those that the query has now.
+//! The query text is normalized like a view definition, so that its names resolve the same way
+//! after the new table exists. A materialized view also stores the text in the catalog, and
+//! `REFRESH` deletes all rows and runs the `INSERT` again.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest, TableAlteration};
@@ -69,7 +71,8 @@ impl Binder<'_> {
         Ok(Ddl { filling, temporary, ..Ddl::new(tag, request) })
     }
 
-    /// `REFRESH MATERIALIZED VIEW`.
+    /// Binds `REFRESH MATERIALIZED VIEW` as a `DELETE` and an `INSERT`, plus a catalog change if
+    /// the view's populated state changes.
     pub(super) fn refresh_view(&mut self, name: &QualifiedName, with_data: bool) -> SqlResult<Ddl> {
         let relation = self.relation(name)?;
         let table = match &relation {

@@ -1,6 +1,7 @@
-//! Temporary tables: the schema that they are in.
+//! Schema resolution for temporary tables.
 //!
-//! `pg_temp` stands for the session's own, which its search path begins with once it has one.
+//! `pg_temp` is an alias for the session's temporary schema. Once that schema exists, it is the
+//! first entry of the search path.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::names::QualifiedName;
@@ -10,22 +11,24 @@ use sqlparser::ast;
 use super::Binder;
 pub use basalt_catalog::ddl::namespaces::TEMPORARY_PREFIX;
 
-/// What a session calls its own schema of temporary tables.
+/// The alias by which a session refers to its own temporary schema.
 pub const TEMPORARY_SCHEMA: &str = "pg_temp";
 
-/// Whether the tables of a schema are temporary.
+/// Returns whether `schema` is `pg_temp` or any session's temporary schema.
 pub fn is_temporary(schema: &str) -> bool {
     schema == TEMPORARY_SCHEMA || schema.starts_with(TEMPORARY_PREFIX)
 }
 
 impl<'a> Binder<'a> {
-    /// The session's schema of temporary tables; `pg_temp` where it has none yet.
+    /// Returns the name of the session's temporary schema, or `pg_temp` if it has not been created
+    /// yet.
     fn temporary_schema(&self) -> &'a str {
         let own = self.context.search_path.first().filter(|schema| is_temporary(schema));
         own.map_or(TEMPORARY_SCHEMA, String::as_str)
     }
 
-    /// The schema that a name has, where that is written as `pg_temp`, too.
+    /// Resolves `pg_temp` to the session's temporary schema. Other schema names are returned
+    /// unchanged.
     pub(super) fn schema_of<'n>(&self, schema: &'n str) -> &'n str
     where
         'a: 'n,
@@ -33,7 +36,8 @@ impl<'a> Binder<'a> {
         if schema == TEMPORARY_SCHEMA { self.temporary_schema() } else { schema }
     }
 
-    /// Where a new table goes, and what becomes of it at a commit if it is temporary.
+    /// Returns the schema in which to create a table, and its `ON COMMIT` action if it is
+    /// temporary. Naming the schema `pg_temp` also makes the table temporary.
     pub(super) fn place_of_table(
         &self,
         name: &QualifiedName,
@@ -54,7 +58,8 @@ impl<'a> Binder<'a> {
         Ok((self.temporary_schema().to_owned(), Some(on_commit)))
     }
 
-    /// `42P16` for a foreign key between a temporary table and another one.
+    /// Rejects a foreign key (`42P16`) between a temporary and a permanent table. `child` and
+    /// `parent` are schema names.
     pub(super) fn check_both_temporary(&self, child: &str, parent: &str) -> SqlResult<()> {
         let kind = match (is_temporary(child), is_temporary(parent)) {
             (true, false) => "temporary",

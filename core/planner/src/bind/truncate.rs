@@ -1,5 +1,5 @@
-//! `TRUNCATE`. Within a transaction it is carried out as a `DELETE` from each of its tables, so they come in an order in
-//! which no foreign key is in the way.
+//! Binding of `TRUNCATE`. Inside a transaction it runs as a `DELETE` on each table, so the tables
+//! are ordered to avoid foreign key violations.
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_catalog::ddl::{DdlRequest, ObjectName, check_truncated};
@@ -39,7 +39,8 @@ impl Binder<'_> {
         Ok(Ddl { notices, ..Ddl::new("TRUNCATE TABLE", request) })
     }
 
-    /// Adds the tables that refer to those there are, and so on.
+    /// Implements `CASCADE`: adds every table that references one of `tables`, transitively, with a
+    /// notice for each.
     fn add_children(&mut self, tables: &mut Vec<TableRef>, notices: &mut Vec<String>) {
         let mut at = 0;
         while let Some(table) = tables.get(at).cloned() {
@@ -57,7 +58,8 @@ impl Binder<'_> {
     }
 }
 
-/// Each table behind those that refer to it, as far as they do not refer to each other.
+/// Orders the tables so that each comes after the tables that reference it. Cycles are broken in
+/// input order.
 fn children_first(mut tables: Vec<TableRef>) -> Vec<TableRef> {
     let mut ordered = Vec::with_capacity(tables.len());
     while !tables.is_empty() {

@@ -1,4 +1,4 @@
-//! Names of types as SQL writes them.
+//! Resolution of built-in type names and type modifiers.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::object_name;
@@ -8,17 +8,18 @@ use sqlparser::ast::{
     ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInfo, ObjectName, TimezoneInfo,
 };
 
-/// PostgreSQL's type modifier for "none".
+/// The type modifier that means "unspecified", as in PostgreSQL.
 pub const NO_TYPMOD: i32 = -1;
-/// Bytes PostgreSQL adds to a length or precision to make it a type modifier.
+/// The offset that PostgreSQL adds to a length or precision to form a type modifier (`VARHDRSZ`).
 const TYPMOD_HEADER: i32 = 4;
 const CHARACTERS_MAX: u64 = 10_485_760;
 const PRECISION_MAX: u64 = 1_000;
 
-/// The type and type modifier that a type's spelling stands for.
+/// Resolves the name of a built-in type to the type and its type modifier.
 ///
-/// Errors: 42704 for a name of nothing, 0A000 for a type of PostgreSQL that this server lacks,
-/// 22023 for a length or precision out of bounds.
+/// # Errors
+/// `42704` for an unknown name, `0A000` for a PostgreSQL type that is not supported, `22023` for a
+/// length or precision out of range.
 pub fn resolve(ty: &DataType) -> SqlResult<(SqlType, i32)> {
     let plain = |ty: SqlType| Ok((ty, NO_TYPMOD));
     match ty {
@@ -135,7 +136,8 @@ fn timestamp(precision: Option<u64>, zone: &TimezoneInfo) -> SqlResult<(SqlType,
     }
 }
 
-/// `interval` with fields, as `day to second`, or a precision.
+/// Returns the `interval` type and its modifier for an optional field restriction, such as
+/// `day to second`, and an optional fractional precision.
 pub fn interval(fields: Option<&str>, precision: Option<u64>) -> SqlResult<(SqlType, i32)> {
     let fields = match fields {
         None => Fields::ALL,
@@ -151,7 +153,8 @@ fn array(element: &ArrayElemTypeDef) -> SqlResult<(SqlType, i32)> {
     else {
         return Err(SqlError::unsupported("this array type"));
     };
-    // The modifier is that of the elements. Of several dimensions the type is that of one.
+    // An array has the type modifier of its elements, and its type does not depend on the number of
+    // dimensions.
     let (inner, typmod) = resolve(inner)?;
     let inner = if inner.is_vector() { inner } else { inner.element().unwrap_or(inner) };
     match inner.array() {
@@ -218,7 +221,7 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
     Err(SqlError::new(SqlState::UndefinedObject, message))
 }
 
-/// Types that PostgreSQL or Picodata has and this server does not.
+/// Returns whether `name` is a PostgreSQL or Picodata type that Basalt does not support.
 fn is_known_elsewhere(name: &str) -> bool {
     const NAMES: &[&str] = &[
         "serial",

@@ -1,11 +1,12 @@
-//! Rows that are changed through a view: they are those of one table, with the view's names for its columns.
+//! Automatically updatable views. DML on a simple view is applied to its base table, using the
+//! view's column names and `WHERE` condition.
 //!
 //! ```text
 //!   CREATE VIEW v AS SELECT t.id, t.n AS amount FROM public.t WHERE t.is_open
-//!   UPDATE v SET amount = 1               is             UPDATE t SET n = 1 WHERE is_open
+//!   UPDATE v SET amount = 1             becomes             UPDATE t SET n = 1 WHERE is_open
 //! ```
 //!
-//! The user needs the right to change the view, and the view's owner that to change the table.
+//! The user needs the write privilege on the view, and the view's owner needs it on the base table.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,20 +26,21 @@ use super::scope::Scope;
 use super::view::query_of;
 use super::{At, Binder};
 
-/// What a statement changes the rows of.
+/// The target of a DML statement: a base table, possibly reached through updatable views.
 pub(super) struct Target {
     pub table: TableRef,
-    /// The table as the statement knows it: as it is, or with the names that a view has for it and its columns.
+    /// The table definition used for name resolution. For a view, this is the base table's layout
+    /// with the view's id, name and column names.
     pub seen: TableRef,
-    /// The columns in the view's order; none for a table.
+    /// The base table's column indexes in the view's column order. Empty if the target is a table.
     order: Vec<ColumnIndex>,
-    /// The views between the two, the innermost first.
+    /// The views between the statement and the base table, innermost first.
     views: Vec<Layer>,
 }
 
 struct Layer {
     view: TableRef,
-    /// What its query reads, and what it calls that.
+    /// The relation that the view's query reads, with the names that the query uses for it.
     seen: TableRef,
     alias: Option<ast::TableAlias>,
     condition: Option<AstExpr>,
@@ -53,7 +55,8 @@ impl Target {
         !self.views.is_empty()
     }
 
-    /// The declared columns in their order.
+    /// Returns the base table indexes of the target's visible columns, in the target's column
+    /// order.
     pub fn columns(&self) -> Vec<ColumnIndex> {
         if self.is_view() {
             return self.order.clone();
@@ -62,7 +65,8 @@ impl Target {
         declared.map(|(at, _)| at as ColumnIndex).collect()
     }
 
-    /// Gives the columns of `scope`, which begins with the target's, the order of the view's.
+    /// Makes `*` expand to the view's columns in the view's order. The target must be the first
+    /// table in `scope`. Does nothing if the target is a table.
     pub fn put_in_order(&self, scope: &mut Scope) {
         if !self.is_view() {
             return;
@@ -76,7 +80,8 @@ impl Target {
 }
 
 impl Binder<'_> {
-    /// The target of a statement, which does `what` to it: `insert into`, `update` or `delete from`.
+    /// Resolves the target of a DML statement, looking through updatable views. `action` is "insert
+    /// into", "update", "delete from" or "merge into", for error messages.
     pub(super) fn changed(&mut self, name: &ObjectName, what: &str) -> SqlResult<Target> {
         let relation = self.relation(&object_name(name)?)?;
         if let Relation::Table(view) = &relation
@@ -93,9 +98,11 @@ impl Binder<'_> {
             let message = format!("cannot {what} view \"{}\"", view.name);
             SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
                 .with_detail(format!("Views {why} are not automatically updatable."))
-                .with_hint("Change the rows of its tables.")
+                .with_hint("Modify the view's base tables instead.")
         };
-        let Some(def) = view.view() else { return Err(SqlError::internal("a view that is none")) };
+        let Some(def) = view.view() else {
+            return Err(SqlError::internal("relation is not a view"));
+        };
         let parsed = parse_once(&def.query)?;
         let query = innermost(query_of(view, parsed.as_deref())?);
         let select = plain_select(query).map_err(refused)?;
@@ -108,7 +115,7 @@ impl Binder<'_> {
             return Err(refused("containing TABLESAMPLE"));
         }
         if alias.as_ref().is_some_and(|alias| !alias.columns.is_empty()) {
-            let what = "to change rows through a view that has new names for columns in FROM";
+            let what = "modifying a view that has column aliases in FROM";
             return Err(SqlError::unsupported(what));
         }
         let name = object_name(name)?;
@@ -137,9 +144,8 @@ impl Binder<'_> {
         Ok(target)
     }
 
-    /// The relation that changes of a view with this text go to; see [`ViewDef::base`].
-    ///
-    /// [`ViewDef::base`]: crate::base::schema::ViewDef::base
+    /// Returns the relation to which DML on a view with the query `text` is redirected, or `None`
+    /// if the view is not automatically updatable. The result is stored as `ViewDef::base`.
     pub(super) fn base_of(&self, text: &str) -> Option<TableId> {
         let parsed = parse_once(text).ok()??;
         let Stmt::Sql(statement) = &parsed.stmt else { return None };
@@ -160,7 +166,8 @@ impl Binder<'_> {
         (keeps_names && is_plain).then_some(base.id)
     }
 
-    /// The rows that a statement may change, and how it names their columns.
+    /// Returns a scan of the base table, filtered by the conditions of all views in `target`, and a
+    /// scope with the target's column names.
     pub(super) fn target_rows(
         &mut self,
         target: &Target,
@@ -184,7 +191,7 @@ impl Binder<'_> {
                 if kept.width() == scope.columns.len() {
                     return Ok(kept);
                 }
-                // Without the columns of subqueries.
+                // Project away the columns that subqueries in the condition added.
                 let exprs = (0..scope.columns.len()).map(|at| scope_expr(&scope, at)).collect();
                 Ok(Logical::Project { input: Box::new(kept), exprs })
             })?;
@@ -195,7 +202,7 @@ impl Binder<'_> {
     }
 }
 
-/// A query without those around it that only rename its columns.
+/// Strips any enclosing queries that only rename columns.
 fn innermost(mut query: &Query) -> &Query {
     while let Some(inner) = renamed(query) {
         query = inner;
@@ -203,9 +210,8 @@ fn innermost(mut query: &Query) -> &Query {
     query
 }
 
-/// The query within one that only gives its columns other names, as [`ViewDef::with_names`] writes it.
-///
-/// [`ViewDef::with_names`]: crate::base::schema::ViewDef::with_names
+/// Returns the inner query if `query` only renames its columns, in the form that
+/// `ViewDef::with_names` generates.
 fn renamed(query: &Query) -> Option<&Query> {
     let select = plain_select(query).ok()?;
     let [from] = select.from.as_slice() else { return None };
@@ -218,7 +224,9 @@ fn renamed(query: &Query) -> Option<&Query> {
     (shows_all && from.joins.is_empty() && select.selection.is_none()).then_some(&**subquery)
 }
 
-/// The one SELECT that a query is, if each of its rows is one of what it reads; else the reason why not.
+/// Returns the `SELECT` of a query that has no `WITH`, row limit, set operation, `DISTINCT`,
+/// `GROUP BY` or `HAVING`. Otherwise returns the reason why the view is not updatable, as a
+/// fragment of the error detail.
 fn plain_select(query: &Query) -> Result<&Select, &'static str> {
     if query.with.is_some() {
         return Err("containing WITH");
@@ -247,7 +255,11 @@ fn plain_select(query: &Query) -> Result<&Select, &'static str> {
     }
 }
 
-/// What a view reads, with the names that the view has for it and its columns, and these in the view's order.
+/// Returns the definition of `inner` with the id, name and column names of `view`, and the indexes
+/// of the view's columns in it. Columns that the view omits are hidden.
+///
+/// # Errors
+/// `0A000` if a view column is computed or repeats another.
 fn seen_through(
     view: &TableRef,
     inner: &TableRef,
@@ -267,7 +279,9 @@ fn seen_through(
         let Some(place) = place else {
             let message =
                 format!("changing the rows of view \"{}\", which has computed columns", view.name);
-            return Err(SqlError::unsupported(message).with_hint("Change those of its tables."));
+            return Err(
+                SqlError::unsupported(message).with_hint("Modify the view's base tables instead.")
+            );
         };
         let seen = &mut columns[usize::from(place)];
         (seen.name, seen.hidden) = (column.name.clone(), false);
@@ -278,7 +292,7 @@ fn seen_through(
     Ok((Arc::new(seen), order))
 }
 
-/// The column that an item of a select list is.
+/// Returns the column name if a select list item is a plain column reference.
 fn plain_column(item: &SelectItem) -> Option<String> {
     let (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) = item else {
         return None;

@@ -1,4 +1,4 @@
-//! UPDATE.
+//! Binding of `UPDATE`.
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_plan::logical::{Join, JoinKind};
@@ -11,7 +11,7 @@ use super::statement::BoundUpdate;
 use super::updatable_view::Target;
 use super::{At, Binder};
 
-/// The columns that get new values whatever is assigned to others.
+/// Returns the indexes of a table's generated columns, which every update recomputes.
 pub(super) fn generated_columns(table: &TableDef) -> impl Iterator<Item = ColumnIndex> {
     let columns = table.columns.iter().enumerate();
     columns.filter(|(_, column)| column.generated.is_some()).map(|(at, _)| at as ColumnIndex)

@@ -1,4 +1,4 @@
-//! Types of users: their names, and the statements about them.
+//! User-defined types (enums, composite types and domains): name resolution and DDL.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use sqlparser::tokenizer::Span;
 use super::{Binder, types};
 use crate::optimizer::is_volatile;
 
-/// What a type's name stands for.
+/// A resolved type name. For a domain, `ty` and `typmod` describe the base type.
 pub(super) struct NamedType {
     pub ty: SqlType,
     pub typmod: i32,
@@ -30,10 +30,10 @@ pub(super) struct NamedType {
 }
 
 impl Binder<'_> {
-    /// The type and type modifier that a type's spelling stands for, those of users included, and the domain whose they
-    /// are.
+    /// Resolves the name of a built-in or user-defined type.
     ///
-    /// Errors: as [`types::resolve`].
+    /// # Errors
+    /// The same as [`types::resolve`], and `0A000` for an array of a domain or composite type.
     pub(super) fn type_of(&mut self, spelled: &DataType) -> SqlResult<NamedType> {
         let error = match types::resolve(spelled) {
             Err(error) if error.state == SqlState::UndefinedObject => error,
@@ -71,7 +71,9 @@ impl Binder<'_> {
         })
     }
 
-    /// A value that is made one of a domain: it fails unless it satisfies the domain's constraints.
+    /// Wraps `value` in an expression that fails at run time unless the value satisfies the
+    /// constraints of `domain`. Returns `0A000` for a volatile value, which would be evaluated more
+    /// than once.
     pub(super) fn value_of_domain(&mut self, value: Expr, domain: &DomainDef) -> SqlResult<Expr> {
         if is_volatile(&value) {
             return Err(SqlError::unsupported("a volatile expression as a value of a domain"));
@@ -102,7 +104,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Schema and name of a type that is there, or `42704`.
+    /// Returns the schema-qualified name of a user-defined type, or `42704` if it does not exist.
     pub(super) fn existing_type(&self, name: &QualifiedName) -> SqlResult<ObjectName> {
         match self.find_type(name) {
             Some(def) => Ok(ObjectName { schema: def.schema.clone(), name: def.name().to_owned() }),
@@ -166,7 +168,7 @@ impl Binder<'_> {
         for (name, ty) in fields {
             let NamedType { ty, typmod, domain } = self.type_of(ty)?;
             if domain.is_some() || SqlType::from_oid(ty.info().oid).is_none() {
-                let what = "a composite type with a field of a type that a user made";
+                let what = "a composite type with a field of a user-defined type";
                 return Err(SqlError::unsupported(what));
             }
             if known.iter().any(|known| known.name == *name) {
@@ -189,7 +191,7 @@ impl Binder<'_> {
         if domain.is_some() || matches!(ty, SqlType::Composite(_)) {
             return Err(SqlError::unsupported("a domain over a domain or a composite type"));
         }
-        // Conditions are about its value, the only column of such a table.
+        // Bind the default and constraints against a draft table whose only column is `value`.
         let value = ColumnDef::plain("value", ty, typmod);
         let mut like = CreateTableRequest::new(schema, name.name.clone(), self.context.user);
         like.columns.push(value);

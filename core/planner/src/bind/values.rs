@@ -1,6 +1,7 @@
-//! The rows of a VALUES list as a plan.
+//! Planning of `VALUES` lists.
 //!
-//! A row with a correlated subquery or `IN (SELECT …)` needs a mark below it, so it is planned as a SELECT without FROM:
+//! A row that contains a correlated subquery or `IN (SELECT …)` needs a `Mark` node, so it is
+//! planned as a `SELECT` without `FROM` and combined with the other rows:
 //!
 //! ```text
 //!   VALUES (1), (2), ((SELECT max(x) FROM u WHERE u.k = t.k))
@@ -17,15 +18,17 @@ use basalt_plan::logical::SetKind;
 
 use super::At;
 
-/// One row of a VALUES list.
+/// One bound row of a `VALUES` list.
 pub(super) struct ValuesRow {
     pub exprs: Vec<Expr>,
-    /// The row of marks that `exprs` are over, if they need any.
+    /// The single-row plan that computes the subquery results read by `exprs`, or `None` if no
+    /// `Mark` node is needed.
     marks: Option<Box<Logical>>,
 }
 
 impl ValuesRow {
-    /// `at` is where `exprs` were bound.
+    /// Creates a row from `exprs`, taking the pending subqueries that were collected in `at` while
+    /// they were bound.
     pub fn new(mut exprs: Vec<Expr>, at: &mut At<'_>) -> ValuesRow {
         let marks =
             (!at.marks.is_empty()).then(|| Box::new(at.settle(Logical::one_row(), &mut exprs)));
@@ -37,7 +40,7 @@ impl ValuesRow {
     }
 }
 
-/// The plan of these rows, in their order.
+/// Returns a plan that produces `rows` in order.
 pub(super) fn values_plan(width: usize, rows: Vec<ValuesRow>) -> Logical {
     let mut parts = Vec::new();
     for ValuesRow { exprs, marks } in rows {
@@ -50,7 +53,8 @@ pub(super) fn values_plan(width: usize, rows: Vec<ValuesRow>) -> Logical {
     union_all(width, parts)
 }
 
-/// A balanced tree, so that a long list does not make a deep one.
+/// Combines `parts` with `UNION ALL` as a balanced tree, so that a long list does not produce a
+/// deep plan.
 fn union_all(width: usize, mut parts: Vec<Logical>) -> Logical {
     if parts.len() < 2 {
         return parts.pop().unwrap_or(Logical::Values { width, rows: Vec::new() });

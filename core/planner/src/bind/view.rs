@@ -1,14 +1,15 @@
-//! Views: the text that is kept of one, and its query in the place of its name.
+//! View DDL and view expansion.
 //!
-//! What is kept means the same for ever. So the names of relations get their schemas, and each `*` is replaced by the
-//! columns it stands for now:
+//! A view is stored as SQL text, whose meaning must not change with the search path or with later
+//! DDL. Relation names are therefore schema-qualified, and each `*` is expanded, when the view is
+//! created:
 //!
 //! ```text
-//!   CREATE VIEW v AS SELECT *, 1 AS one FROM t        kept: SELECT t.a, t.b, 1 AS one FROM public.t
+//!   CREATE VIEW v AS SELECT *, 1 AS one FROM t      stored: SELECT t.a, t.b, 1 AS one FROM public.t
 //! ```
 //!
-//! A statement that names a view binds its query as a subquery. It sees nothing of the names around it, and its
-//! relations are read with the rights of the view's owner.
+//! A reference to a view is bound as a subquery. The view's query cannot see the names of the
+//! enclosing statement, and reads its relations with the privileges of the view's owner.
 
 use std::ops::Range;
 
@@ -28,7 +29,8 @@ use super::query::{BoundQuery, changes_rows};
 use super::scope::Scope;
 use super::{Binder, DEFAULT_SCHEMA, is_temporary};
 
-/// A part of the statement's text, and what a view keeps in its place.
+/// A replacement for a byte range of the statement text, applied before the text is stored as a
+/// view definition.
 #[derive(Debug)]
 pub struct Edit {
     pub place: Range<usize>,
@@ -36,7 +38,8 @@ pub struct Edit {
 }
 
 impl Binder<'_> {
-    /// The query of a view, bound for whoever names the view.
+    /// Expands a reference to a view: parses and binds its stored query, and applies the view's
+    /// column names.
     pub(super) fn view_query(
         &mut self,
         relation: &TableRef,
@@ -56,8 +59,9 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Binds a part of a view's query. It sees nothing of the names around the view, and reads with the rights of its
-    /// owner.
+    /// Runs `bind` in the context of a view: without the enclosing scopes and CTEs, with the
+    /// owner's privileges, and with the time zone and date order that were in effect when the view
+    /// was created.
     pub(super) fn within_view<T>(
         &mut self,
         relation: &TableRef,
@@ -100,8 +104,8 @@ impl Binder<'_> {
             self.context.catalog.table(*id).is_some_and(|table| is_temporary(&table.schema))
         };
         if temporary.is_none() && self.touches.own_reads.iter().any(of_session) {
-            return Err(SqlError::unsupported("a view of a temporary table that is not temporary")
-                .with_hint("CREATE TEMPORARY VIEW makes one that is."));
+            return Err(SqlError::unsupported("a permanent view on a temporary table")
+                .with_hint("Use CREATE TEMPORARY VIEW instead."));
         }
         let view = ViewDef { base: self.base_of(&query), ..self.view_def(query) };
         let request = CreateViewRequest {
@@ -151,14 +155,15 @@ impl Binder<'_> {
         Ok(Ddl::new(tag, DdlRequest::AlterTable(request)))
     }
 
-    /// The relations of users that the statement reads, and their functions that it calls.
+    /// Returns the dependencies of the view being defined: the ids of the user relations that it
+    /// reads directly and the OIDs of the user-defined functions that it calls.
     pub(super) fn sources(&self) -> Vec<TableId> {
         let is_of_user = |id: &&TableId| **id >= TableId::FIRST_USER;
         let functions = self.touches.calls.iter().map(|oid| TableId(*oid));
         self.touches.own_reads.iter().filter(is_of_user).copied().chain(functions).collect()
     }
 
-    /// Notes the schema of a relation that a new view names without one.
+    /// Records an edit that schema-qualifies a relation name in the view being defined.
     pub(super) fn name_in_full(&mut self, name: &QualifiedName, relation: &Relation) {
         if self.edits.is_none() || name.schema.is_some() || name.span == Span::empty() {
             return;
@@ -171,7 +176,7 @@ impl Binder<'_> {
         self.edit(name.span, text);
     }
 
-    /// Notes the columns that a `*` of a new view stands for.
+    /// Records an edit that replaces a `*` in the view being defined with an explicit column list.
     pub(super) fn write_star_out(&mut self, star: Span, scope: &Scope, columns: &[usize]) {
         if self.edits.is_none() {
             return;
@@ -191,7 +196,8 @@ impl Binder<'_> {
         }
     }
 
-    /// A part of the statement's text with what was noted in its place.
+    /// Returns the byte range `part` of the statement text with the recorded edits applied, and
+    /// stops recording edits.
     pub(super) fn edited(&mut self, part: Range<usize>) -> String {
         let mut edits = self.edits.take().unwrap_or_default();
         edits.sort_by_key(|edit| edit.place.start);
@@ -211,8 +217,11 @@ impl Binder<'_> {
     }
 }
 
-/// The columns of a relation that a query makes, the first ones with the `names` that were given. Error: `42601`, with
-/// the message `too_many`, for more names than columns.
+/// Returns the column definitions of a relation created from a query. `names` overrides the names
+/// of the leading columns.
+///
+/// # Errors
+/// `42601` with the message `too_many` if there are more names than columns.
 pub(super) fn columns_of(
     bound: &[ResultColumn],
     names: &[String],
@@ -227,14 +236,16 @@ pub(super) fn columns_of(
     Ok(named.collect())
 }
 
-/// The query of a view that gives its columns their names.
+/// Returns the text of `query`, rewritten if necessary so that its output columns `found` have the
+/// names in `columns`.
 pub(super) fn named_query(query: String, found: &[ResultColumn], columns: &[ColumnDef]) -> String {
     let found: Vec<String> = found.iter().map(|column| column.name.clone()).collect();
     let columns: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
     ViewDef::with_names(query, &found, &columns)
 }
 
-/// The query in the text of a view.
+/// Extracts the query from the parsed text of a view, or returns an internal error if the text is
+/// not a query.
 pub(super) fn query_of<'p>(
     relation: &TableRef,
     parsed: Option<&'p Parsed>,
@@ -248,11 +259,12 @@ pub(super) fn query_of<'p>(
     }
 }
 
-/// A view whose query does not fit any more. What could make it so is refused.
+/// Returns the internal error for a view whose stored query no longer produces its columns. This
+/// should not happen, because DDL that would break a view is rejected.
 fn broken(relation: &TableRef) -> SqlError {
     let name = match relation.schema.as_str() {
         DEFAULT_SCHEMA => relation.name.clone(),
         schema => format!("{schema}.{}", relation.name),
     };
-    SqlError::internal(format!("the query of view {name} does not give its columns"))
+    SqlError::internal(format!("the query of view {name} does not produce its columns"))
 }

@@ -1,13 +1,14 @@
-//! What the text of a view says when something that it reads gets another name.
+//! Rewriting of stored view definitions when a relation or column that they read is renamed.
 //!
 //! ```text
-//!   ALTER TABLE t RENAME a TO b       SELECT t.a, u.c FROM public.t, public.u
-//!                                     SELECT t.b AS a, u.c FROM public.t, public.u
+//!   (original)                        SELECT t.a, u.c FROM public.t, public.u
+//!   ALTER TABLE t RENAME a TO b       SELECT t.b AS a, u.c FROM public.t, public.u
 //!   ALTER TABLE t RENAME TO s         SELECT t.a, u.c FROM public.s AS t, public.u
 //! ```
 //!
-//! The new text is bound over the relation as it will be, and has to come to the plan of the old one. Where it does
-//! not, as with `USING` over the column, the name stays. That also tells whether a view can do without a column.
+//! The new text is bound against the altered relation and must yield the same plan as the old text.
+//! If it does not, for example because the column appears in `USING`, the rename is rejected. The
+//! same comparison determines whether a view depends on a column that is dropped or changes type.
 
 use std::sync::Arc;
 
@@ -26,13 +27,13 @@ use sqlparser::tokenizer::Span;
 use super::scope::{Found, Scope, ScopeColumn, ScopeTable};
 use super::{BindContext, Binder, SubqueryBody};
 
-/// New names for a relation and its columns.
+/// The new names that an `ALTER` statement gives to a relation and its columns.
 #[derive(Clone)]
 pub(super) struct Renaming {
     table: TableId,
-    /// `attnum` and new name.
+    /// The `attnum` and new name of each renamed column.
     columns: Vec<(i16, String)>,
-    /// The new name with its schema, as SQL writes it.
+    /// The relation's new schema-qualified and quoted name, or `None` if it is unchanged.
     relation: Option<String>,
 }
 
@@ -45,7 +46,7 @@ impl Renaming {
     }
 }
 
-/// A catalog in which some relations have other definitions.
+/// A catalog overlay that replaces the definitions of some relations.
 struct Changed<'a> {
     catalog: &'a dyn Catalog,
     relations: Vec<TableRef>,
@@ -66,7 +67,7 @@ impl Catalog for Changed<'_> {
         if let Some(relation) = self.relations.iter().find(is_it) {
             return Some(Relation::Table(relation.clone()));
         }
-        // What has another name now is not found by the old one.
+        // A renamed relation must not be found under its old name.
         let known = self.catalog.relation(schema, name);
         known.filter(|known| self.changed(known.id()).is_none())
     }
@@ -99,23 +100,25 @@ impl Catalog for Changed<'_> {
     }
 }
 
-/// What the text of a view comes to.
+/// The logical plans that a view's text binds to. Two texts are considered equivalent if these are
+/// equal.
 #[derive(PartialEq)]
 struct Meaning {
     plan: Logical,
     subqueries: Vec<Logical>,
 }
 
-/// A text that was bound.
+/// The result of binding a view's text.
 struct BoundText {
     meaning: Meaning,
     columns: Vec<String>,
-    /// With what was noted in its place.
+    /// The text with the recorded edits applied.
     text: String,
 }
 
 impl Binder<'_> {
-    /// `ALTER TABLE`, with what becomes of the views that read the table.
+    /// Builds an `ALTER TABLE` request, including the rewritten text and the column dependencies of
+    /// each affected view.
     pub(super) fn alter_request(
         &self,
         table: &TableRef,
@@ -184,7 +187,9 @@ impl Binder<'_> {
         views.iter().zip(new).map(after).collect()
     }
 
-    /// What a view comes to in another catalog, but for the definition of a table that differs there.
+    /// Binds `view` against `catalog` and returns its plans, or `None` if binding fails. Scans of
+    /// `table` are reset to its original definition, so that the plans can be compared across
+    /// catalogs.
     fn meaning(&self, catalog: &dyn Catalog, table: &TableRef, view: &TableDef) -> Option<Meaning> {
         let mut meaning = self.bound_text(catalog, &view.query()?.query, None).ok()?.meaning;
         let Meaning { plan, subqueries } = &mut meaning;
@@ -194,7 +199,8 @@ impl Binder<'_> {
         Some(meaning)
     }
 
-    /// The text of a view whose query gives its columns their names.
+    /// Returns a view's text, rewritten if necessary so that its output columns keep their declared
+    /// names. Returns `None` if it does not bind against `catalog`.
     fn named_text(&self, catalog: &dyn Catalog, view: &TableDef) -> Option<String> {
         let text = &view.query()?.query;
         let found = self.bound_text(catalog, text, None).ok()?.columns;
@@ -229,8 +235,9 @@ impl Binder<'_> {
         Ok(BoundText { meaning, columns, text })
     }
 
-    /// Notes what a column is called in full where a new view names it, or by its new name: another column of the same
-    /// name that comes later changes nothing then.
+    /// Records an edit that rewrites a column reference in a view as `table.column`, using the new
+    /// name if the column is being renamed. The qualifier keeps the reference unambiguous if
+    /// another table later gains a column of the same name.
     pub(super) fn name_column_in_full(&mut self, parts: &[Ident], scope: &Scope, index: usize) {
         let (Some(first), Some(last)) = (parts.first(), parts.last()) else { return };
         let Some(table) = scope.table_at(index) else { return };
@@ -248,7 +255,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Notes the name that an output column has from a column which gets another one.
+    /// Records an edit that adds `AS old_name` to a select list item whose column is being renamed,
+    /// so that the output name does not change.
     pub(super) fn keep_output_name(&mut self, expr: &ast::Expr, scope: &Scope, index: usize) {
         let Some(renaming) = &self.renaming else { return };
         let last = match expr {
@@ -264,7 +272,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Notes the new name of a relation in FROM, where the old one becomes its alias.
+    /// Records an edit that replaces a renamed relation in `FROM` with its new name. The old name
+    /// becomes the alias unless there already is one.
     pub(super) fn rename_in_from(
         &mut self,
         name: &ast::ObjectName,
@@ -284,7 +293,7 @@ impl Binder<'_> {
 }
 
 fn no_query() -> SqlError {
-    SqlError::internal("the text of a view is no query")
+    SqlError::internal("view definition is not a query")
 }
 
 fn with_query(view: &TableRef, query: String) -> TableRef {
@@ -295,7 +304,8 @@ fn with_query(view: &TableRef, query: String) -> TableRef {
     Arc::new(view)
 }
 
-/// A table with a column that nobody can name.
+/// Returns a copy of `table` in which `column` and the columns generated from it cannot be
+/// referenced.
 fn without(table: &TableRef, column: ColumnIndex) -> TableRef {
     let mut without = TableDef::clone(table);
     for at in [column].into_iter().chain(generated_from(table, column)) {
@@ -306,7 +316,7 @@ fn without(table: &TableRef, column: ColumnIndex) -> TableRef {
     Arc::new(without)
 }
 
-/// Puts the definition of a table in the place of another one of it.
+/// Replaces the table definition in every scan of `table` in `plan`.
 fn put_table(plan: &mut Logical, table: &TableRef) {
     if let Logical::Scan(scan) = plan
         && scan.relation.id() == table.id

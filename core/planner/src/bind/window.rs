@@ -1,7 +1,8 @@
-//! Window functions: `sum(b) OVER (PARTITION BY a ORDER BY t)`.
+//! Binding of window function calls, such as `sum(b) OVER (PARTITION BY a ORDER BY t)`.
 //!
-//! A call becomes a column of the rows it is over; [`super::settle`] puts the node that makes it below the expression.
-//! Windows may be named, and extend named ones:
+//! Each call becomes a placeholder column, and [`ExprBinder::attach_subplans`] later adds the node
+//! that computes it. A window may be named and may extend a named window. These two calls are
+//! equivalent:
 //!
 //! ```text
 //!   SELECT rank() OVER (w ORDER BY b) FROM t WINDOW w AS (PARTITION BY a)
@@ -28,7 +29,7 @@ use super::select::sort_key;
 use super::{At, Binder, WINDOW_COLUMN};
 use crate::optimizer::is_volatile;
 
-/// A call not yet put over its input.
+/// A bound window function call whose `Window` node has not been added to the plan yet.
 #[derive(PartialEq)]
 pub(super) struct PendingWindow {
     pub partition: Vec<Expr>,
@@ -37,19 +38,20 @@ pub(super) struct PendingWindow {
 }
 
 impl PendingWindow {
-    /// The expressions over the input's rows.
+    /// Returns all expressions that are evaluated on the input rows: the keys and the call's own
+    /// expressions.
     pub fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let order = self.order.iter_mut().map(|key| &mut key.expr);
         self.partition.iter_mut().chain(order).chain(self.call.exprs_mut()).collect()
     }
 
-    /// As [`Expr::is_same`].
+    /// Returns whether two calls are identical, comparing their expressions with [`Expr::is_same`].
     fn is_same(&mut self, other: &mut PendingWindow) -> bool {
         *self == *other && self.exprs_mut().iter().zip(other.exprs_mut()).all(|(a, b)| a.is_same(b))
     }
 }
 
-/// The clauses of a window, as written.
+/// The unbound clauses of a window definition.
 #[derive(Clone, Copy)]
 struct Clauses<'q> {
     partition: &'q [ast::Expr],
@@ -63,7 +65,7 @@ fn windowing(message: impl Into<String>) -> SqlError {
 }
 
 impl Binder<'_> {
-    /// Checks the WINDOW clause, also the windows that nothing names.
+    /// Validates every definition in the `WINDOW` clause, including unused ones.
     pub(super) fn check_windows(&mut self, at: &At<'_>) -> SqlResult<()> {
         for (place, NamedWindowDefinition(name, _)) in at.named_windows.iter().enumerate() {
             let folded = fold(name);
@@ -130,7 +132,9 @@ impl Binder<'_> {
         })
     }
 
-    /// A call without its window; the type of its value if that is an enum, of which an aggregate sees the places.
+    /// Binds the function and arguments of a window call, with a provisional frame. If an aggregate
+    /// processes an enum as its sort position, also returns the type to which the result must be
+    /// converted.
     fn windowed_function(
         &mut self,
         call: &ast::Function,
@@ -140,7 +144,7 @@ impl Binder<'_> {
         let wrong = |message: String| Err(SqlError::new(SqlState::WrongObjectType, message));
         let refused = |message: &str| Err(SqlError::new(SqlState::FeatureNotSupported, message));
         let arguments = Arguments::of(&call.args)?;
-        // The whole partition, until the window is known.
+        // A provisional frame, which the caller replaces after binding the window.
         let frame = Frame {
             unit: FrameUnit::Rows,
             start: FrameBound::Unbounded,
@@ -181,7 +185,8 @@ impl Binder<'_> {
         Ok((WindowCall { kind, args, filter: None, frame, ty }, None))
     }
 
-    /// Gives the arguments their types: counts are integers, and a default has the type of the value.
+    /// Coerces the arguments of a window function: offsets and counts to `int4`, and the value and
+    /// default of `lag` or `lead` to a common type.
     fn convert_arguments(
         &mut self,
         function: WindowFunction,
@@ -210,7 +215,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// The clauses of a named window, of which `named` are known.
+    /// Returns the clauses of the window `name` from the definitions in `named`, including
+    /// inherited clauses. Returns `42704` if it is not defined.
     fn named_window<'q>(
         &mut self,
         name: &Ident,
@@ -221,7 +227,7 @@ impl Binder<'_> {
             let message = format!("window \"{folded}\" does not exist");
             return Err(self.error_at(SqlState::UndefinedObject, message, name.span));
         };
-        // A window extends those defined before it.
+        // A window can extend only windows that are defined before it.
         self.deeper(|binder| match &named[place].1 {
             NamedWindowExpr::NamedWindow(other) => binder.named_window(other, &named[..place]),
             NamedWindowExpr::WindowSpec(spec) => binder.window_spec(spec, &named[..place]),
@@ -258,7 +264,7 @@ impl Binder<'_> {
         Ok(Clauses { partition: base.partition, order, ..own })
     }
 
-    /// What PARTITION BY and ORDER BY name.
+    /// Binds the `PARTITION BY` and `ORDER BY` keys of a window.
     fn window_keys(
         &mut self,
         clauses: Clauses<'_>,
@@ -336,7 +342,8 @@ impl Binder<'_> {
         Ok(FrameBound::Offset(FrameOffset { distance, follows, limit: None }))
     }
 
-    /// `RANGE 5 PRECEDING`: up to the value that is 5 before the sort key.
+    /// Binds a `RANGE` frame bound with an offset, such as `RANGE 5 PRECEDING`. The boundary value
+    /// is the sort key plus or minus the offset.
     fn value_bound(
         &mut self,
         distance: &ast::Expr,
@@ -364,7 +371,8 @@ impl Binder<'_> {
     }
 }
 
-/// sqlparser takes a string in this place for an interval.
+/// Returns the string literal inside a frame offset, which sqlparser always parses as an interval.
+/// Other expressions are returned unchanged.
 fn untyped_string(distance: &ast::Expr) -> &ast::Expr {
     match distance {
         ast::Expr::Interval(interval)
@@ -376,7 +384,8 @@ fn untyped_string(distance: &ast::Expr) -> &ast::Expr {
     }
 }
 
-/// Refuses frames that begin behind their end, as far as their words tell.
+/// Rejects a frame (`42P20`) whose kinds of bounds put its start after its end. Offset values are
+/// not compared.
 fn check_bounds(frame: &ast::WindowFrame) -> SqlResult<()> {
     use WindowFrameBound::{CurrentRow, Following, Preceding};
     let message = match (&frame.start_bound, &frame.end_bound) {
@@ -394,9 +403,11 @@ fn check_bounds(frame: &ast::WindowFrame) -> SqlResult<()> {
     Err(windowing(message))
 }
 
-/// The type of an offset from a sort key, where a value of type `given` is written.
+/// Returns the type to which a `RANGE` offset of type `given` is coerced for a sort key of type
+/// `key`.
 ///
-/// Errors: 0A000 where the types have no such offsets.
+/// # Errors
+/// `0A000` if the combination of types is unsupported or ambiguous.
 fn offset_type(key: SqlType, given: SqlType) -> SqlResult<SqlType> {
     let refused = |what: String| {
         let message = format!("RANGE with offset PRECEDING/FOLLOWING {what}");

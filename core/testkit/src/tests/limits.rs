@@ -5,7 +5,7 @@ use basalt_base::limits::TARGETS_MAX;
 
 use crate::database::TestDb;
 
-/// Whatever makes columns makes at most as many as PostgreSQL's; one more is refused.
+/// Every kind of target list accepts PostgreSQL's maximum number of columns and rejects more.
 #[test]
 fn results_have_a_bounded_number_of_columns() {
     let mut db = TestDb::new();
@@ -25,7 +25,7 @@ fn results_have_a_bounded_number_of_columns() {
             let planned = db.prepare(&format!("{head}{}{tail}", items(count)));
             let state = planned.map(|_| ()).map_err(|error| error.state);
             let expected = if count <= fits { Ok(()) } else { Err(SqlState::TooManyColumns) };
-            assert_eq!(state, expected, "{count} items behind {head}");
+            assert_eq!(state, expected, "{count} items after {head}");
         }
     }
 }

@@ -28,7 +28,7 @@ fn condition() -> impl Strategy<Value = String> {
     let operator = prop::sample::select(&["=", "<", ">", "<>", "<=", "=-", "!=", "/"][..]);
     let string = prop::sample::select(&["''", "'x'", "'it''s'", "'s'", "' 7 '"][..]);
     let text = prop::sample::select(&["s =", "s <", "s <>", "s <= s AND s >"][..]);
-    // Every type that a string may turn out to be.
+    // One column for each type that a string literal can be inferred to have.
     let column = prop::sample::select(&["f", "v", "w", "x", "d", "p", "z", "u", "j"][..]);
     let value = prop::sample::select(
         &[
@@ -77,7 +77,8 @@ fn db() -> TestDb {
 }
 
 proptest! {
-    /// [`TestDb`] runs each statement with its constants and with parameters, and compares.
+    /// [`TestDb`] runs each statement both with literals and with parameters, and compares the
+    /// results.
     #[test]
     fn conditions_mean_the_same(condition in condition()) {
         let mut db = db();
