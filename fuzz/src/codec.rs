@@ -1,14 +1,14 @@
-//! Everything that has a byte form in messages, logs and files.
+//! Fuzzes the decoders for messages, log entries and files.
 //!
 //! ```text
-//! kind u8   0 message · 1 ring entry · 2 shard entry · 3 chunks of a snapshot · 4 recording
+//! kind u8   0 message · 1 ring entry · 2 shard entry · 3 snapshot chunks · 4 recording
 //!           5 ring snapshot · 6 expression · 7 schema change
-//!           the bit 0x80 repairs the checksums of 3 and 4
+//!           bit 0x80 recomputes the checksums for kinds 3 and 4
 //! bytes
 //! ```
 //!
-//! Where a value can be compared, the promise is about values. Bytes of the second encoding must
-//! equal those of the first in any case: what is written has one form.
+//! Any input that decodes must round-trip. Types that support equality must decode to an equal
+//! value, and for all types, encoding a second time must produce the same bytes as the first time.
 
 mod seeds;
 
@@ -28,7 +28,7 @@ use crate::schema::Schema;
 
 const REPAIR: u8 = 0x80;
 
-/// See the module.
+/// Runs the target on one input, in the format given in the module documentation.
 pub fn run(data: &[u8]) {
     let Some((kind, bytes)) = data.split_first() else { return };
     let mut bytes = bytes.to_vec();
@@ -60,19 +60,20 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// Decoded, encoded and decoded again, it is equal.
+/// Checks that a decodable input round-trips to an equal value and has a stable encoding.
 fn same<T: PartialEq + std::fmt::Debug>(
     bytes: Bytes,
     decode: impl Fn(Bytes) -> CodecResult<T>,
     encode: impl Fn(&T) -> Bytes,
 ) {
     let Ok(value) = decode(bytes.clone()) else { return };
-    let again = decode(encode(&value)).expect("what was encoded can be decoded");
-    assert_eq!(value, again, "decoded, encoded, decoded");
+    let again = decode(encode(&value)).expect("an encoded value must decode");
+    assert_eq!(value, again, "value changed in round trip");
     same_bytes(bytes, decode, encode);
 }
 
-/// As [`same`], for values that may hold a NaN.
+/// Checks only that the encoding is stable, for values that cannot be compared because they may
+/// contain NaN.
 fn same_bytes<T>(
     bytes: Bytes,
     decode: impl Fn(Bytes) -> CodecResult<T>,
@@ -80,8 +81,8 @@ fn same_bytes<T>(
 ) {
     let Ok(value) = decode(bytes) else { return };
     let first = encode(&value);
-    let again = decode(first.clone()).expect("what was encoded can be decoded");
-    assert_eq!(first, encode(&again), "encoded twice");
+    let again = decode(first.clone()).expect("an encoded value must decode");
+    assert_eq!(first, encode(&again), "encoding is not stable");
 }
 
 fn decode_expr(bytes: Bytes) -> CodecResult<Expr> {
@@ -99,7 +100,7 @@ fn encode_expr(expr: &Expr) -> Bytes {
 
 const CHUNK_HEADER: usize = 24;
 
-/// The ranges of the chunks: where each says it ends.
+/// Returns the byte range of each chunk, according to the length in its header.
 fn split_chunks(bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
     let (mut ranges, mut start) = (Vec::new(), 0);
     while let Some(len) = bytes.get(start + 16..start + 20) {
@@ -124,7 +125,7 @@ fn repair_chunks(bytes: &mut [u8]) {
     }
 }
 
-/// Loads a snapshot: the meta chunk, then rows.
+/// Loads a snapshot from its metadata chunk and row chunks.
 fn chunks(bytes: &Bytes) {
     let mut chunks = split_chunks(bytes).into_iter().map(|range| bytes.slice(range));
     let Some(meta) = chunks.next() else { return };
@@ -139,10 +140,10 @@ fn chunks(bytes: &Bytes) {
     }
     let index = load.meta().index;
     load.finish(&mut store);
-    assert_eq!(store.applied(), index, "what a loaded snapshot covers");
+    assert_eq!(store.applied(), index, "applied index after loading a snapshot");
 }
 
-/// Magic and version, and what comes before a record's body.
+/// The size in bytes of the magic number and version at the start of a recording.
 const RECORDING_PROLOGUE: usize = 9;
 const RECORD_FRAME: usize = 12;
 
@@ -161,21 +162,24 @@ fn repair_recording(bytes: &mut [u8]) {
     }
 }
 
-/// Reads a recording, writes what was read, and reads that: it is written the same.
+/// Checks that rewriting a recording is idempotent.
 fn recording(bytes: &[u8]) {
     let Some(first) = rewritten(bytes) else { return };
-    let second = rewritten(&first).expect("what was written can be read");
-    assert_eq!(first, second, "a recording written twice");
+    let second = rewritten(&first).expect("a rewritten recording must be readable");
+    assert_eq!(first, second, "rewriting a recording is not idempotent");
 }
 
-/// The records up to the first that cannot be read, without effects; `None` without a start.
+/// Re-encodes a recording up to its first unreadable record, dropping effects. Returns `None` if
+/// the header is invalid.
 fn rewritten(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut reader = RecordingReader::new();
     reader.feed(bytes);
     let mut writer = RecordingWriter::new(&reader.header().ok()??).ok()?;
     while let Ok(Some(item)) = reader.next_item::<Msg>() {
         match item {
-            Item::Event(now, event) => writer.event(now, &event).expect("what was read is short"),
+            Item::Event(now, event) => {
+                writer.event(now, &event).expect("a decoded event fits in a record")
+            }
             Item::EndOfTurn(now, _) => writer.end_turn::<Msg>(now, &[]),
         }
     }

@@ -1,8 +1,8 @@
-//! Keys and rows: of values, and of any bytes.
+//! Fuzzes the key and row encodings, with both generated values and arbitrary bytes.
 //!
 //! ```text
-//! mode u8   0: two values of a type, drawn from the rest · 1: a type, an order, bytes of a key
-//!           2: columns, bytes of a row · 3: columns and values of a row, drawn from the rest
+//! mode u8   0: check the key order of two generated values · 1: decode arbitrary bytes as a key
+//!           2: decode arbitrary bytes as a row · 3: round-trip a generated row
 //! ```
 
 use std::cmp::Ordering;
@@ -15,11 +15,11 @@ use basalt_core::types::{
 
 use crate::Seeds;
 
-/// See the module.
+/// Runs the target on one input, in the format given in the module documentation.
 pub fn run(data: &[u8]) {
     let Some((mode, rest)) = data.split_first() else { return };
     let mut u = Unstructured::new(rest);
-    // Too little input is no finding.
+    // Running out of input is not a failure.
     let _ = match mode % 4 {
         0 => values_of_keys(&mut u),
         1 => bytes_of_a_key(&mut u),
@@ -37,7 +37,7 @@ fn draw_order(u: &mut Unstructured<'_>) -> Result<KeyOrder> {
     Ok(KeyOrder { descending: u.arbitrary()?, nulls_first: u.arbitrary()? })
 }
 
-/// A value of the type, or NULL.
+/// Generates a value of type `ty`, or NULL.
 fn draw(ty: SqlType, u: &mut Unstructured<'_>) -> Result<Datum> {
     if u.ratio(1, 16)? {
         return Ok(Datum::Null);
@@ -64,7 +64,7 @@ fn draw_numeric(u: &mut Unstructured<'_>) -> Result<Numeric> {
         1 => Numeric::Infinity,
         2 => Numeric::NegInfinity,
         3 => Numeric::from_i128(u.arbitrary()?),
-        // Few digits, so that equal ones meet.
+        // Use few digits, so that equal values are likely.
         4 | 5 => Numeric::from_parts(u.int_in_range(-200..=200)?, u.int_in_range(0..=3)?),
         _ => Numeric::from_parts(u.arbitrary()?, u.int_in_range(0..=16_383)?),
     })
@@ -72,7 +72,7 @@ fn draw_numeric(u: &mut Unstructured<'_>) -> Result<Numeric> {
 
 fn encoded(ty: SqlType, value: &Datum, order: KeyOrder) -> Vec<u8> {
     let mut key = Vec::new();
-    memcomparable::encode(ty, value, order, &mut key).expect("a value of its own type");
+    memcomparable::encode(ty, value, order, &mut key).expect("value matches its type");
     key
 }
 
@@ -82,14 +82,15 @@ fn values_of_keys(u: &mut Unstructured<'_>) -> Result<()> {
     let (key_a, key_b) = (encoded(ty, &a, order), encoded(ty, &b, order));
     let expected = compare::compare_ordered(ty, &a, &b, order);
     assert_eq!(key_a.cmp(&key_b), expected, "{ty:?} {order:?}: {a:?} and {b:?}");
-    // Prefix-free: no key runs into what follows.
+    // The encoding must be prefix-free.
     assert!(expected == Ordering::Equal || !key_b.starts_with(&key_a), "{ty:?}: {a:?} in {b:?}");
     for (value, key) in [(a, key_a), (b, key_b)] {
         let mut rest = key.as_slice();
-        let found = memcomparable::decode(ty, order, &mut rest).expect("its own key");
+        let found =
+            memcomparable::decode(ty, order, &mut rest).expect("an encoded key must decode");
         assert!(rest.is_empty(), "{} bytes of {value:?} not read", rest.len());
         let same = compare::compare_ordered(ty, &value, &found, order);
-        assert_eq!(same, Ordering::Equal, "{ty:?}: {value:?} came back as {found:?}");
+        assert_eq!(same, Ordering::Equal, "{ty:?}: {value:?} decoded as {found:?}");
     }
     Ok(())
 }
@@ -99,9 +100,10 @@ fn bytes_of_a_key(u: &mut Unstructured<'_>) -> Result<()> {
     let mut rest = u.peek_bytes(u.len()).unwrap_or_default();
     while !rest.is_empty() {
         let Ok(value) = memcomparable::decode(ty, order, &mut rest) else { break };
-        // Bytes that no value has may be read, but mean a value with bytes of its own.
+        // The decoder may accept non-canonical bytes, but the decoded value must round-trip.
         let key = encoded(ty, &value, order);
-        let again = memcomparable::decode(ty, order, &mut key.as_slice()).expect("its own key");
+        let again = memcomparable::decode(ty, order, &mut key.as_slice())
+            .expect("an encoded key must decode");
         assert!(
             compare::compare_ordered(ty, &value, &again, order).is_eq(),
             "{value:?}, {again:?}"
@@ -121,7 +123,7 @@ fn bytes_of_a_row(u: &mut Unstructured<'_>) -> Result<()> {
     let Ok(row) = RowRef::new(&layout, bytes) else { return Ok(()) };
     for column in 0..row.len() {
         let (raw, value) = (row.raw(column), row.datum(column));
-        assert!(raw.is_ok() || value.is_err(), "a value of column {column} without bytes");
+        assert!(raw.is_ok() || value.is_err(), "column {column} decoded despite a raw read error");
     }
     if let Ok(values) = row.datums() {
         check_row(&layout, &values);
@@ -136,24 +138,24 @@ fn values_of_a_row(u: &mut Unstructured<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The values come back from a row of them, in all forms.
+/// Checks that `values` round-trip through a row, both as values and as text.
 fn check_row(layout: &RowLayout, values: &[Datum]) {
     let mut bytes = Vec::new();
-    layout.encode(values, &mut bytes).expect("values of their columns' types");
-    let row = RowRef::new(layout, &bytes).expect("its own row");
-    let found = row.datums().expect("its own row");
+    layout.encode(values, &mut bytes).expect("values match the column types");
+    let row = RowRef::new(layout, &bytes).expect("an encoded row must decode");
+    let found = row.datums().expect("an encoded row must decode");
     for (column, (value, found)) in values.iter().zip(&found).enumerate() {
         let ty = layout.column_type(column).unwrap_or(SqlType::Text);
         let order = KeyOrder::ASCENDING;
         let same = compare::compare_ordered(ty, value, found, order).is_eq();
-        assert!(same, "{ty:?}: {value:?} came back as {found:?}");
+        assert!(same, "{ty:?}: {value:?} decoded as {found:?}");
         if !value.is_null() {
             assert_eq!(text_format::to_string(ty, value), text_format::to_string(ty, found));
         }
     }
 }
 
-/// Values that meet edges, and a row.
+/// Returns one seed per type, cycling through the modes, plus a valid one-column row.
 pub fn seeds() -> Seeds {
     let mut seeds = Vec::new();
     for (number, ty) in (0u8..).zip(SqlType::ALL) {

@@ -1,37 +1,37 @@
-//! What may never happen, whatever bytes come from outside.
+//! Fuzz targets for the code that parses untrusted input.
 //!
-//! A target is a function of bytes that panics when a promise is broken: that bytes from a client, a
-//! peer or a disk give a value or an error, and that what was read means the same when it is written
-//! and read again. libFuzzer calls it in `fuzz_targets/`.
+//! A target is a function that takes bytes and panics if a property is violated. The common
+//! properties are that input from a client, peer or disk yields a value or an error but never a
+//! panic, and that decoded values round-trip. The libFuzzer entry points are in `fuzz_targets/`.
 //!
-//! | target | bytes are | promise |
+//! | target | input | property |
 //! |---|---|---|
-//! | [`pgwire`] | what a client sends | cut anywhere, they mean the same |
-//! | [`sql_text`] | a query text | planned or refused; planned again, the same plan |
-//! | [`sql_tree`] | choices of a query's parts | as above; most get as far as the binder |
-//! | [`wal`] | segments of the log | recovered, recovered again the same, and the log goes on |
-//! | [`codec`] | messages, log entries, snapshots, recordings | decoded, encoded, decoded: equal |
-//! | [`keys`] | keys and rows, and values for them | order of keys is the order of values |
-//! | [`values`] | a type and a text | parsed, printed, parsed: equal; in binary form too |
+//! | [`pgwire`] | client protocol bytes | the result does not depend on how the stream is split |
+//! | [`sql_text`] | SQL text | planning is deterministic |
+//! | [`sql_tree`] | choices for a query generator | as above; most queries reach the binder |
+//! | [`wal`] | WAL segments | recovery is idempotent, and the recovered log accepts appends |
+//! | [`codec`] | messages, log entries, snapshots, recordings | decoded values round-trip |
+//! | [`keys`] | keys, rows and generated values | key order equals value order |
+//! | [`values`] | a type and an input string | the text and binary formats round-trip |
 //!
 //! ```text
 //! cd fuzz                                                          # needs nightly and cargo-fuzz
 //! cargo +nightly fuzz build --sanitizer none
-//! mkdir -p /tmp/wal                                                # what is found new goes here
+//! mkdir -p /tmp/wal                                                # receives new corpus entries
 //! cargo +nightly fuzz run --sanitizer none wal /tmp/wal corpus/wal -- \
 //!     -runs=1000000 -max_len=2048 -timeout=10 -rss_limit_mb=2048 -print_funcs=0
-//! cargo +nightly fuzz run --sanitizer none wal artifacts/wal/…     # one input again
-//! cargo run --bin wal                                              # writes the seeds
+//! cargo +nightly fuzz run --sanitizer none wal artifacts/wal/…     # reproduces one input
+//! cargo run --bin wal                                              # writes the seed corpus
 //! ```
 //!
-//! Our code has no `unsafe`, so an address sanitizer would only make it five times slower. Texts are
-//! short for `values` (`-max_len=120`), `sql_tree` (160), `sql_text` and `keys` (300); 1024 for the
-//! others. `cargo test -p basalt-tests` runs the corpus, and a few thousand changes of it, without
-//! nightly and without libFuzzer.
+//! AddressSanitizer is disabled because the code has no `unsafe` and would run five times slower.
+//! Use `-max_len=120` for `values`, 160 for `sql_tree`, 300 for `sql_text` and `keys`, and 1024 for
+//! the others. `cargo test -p basalt-tests` runs the corpus and a few thousand mutations of it on
+//! stable Rust, without libFuzzer.
 //!
-//! Checksums would hide all that is behind them, so targets that meet one can repair it first: an
-//! input says whether. An input that once broke a promise stays in the corpus under a name that says
-//! what it is.
+//! Checksums would keep the fuzzer from reaching the code that they protect, so an input can set a
+//! flag that makes the target recompute them first. Inputs that once caused a failure stay in the
+//! corpus under descriptive names.
 
 pub mod codec;
 pub mod keys;
@@ -44,19 +44,19 @@ pub mod sql_tree;
 pub mod values;
 pub mod wal;
 
-/// A target, as its tests need it.
+/// A fuzz target, described so that ordinary tests can run it.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
     pub name: &'static str,
     pub run: fn(&[u8]),
-    /// Inputs to start from, made by the code under test itself.
+    /// Generates the seed corpus using the code under test.
     pub seeds: fn() -> Seeds,
 }
 
-/// Inputs by the names of their files.
+/// Seed inputs as `(file name, contents)` pairs.
 pub type Seeds = Vec<(String, Vec<u8>)>;
 
-/// Every target; its corpus is `corpus/<name>`.
+/// All fuzz targets. The corpus of each is in `corpus/<name>`.
 pub const TARGETS: [Target; 7] = [
     Target { name: "pgwire", run: pgwire::run, seeds: pgwire::seeds },
     Target { name: "sql_text", run: sql_text::run, seeds: sql_text::seeds },
@@ -67,10 +67,10 @@ pub const TARGETS: [Target; 7] = [
     Target { name: "values", run: values::run, seeds: values::seeds },
 ];
 
-/// Writes seeds into the corpus of the binary that runs.
+/// Writes `seeds` to the corpus directory of `target`.
 ///
 /// # Errors
-/// The corpus cannot be written.
+/// Any I/O error from creating the directory or its files.
 pub fn write_seeds(target: &str, seeds: &Seeds) -> std::io::Result<()> {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
     std::fs::create_dir_all(&folder)?;
@@ -80,7 +80,8 @@ pub fn write_seeds(target: &str, seeds: &Seeds) -> std::io::Result<()> {
     Ok(())
 }
 
-/// A binary of one target: libFuzzer's under `cargo fuzz`, else one that writes the seeds.
+/// Defines a target's binary: a libFuzzer entry point under `cargo fuzz`, and otherwise a `main`
+/// that writes the seed corpus.
 #[macro_export]
 macro_rules! target {
     ($run:path, $seeds:path) => {

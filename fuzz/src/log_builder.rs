@@ -1,6 +1,6 @@
-//! Segments of the log with right frames, built from choices: what is in the records may be anything.
+//! Structure-aware generation of WAL segments with valid framing and arbitrary record contents.
 //!
-//! Numbers follow one another as the log would count them, or are small, or lie at an edge.
+//! Indexes and sequence numbers are usually consecutive, and otherwise small or boundary values.
 
 use arbitrary::{Result, Unstructured};
 use basalt_core::base::codec::Writer;
@@ -8,11 +8,12 @@ use basalt_core::storage::wal::WalOwner;
 
 use crate::wal::{HEADER, SECTOR};
 
-/// Number and bytes of each segment. The checksums are left to be repaired.
+/// Generates segments from fuzzer input, as `(sequence number, contents)` pairs. The caller must
+/// fill in the checksums.
 pub fn segments(choices: &[u8], owner: WalOwner) -> Vec<(u64, Vec<u8>)> {
     let mut builder = Builder { u: Unstructured::new(choices), owner, lsn: 1, last: [0; 3] };
     let mut segments = Vec::new();
-    // Choices that run out end the log.
+    // The log ends when the input is exhausted.
     let _ = builder.build(&mut segments);
     segments
 }
@@ -20,9 +21,9 @@ pub fn segments(choices: &[u8], owner: WalOwner) -> Vec<(u64, Vec<u8>)> {
 struct Builder<'a> {
     u: Unstructured<'a>,
     owner: WalOwner,
-    /// Of the next batch.
+    /// The LSN of the next batch.
     lsn: u64,
-    /// The last index written of each group.
+    /// The last log index written for each group.
     last: [u64; 3],
 }
 
@@ -35,11 +36,11 @@ impl Builder<'_> {
         for _ in 0..self.u.int_in_range(1..=4)? {
             segments.push((seq, Vec::new()));
             for _ in 0..self.u.int_in_range(0..=4)? {
-                let (_, segment) = segments.last_mut().expect("one was just added");
+                let (_, segment) = segments.last_mut().expect("a segment was just pushed");
                 self.batch(segment)?;
             }
             if self.u.ratio(1, 8)? {
-                let (_, segment) = segments.last_mut().expect("one was just added");
+                let (_, segment) = segments.last_mut().expect("a segment was just pushed");
                 segment.truncate(self.u.int_in_range(0..=segment.len())?);
             }
             seq = seq.wrapping_add(1);
@@ -70,7 +71,7 @@ impl Builder<'_> {
 
     fn frame(&self, records: u32, payload: &[u8]) -> Vec<u8> {
         let mut bytes = b"BWAL\x03\0\0\0".to_vec();
-        // The segment's number is left to be repaired, too.
+        // The segment's sequence number is filled in together with the checksum.
         bytes.extend_from_slice(&[0; 8]);
         bytes.extend_from_slice(&self.lsn.to_le_bytes());
         bytes.extend_from_slice(&records.to_le_bytes());
@@ -111,7 +112,7 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// A number that is likely to be within what the group's log holds.
+    /// Generates an index that is usually within the group's log.
     fn below_last(&mut self, group: u8) -> Result<u64> {
         let last = self.last[usize::from(group)];
         if self.u.ratio(1, 4)? { self.number() } else { self.u.int_in_range(0..=last) }

@@ -1,4 +1,4 @@
-//! A disk that does what it is asked, in memory.
+//! An in-memory disk without fault injection.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use basalt_core::runtime::{
 use basalt_core::storage::DiskHandle;
 use bytes::Bytes;
 
-/// Files by path. A file keeps its content when it is renamed while open.
+/// An in-memory file system. As in POSIX, an open file remains usable after it is renamed.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     inodes: Vec<Vec<u8>>,
@@ -20,18 +20,19 @@ pub struct MemoryDisk {
 }
 
 impl MemoryDisk {
-    /// Adds a file.
+    /// Creates or replaces a file.
     pub fn put(&mut self, path: String, content: Vec<u8>) {
         self.names.insert(path, self.inodes.len());
         self.inodes.push(content);
     }
 
-    /// Path and content of every file.
+    /// Returns the path and contents of each file.
     pub fn files(&self) -> impl Iterator<Item = (&str, &[u8])> {
         self.names.iter().map(|(path, inode)| (path.as_str(), self.inodes[*inode].as_slice()))
     }
 
-    /// Runs a task that waits for this disk only, to its end.
+    /// Runs `task` to completion, executing its disk operations. Panics if it waits for anything
+    /// else.
     pub fn block_on<T, F>(&mut self, task: impl FnOnce(DiskHandle) -> F) -> T
     where
         T: 'static,
@@ -49,14 +50,14 @@ impl MemoryDisk {
                 return value;
             }
             let ops = disk.take_ops();
-            assert!(!ops.is_empty(), "the task waits for nothing");
+            assert!(!ops.is_empty(), "task is blocked with no pending disk operation");
             for (id, op) in ops {
                 disk.complete(id, self.carry_out(op));
             }
         }
     }
 
-    /// Carries out one operation.
+    /// Executes one disk operation synchronously.
     pub fn carry_out(&mut self, op: DiskOp) -> DiskResult {
         match op {
             DiskOp::Open { file, path, mode } => return self.open(file, &path, mode),

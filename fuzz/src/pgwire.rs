@@ -1,10 +1,11 @@
-//! A client's bytes, in one piece and cut.
+//! Fuzzes the PostgreSQL protocol decoder. The result must be the same whether the input arrives at
+//! once or in chunks.
 //!
 //! ```text
-//! flags u8     bit 0: the login asks for a password; bit 1: a login without one goes before;
-//!              bit 2: the bytes are messages, `tag u8, length u8, body`, whose lengths are right
-//! step u8      where to cut: after step, 2·step, … bytes, modulo a prime
-//! bytes        what the client sends
+//! flags u8     bit 0: require a password; bit 1: start with a completed passwordless login;
+//!              bit 2: the input is `tag u8, length u8, body` messages, which get valid framing
+//! step u8      chunk sizes: step, 2·step, … modulo a prime, plus one
+//! bytes        the client's input
 //! ```
 
 use basalt_core::pgwire::{Connection, Item, Message, client, scram};
@@ -18,17 +19,17 @@ const LOGGED_IN: u8 = 2;
 const FRAMED: u8 = 4;
 const MESSAGE_LIMIT: usize = 1 << 16;
 
-/// See the module.
+/// Runs the target on one input, in the format given in the module documentation.
 pub fn run(data: &[u8]) {
     let [flags, step, bytes @ ..] = data else { return };
     let framed = if flags & FRAMED != 0 { frames(bytes) } else { bytes.to_vec() };
     let bytes = framed.as_slice();
     let whole = converse(*flags, std::iter::once(bytes));
     let cut = converse(*flags, pieces(bytes, usize::from(*step)));
-    assert_eq!(whole, cut, "the same bytes, cut differently");
+    assert_eq!(whole, cut, "result depends on how the input is split");
 }
 
-/// Messages with the lengths that the protocol asks for.
+/// Converts `tag, length, body` messages with one-byte lengths to protocol framing.
 fn frames(mut rest: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     while let [tag, len, after @ ..] = rest {
@@ -41,7 +42,7 @@ fn frames(mut rest: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The messages of a conversation after login, for [`frames`].
+/// Converts protocol messages to the compact input format. The inverse of [`frames`].
 fn unframed(mut rest: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     while let [tag, a, b, c, d, after @ ..] = rest {
@@ -54,7 +55,7 @@ fn unframed(mut rest: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The bytes in pieces of uneven length.
+/// Splits `bytes` into chunks of varying length.
 fn pieces(bytes: &[u8], step: usize) -> impl Iterator<Item = &[u8]> {
     let (mut rest, mut size) = (bytes, 0);
     std::iter::from_fn(move || {
@@ -65,7 +66,8 @@ fn pieces(bytes: &[u8], step: usize) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// What the connection made of the bytes: its items and its replies.
+/// Feeds the chunks to a new connection, and returns the items that it decoded and the bytes that
+/// it sent.
 fn converse<'a>(flags: u8, pieces: impl Iterator<Item = &'a [u8]>) -> (Vec<String>, Vec<u8>) {
     let mut rng = Rng::from_u64(1);
     let mut connection = Connection::new(MESSAGE_LIMIT);
@@ -114,7 +116,7 @@ fn take_items(
     }
 }
 
-/// Follows every iterator of the message.
+/// Formats a message, exhausting its lazy iterators to exercise them.
 fn read_all(message: &Message<'_>) -> String {
     match message {
         Message::Parse { types, .. } => format!("{:?}", types.iter().collect::<Vec<_>>()),
@@ -141,7 +143,7 @@ fn extended(out: &mut BytesMut) {
     client::terminate(out);
 }
 
-/// Conversations of a client.
+/// Returns seeds that cover typical client sessions.
 pub fn seeds() -> Seeds {
     let start = |name: &str, flags: u8, fill: &dyn Fn(&mut BytesMut)| {
         let mut bytes = BytesMut::new();

@@ -1,4 +1,5 @@
-//! A small catalog: a sharded table with an index, one with a column of every type, a global one.
+//! A fixed catalog for fuzzing: a sharded table with indexes, a table with a column of each type,
+//! and a global table.
 
 use std::sync::{Arc, OnceLock};
 
@@ -12,14 +13,14 @@ use basalt_core::types::schema::{
 use basalt_core::types::user_type::TypeDef;
 use basalt_core::types::{SqlType, TextStyle, memcomparable};
 
-/// See the module.
+/// A [`Catalog`] with the tables `accounts`, `everything` and `settings`.
 pub struct Schema {
     tables: Vec<TableRef>,
     search_path: Vec<String>,
 }
 
 impl Schema {
-    /// The only one there is.
+    /// Returns the shared instance.
     pub fn get() -> &'static Schema {
         static SCHEMA: OnceLock<Schema> = OnceLock::new();
         SCHEMA.get_or_init(|| Schema {
@@ -28,7 +29,7 @@ impl Schema {
         })
     }
 
-    /// A table with an index.
+    /// Returns `accounts`, a sharded table with two secondary indexes.
     pub fn accounts(&self) -> &TableRef {
         &self.tables[0]
     }
@@ -147,7 +148,7 @@ impl Catalog for Schema {
         (name == "admin").then_some(UserId(1))
     }
 
-    /// Very small and very large tables are joined in different ways.
+    /// Reports widely different sizes, so that the planner uses different join strategies.
     fn table_bytes(&self, id: TableId) -> Option<u64> {
         Some(1 << (id.0 % 3 * 15))
     }

@@ -1,4 +1,4 @@
-//! A query text, as a client may send any.
+//! Fuzzes the parser and planner with arbitrary SQL text.
 
 use std::sync::Arc;
 
@@ -10,12 +10,13 @@ use basalt_core::planner::prepare;
 use crate::Seeds;
 use crate::schema::Schema;
 
-/// See the module.
+/// Runs the target on one input, interpreted as UTF-8 text.
 pub fn run(data: &[u8]) {
     plan_all(&String::from_utf8_lossy(data));
 }
 
-/// Plans every statement of the text twice; gives how many could be planned.
+/// Plans each statement in `text` twice and checks that the results are identical. Returns the
+/// number of statements that planned successfully.
 pub fn plan_all(text: &str) -> usize {
     let Ok(statements) = parser::parse(text) else { return 0 };
     let mut planned = 0;
@@ -25,7 +26,7 @@ pub fn plan_all(text: &str) -> usize {
         let first = plan(&source, statement);
         let again = plan(&source, statement);
         let (shown, shown_again) = (format!("{first:?}"), format!("{again:?}"));
-        assert_eq!(shown, shown_again, "the same text, planned twice: {text:?}");
+        assert_eq!(shown, shown_again, "planning is not deterministic: {text:?}");
         if let Ok(prepared) = first {
             planned += 1;
             explain_all(prepared);
@@ -38,7 +39,7 @@ fn plan(source: &Source<'_>, statement: &Parsed) -> SqlResult<Prepared> {
     prepare(&statement.stmt, source, Schema::get().context(), Vec::new())
 }
 
-/// Explains what can be explained, in both forms.
+/// Runs `EXPLAIN` in text and JSON format if the plan supports it.
 fn explain_all(prepared: Prepared) {
     if !matches!(
         prepared.plan,
@@ -53,7 +54,7 @@ fn explain_all(prepared: Prepared) {
     }
 }
 
-/// Statements of every kind.
+/// Returns seeds that cover each kind of statement.
 pub fn seeds() -> Seeds {
     SEEDS.iter().map(|(name, text)| ((*name).to_owned(), text.as_bytes().to_vec())).collect()
 }

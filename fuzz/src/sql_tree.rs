@@ -1,5 +1,5 @@
-//! Query texts built from choices, so that nearly all of them parse: each byte of the input decides
-//! between parts of a statement.
+//! Grammar-based fuzzing of the planner. Each input byte selects a production, so almost all
+//! generated statements parse.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -7,7 +7,7 @@ use arbitrary::{Arbitrary, Result, Unstructured};
 
 use crate::{Seeds, sql_text};
 
-/// See the module.
+/// Generates a statement from `data` and plans it.
 pub fn run(data: &[u8]) {
     if let Ok(statement) = Statement::arbitrary(&mut Unstructured::new(data)) {
         sql_text::plan_all(&statement.to_string());
@@ -163,7 +163,7 @@ const FUNCTIONS: [&str; 40] = [
     "encode",
 ];
 
-/// Up to `max` of something, separated by commas.
+/// A non-empty list that is displayed with comma separators.
 struct List<T>(Vec<T>);
 
 impl<T> List<T> {
@@ -186,7 +186,7 @@ impl<T: Display> Display for List<T> {
     }
 }
 
-/// A statement, already as text: nothing looks at its parts again.
+/// The text of a generated statement.
 struct Statement(String);
 
 impl Display for Statement {
@@ -343,7 +343,7 @@ fn expression(u: &mut Unstructured<'_>, depth: usize) -> Result<String> {
     })
 }
 
-/// Choices that lead far.
+/// Returns byte patterns that generate complex statements.
 pub fn seeds() -> Seeds {
     let pattern =
         |step: u8| (format!("steps-of-{step}"), (0..200u8).map(|k| k.wrapping_mul(step)).collect());

@@ -1,4 +1,5 @@
-//! Texts of values, as clients send them, and the printed and binary forms of what they mean.
+//! Fuzzes the text and binary input functions of each type, and checks that accepted values
+//! round-trip.
 //!
 //! ```text
 //! type u8, typmod i32 (little-endian), text
@@ -8,7 +9,7 @@ use basalt_core::types::{Datum, SqlType, binary_format, compare, text_format};
 
 use crate::Seeds;
 
-/// See the module.
+/// Runs the target on one input, in the format given in the module documentation.
 pub fn run(data: &[u8]) {
     let [tag, typmod @ ..] = data else { return };
     let Some((typmod, text)) = typmod.split_first_chunk() else { return };
@@ -24,7 +25,7 @@ pub fn run(data: &[u8]) {
     }
 }
 
-/// A modifier that a column of the type may have; strings short, for the sake of speed.
+/// Maps `raw` to a valid modifier for `ty`. String lengths are kept short for speed.
 fn valid_typmod(ty: SqlType, raw: i32) -> i32 {
     let within = |low: i32, high: i32| low + raw.rem_euclid(high - low + 1);
     match ty {
@@ -38,10 +39,11 @@ fn valid_typmod(ty: SqlType, raw: i32) -> i32 {
     }
 }
 
-/// Printed and read, in both forms, the value is the same.
+/// Checks that `value` round-trips through both the text and the binary format.
 fn check(ty: SqlType, value: &Datum) {
     if ty == SqlType::Record {
-        // Whose columns these are is not in the text: nobody reads it.
+        // An anonymous record cannot be parsed, because its text does not identify the column
+        // types.
         return;
     }
     let text = text_format::to_string(ty, value);
@@ -50,7 +52,7 @@ fn check(ty: SqlType, value: &Datum) {
     assert!(same(ty, value, &parsed), "{ty:?}: {value:?} as {text:?} became {parsed:?}");
     assert_eq!(text_format::to_string(ty, &parsed), text, "of {ty:?} {value:?}");
     let mut bytes = Vec::new();
-    binary_format::encode(ty, value, &mut bytes).expect("a value of its own type");
+    binary_format::encode(ty, value, &mut bytes).expect("value matches its type");
     let decoded = binary_format::decode(ty, &bytes);
     let decoded = decoded.unwrap_or_else(|e| panic!("{ty:?} {value:?} as {bytes:?}: {e}"));
     assert!(same(ty, value, &decoded), "{ty:?}: {value:?} as {bytes:?} became {decoded:?}");
@@ -60,7 +62,7 @@ fn same(ty: SqlType, a: &Datum, b: &Datum) -> bool {
     compare::compare(ty, a, b).is_eq()
 }
 
-/// One text a type.
+/// Returns one seed per type.
 pub fn seeds() -> Seeds {
     let text = |ty: SqlType| match ty {
         SqlType::Bool => "true",

@@ -1,10 +1,10 @@
-//! Segments of the write-ahead log, whatever is in them.
+//! Fuzzes WAL recovery with arbitrary segment contents.
 //!
 //! ```text
-//! flags u8             bit 0: checksums are repaired, so that damage gets behind them;
-//!                      bit 1: what follows are choices of records instead, see `log_builder`
-//! seq u8, sectors u8   a segment's number (255: the last there can be) and length
-//! bytes                sectors × 512, or what is left; then the next segment
+//! flags u8             bit 0: recompute checksums, so that corruption reaches the record decoder;
+//!                      bit 1: the rest is input for `log_builder` instead of segments
+//! seq u8, sectors u8   a segment's sequence number (255 means u64::MAX) and length
+//! bytes                sectors × 512 bytes, or the remaining input; then the next segment
 //! ```
 
 use basalt_core::base::{GroupId, InstanceId, LogIndex, Term};
@@ -22,17 +22,17 @@ const REPAIR: u8 = 1;
 const BUILT: u8 = 2;
 pub(crate) const SECTOR: usize = 512;
 pub(crate) const HEADER: usize = 44;
-/// Bytes of a header before its checksum.
+/// The number of batch header bytes that precede the checksum.
 const CHECKED: usize = 40;
 const SALT: u64 = 7;
 const OWNER: WalOwner = WalOwner { cluster: [1; 16], instance: [2; 16] };
 const CONFIG: WalConfig = WalConfig { segment_bytes: 4096, spare_segments: 1, piece_bytes: 1536 };
-/// The group the log goes on with.
+/// The group for the record that is appended after recovery.
 const GROUP: GroupId = GroupId(77);
 
 type Outcome = Result<(Wal, Recovered), WalDamage>;
 
-/// See the module.
+/// Runs the target on one input, in the format given in the module documentation.
 pub fn run(data: &[u8]) {
     let Some((flags, segments)) = data.split_first() else { return };
     let built = flags & BUILT != 0;
@@ -47,18 +47,18 @@ pub fn run(data: &[u8]) {
     let Ok((_, first)) = recovered(&mut disk) else { return };
     check_contiguous(&first);
     if first.durable.0 >= u64::MAX >> 1 {
-        // The last number that recovery takes: there is none to go on with.
+        // This is the highest LSN that recovery accepts, so no record can be appended.
         return;
     }
-    let (wal, second) = recovered(&mut disk).expect("what was recovered once is recovered again");
+    let (wal, second) = recovered(&mut disk).expect("a second recovery must succeed");
     assert_eq!((&first.groups, first.durable), (&second.groups, second.durable));
     go_on(wal, &mut disk);
-    let (_, third) = recovered(&mut disk).expect("a log that went on is recovered");
+    let (_, third) = recovered(&mut disk).expect("recovery must succeed after an append");
     assert_eq!(third.durable.0, first.durable.0 + 1, "one record was added");
     let mut expected = first.groups;
     expected.entry(GROUP).or_default().hard_state = added().1;
     for (id, group) in expected {
-        // A group of which nothing is known may be forgotten.
+        // Recovery may omit a group that has no state.
         let found = third.groups.get(&id).cloned().unwrap_or_default();
         assert_eq!(needed(found), needed(group), "of group {id}");
     }
@@ -75,7 +75,7 @@ fn split(mut rest: &[u8]) -> Vec<(u64, Vec<u8>)> {
     segments
 }
 
-/// Gives every batch the number of its segment, the log's salt and the checksum it needs.
+/// Fills in the segment sequence number, salt and checksum of each batch.
 fn repair(seq: u64, segment: &mut [u8]) {
     for start in (0..segment.len()).step_by(SECTOR) {
         let batch = &mut segment[start..];
@@ -105,7 +105,7 @@ fn check_contiguous(recovered: &Recovered) {
         }
         let covered = group.mark.as_ref().map_or(0, |m| m.index.0);
         if let Some(first) = group.entries.first() {
-            assert_eq!(first.index.0, covered.saturating_add(1), "where group {id} begins");
+            assert_eq!(first.index.0, covered.saturating_add(1), "first index of group {id}");
         }
         for older in &group.older_marks {
             assert!(older.index.0 < covered, "group {id} has {older:?} before its mark");
@@ -113,8 +113,8 @@ fn check_contiguous(recovered: &Recovered) {
     }
 }
 
-/// Earlier marks may still be there, or not: only a log that was written by this code repeats them in the heads of its
-/// segments.
+/// Drops the older snapshot marks before a comparison. They may or may not survive, because only
+/// logs written by the real WAL repeat them in each segment header.
 fn needed(mut group: RecoveredGroup) -> RecoveredGroup {
     group.older_marks.clear();
     group
@@ -125,13 +125,13 @@ fn added() -> (Record, HardState) {
     (Record::HardState(GROUP, state), state)
 }
 
-/// Appends a record and does what the log asks for, until it asks for nothing.
+/// Appends a record and executes the WAL's disk operations until it is durable.
 fn go_on(mut wal: Wal, disk: &mut MemoryDisk) {
     let executor = basalt_core::runtime::Executor::new();
     let handle = DiskHandle::new(executor.spawner());
     let lsn = wal.append(&[added().0]);
     drain(&mut wal, &handle, disk);
-    assert_eq!(wal.durable(), lsn, "everything asked for was done");
+    assert_eq!(wal.durable(), lsn, "the appended record must be durable");
 }
 
 fn drain(wal: &mut Wal, handle: &DiskHandle, disk: &mut MemoryDisk) {
@@ -147,10 +147,11 @@ fn drain(wal: &mut Wal, handle: &DiskHandle, disk: &mut MemoryDisk) {
         }
         wal.flush(handle);
     }
-    panic!("the log never comes to rest");
+    panic!("the WAL keeps issuing disk operations");
 }
 
-/// Logs of one and of several segments, as the log itself writes them.
+/// Returns seeds written by the real WAL with one or more segments, a torn log, and generator
+/// inputs.
 pub fn seeds() -> Seeds {
     let mut seeds = Seeds::new();
     for (name, batches) in [("empty", 0), ("one-batch", 1), ("three", 3), ("many-segments", 12)] {
@@ -172,14 +173,14 @@ pub fn seeds() -> Seeds {
     seeds
 }
 
-/// The last sector of a log never arrived.
+/// Simulates a torn write by removing the last sector, and disables checksum repair.
 fn torn(whole: &[u8]) -> Vec<u8> {
     let mut torn = whole[..whole.len() - SECTOR].to_vec();
     torn[0] = 0;
     torn
 }
 
-/// The records of the `number`th batch of a seed.
+/// Returns the records for the one-based batch `number` of a seed.
 fn history(number: u64) -> Vec<Record> {
     let (group, index) = (GroupId(1 + number % 2), LogIndex(1 + (number - 1) / 2));
     let data = Bytes::from(vec![number as u8; 300]);
@@ -197,7 +198,7 @@ fn history(number: u64) -> Vec<Record> {
     records
 }
 
-/// The input that is this disk; zeros at the end are left out.
+/// Converts the segments on `disk` to a fuzzer input, omitting trailing zero sectors.
 fn input(disk: &MemoryDisk) -> Vec<u8> {
     let mut input = vec![REPAIR];
     for (path, content) in disk.files() {

@@ -1,13 +1,13 @@
-//! The fuzz targets, without libFuzzer: each over its corpus, and over what a few thousand random
-//! changes make of it.
+//! Runs the fuzz targets without libFuzzer, on their corpus and on a few thousand random mutations
+//! of it.
 //!
-//! An input that broke a promise once lies in `fuzz/corpus/<target>/`, so it is tried on every run.
+//! Inputs that once caused a failure are kept in `fuzz/corpus/<target>/` as regression tests.
 
 use std::path::{Path, PathBuf};
 
 use basalt_fuzz::Target;
 
-/// The inputs of a target that are checked in, sorted by name.
+/// Returns the checked-in corpus of `target` as paths and contents, sorted by path.
 ///
 /// # Panics
 /// If the corpus cannot be read.
@@ -32,7 +32,7 @@ mod tests {
     use proptest::prelude::*;
     use proptest::sample::{Index, select};
 
-    /// A small change of an input.
+    /// A small mutation of an input.
     #[derive(Clone, Debug)]
     enum Change {
         Set(Index, u8),
@@ -88,7 +88,7 @@ mod tests {
         found.expect("a target of this name")
     }
 
-    /// Inputs near the corpus, and some far from it.
+    /// Generates mostly mutated corpus entries, and some fully random inputs.
     fn inputs(name: &str) -> impl Strategy<Value = Vec<u8>> + use<> {
         let corpus: Vec<Vec<u8>> = corpus(&target(name)).into_iter().map(|(_, b)| b).collect();
         let changed = (select(corpus), prop::collection::vec(change(), 1..6));
@@ -109,7 +109,7 @@ mod tests {
         }
     }
 
-    /// `WRITE_SEEDS=1 cargo test -p basalt-tests seeds` writes them.
+    /// Run `WRITE_SEEDS=1 cargo test -p basalt-tests seeds` to regenerate the seed files.
     #[test]
     fn the_seeds_are_checked_in_as_this_build_writes_them() {
         for target in basalt_fuzz::TARGETS {
@@ -119,7 +119,7 @@ mod tests {
             }
             let corpus: Vec<Vec<u8>> = corpus(&target).into_iter().map(|(_, b)| b).collect();
             for (seed, bytes) in (target.seeds)() {
-                assert!(corpus.contains(&bytes), "{seed} of {} is to be written anew", target.name);
+                assert!(corpus.contains(&bytes), "seed {seed} of {} is out of date", target.name);
             }
         }
     }
@@ -130,10 +130,10 @@ mod tests {
             .iter()
             .map(|(_, seed)| sql_text::plan_all(std::str::from_utf8(seed).unwrap()))
             .sum();
-        assert!(planned >= 12, "only {planned} statements of the seeds get through");
+        assert!(planned >= 12, "only {planned} seed statements were planned");
     }
 
-    /// Before, again and again, inside, behind as often.
+    /// Deeply nested statements as `(prefix, repeated opening, innermost text, repeated closing)`.
     const DEEP: [(&str, &str, &str, &str); 45] = [
         ("SELECT ", "(", "1", ")"),
         ("SELECT ", "NOT ", "TRUE", ""),
@@ -189,7 +189,8 @@ mod tests {
                 let text = [start, &open.repeat(n), inner, &close.repeat(n)].concat();
                 sql_text::run(text.as_bytes());
             }
-            // Chains in nested parentheses: each is short enough, all together are not.
+            // Operator chains inside nested parentheses: each chain is within the depth limit, but
+            // their total is not.
             let chains = format!("{}{inner}{}", "(".repeat(60), format!("{open})").repeat(60));
             sql_text::run([start, &chains].concat().as_bytes());
         }

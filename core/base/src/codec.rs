@@ -1,11 +1,13 @@
-//! Reading and writing of fields in disk records and wire messages.
+//! Encoding primitives for disk records and network messages.
 //!
-//! Little-endian fixed-width integers, LEB128 varints, and length-prefixed bytes. A reader never
-//! panics and never allocates more than its input holds: every length is checked against what is left.
+//! The format consists of little-endian fixed-width integers, LEB128 varints and length-prefixed
+//! byte strings. [`Reader`] accepts untrusted input: it checks every length against the remaining
+//! bytes, so it never panics and its allocations are bounded by the input size.
 
 use bytes::{Buf as _, Bytes};
 
-/// Why bytes could not be read: they are not what a writer of ours makes.
+/// A decoding error. The input is corrupt or was written by an incompatible version. `what` names
+/// the record or message being decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     #[error("{what}: {needed} bytes needed, {left} left")]
@@ -14,16 +16,16 @@ pub enum CodecError {
     UnknownTag { what: &'static str, tag: u64 },
     #[error("{what}: {why}")]
     Invalid { what: &'static str, why: &'static str },
-    #[error("{what}: version {version} is not one that this build reads")]
+    #[error("{what}: version {version} is not supported by this build")]
     NewerVersion { what: &'static str, version: u64 },
     #[error("{left} bytes left over after {what}")]
     TrailingBytes { what: &'static str, left: usize },
 }
 
-/// Result of reading.
+/// The result of a decoding operation.
 pub type CodecResult<T> = Result<T, CodecError>;
 
-/// Appends fields to a buffer.
+/// An encoder that appends fields to a growable buffer.
 #[derive(Debug, Default)]
 pub struct Writer {
     buffer: Vec<u8>,
@@ -34,7 +36,8 @@ impl Writer {
         Writer::default()
     }
 
-    /// A writer that goes on behind what `buffer` holds; [`Writer::into_vec`] gives it back.
+    /// Creates a writer that appends to the existing contents of `buffer`. [`Writer::into_vec`]
+    /// returns the buffer.
     pub fn append_to(buffer: Vec<u8>) -> Writer {
         Writer { buffer }
     }
@@ -79,7 +82,7 @@ impl Writer {
         self.buffer.extend_from_slice(&v.to_le_bytes());
     }
 
-    /// LEB128: 7 bits a byte, low bits first; 1 to 10 bytes.
+    /// Writes an LEB128 varint: 7 bits per byte, least significant first, 1 to 10 bytes in total.
     pub fn varint(&mut self, mut v: u64) {
         if v < 0x80 {
             return self.buffer.push(v as u8);
@@ -94,7 +97,7 @@ impl Writer {
         self.buffer.extend_from_slice(&bytes[..=len]);
     }
 
-    /// Varint length, then the bytes.
+    /// Writes the length as a varint, followed by the bytes.
     pub fn bytes(&mut self, v: &[u8]) {
         self.varint(v.len() as u64);
         self.buffer.extend_from_slice(v);
@@ -104,12 +107,12 @@ impl Writer {
         self.bytes(v.as_bytes());
     }
 
-    /// The bytes as they are, without a length.
+    /// Writes the bytes without a length prefix.
     pub fn raw(&mut self, v: &[u8]) {
         self.buffer.extend_from_slice(v);
     }
 
-    /// One byte of presence, then the value by `write`.
+    /// Writes a presence byte, followed by the value if there is one.
     pub fn option<T>(&mut self, v: Option<T>, write: impl FnOnce(&mut Writer, T)) {
         self.bool(v.is_some());
         if let Some(v) = v {
@@ -117,7 +120,7 @@ impl Writer {
         }
     }
 
-    /// Varint count, then each element by `write`.
+    /// Writes the number of items as a varint, followed by each item.
     pub fn list<T>(&mut self, items: &[T], mut write: impl FnMut(&mut Writer, &T)) {
         self.varint(items.len() as u64);
         for item in items {
@@ -138,11 +141,12 @@ impl Writer {
     }
 }
 
-/// Takes fields from the front of a buffer. Byte fields share the buffer's memory.
+/// A decoder that consumes fields from the front of a buffer. Byte strings are returned without
+/// copying.
 #[derive(Clone, Debug)]
 pub struct Reader {
     rest: Bytes,
-    /// What is being read, for errors.
+    /// The name of the record or message being decoded, for error messages.
     what: &'static str,
 }
 
@@ -151,17 +155,17 @@ impl Reader {
         Reader { rest: bytes, what }
     }
 
-    /// Bytes not yet read.
+    /// Returns the number of unread bytes.
     pub fn left(&self) -> usize {
         self.rest.len()
     }
 
-    /// Everything not yet read.
+    /// Returns all unread bytes.
     pub fn rest(self) -> Bytes {
         self.rest
     }
 
-    /// Succeeds when everything was read.
+    /// Checks that the input was consumed completely. Errors: [`CodecError::TrailingBytes`].
     pub fn finish(self) -> CodecResult<()> {
         if self.rest.is_empty() {
             Ok(())
@@ -178,7 +182,7 @@ impl Reader {
         Err(CodecError::UnknownTag { what: self.what, tag: tag.into() })
     }
 
-    /// The next `len` bytes, without a length prefix, shared with the input.
+    /// Reads `len` bytes that have no length prefix. The result shares the input buffer.
     pub fn raw(&mut self, len: usize) -> CodecResult<Bytes> {
         if self.rest.len() < len {
             return self.truncated(len);
@@ -204,7 +208,7 @@ impl Reader {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => self.invalid("a truth value other than 0 and 1"),
+            _ => self.invalid("invalid boolean value"),
         }
     }
 
@@ -238,22 +242,22 @@ impl Reader {
             let byte = self.u8()?;
             let part = u64::from(byte & 0x7f);
             if shift == 63 && part > 1 {
-                return self.invalid("a varint above 64 bits");
+                return self.invalid("varint overflows 64 bits");
             }
             value |= part << shift;
             if byte & 0x80 == 0 {
                 return Ok(value);
             }
         }
-        self.invalid("a varint of more than ten bytes")
+        self.invalid("varint is longer than 10 bytes")
     }
 
-    /// A varint that must fit `T`.
+    /// Reads a varint and converts it to `T`. Fails if the value is out of range for `T`.
     pub fn varint_as<T: TryFrom<u64>>(&mut self) -> CodecResult<T> {
         let value = self.varint()?;
         match T::try_from(value) {
             Ok(v) => Ok(v),
-            Err(_) => self.invalid("a number too large for its field"),
+            Err(_) => self.invalid("integer out of range for its field"),
         }
     }
 
@@ -266,7 +270,7 @@ impl Reader {
         let bytes = self.bytes()?;
         match std::str::from_utf8(&bytes) {
             Ok(s) => Ok(s.to_owned()),
-            Err(_) => self.invalid("text that is not UTF-8"),
+            Err(_) => self.invalid("string is not valid UTF-8"),
         }
     }
 
@@ -277,7 +281,8 @@ impl Reader {
         if self.bool()? { Ok(Some(read(self)?)) } else { Ok(None) }
     }
 
-    /// A list; each element takes at least one byte, which bounds the count.
+    /// Reads a list written by [`Writer::list`]. Each item must occupy at least one byte, so a
+    /// count above the remaining length is rejected before allocating.
     pub fn list<T>(
         &mut self,
         mut read: impl FnMut(&mut Reader) -> CodecResult<T>,

@@ -1,14 +1,14 @@
-//! The byte form of values that live in logs, snapshots and messages.
+//! Binary encoding of the values in log entries, snapshots and messages.
 //!
-//! A type has one byte form, [`Wire`]. A struct's form is its fields one after another, and
-//! [`wire_struct!`](crate::wire_struct) lists them in that order:
+//! Each type has one encoding, defined by its [`Wire`] implementation. A struct is encoded as its
+//! fields in the order given to [`wire_struct!`](crate::wire_struct):
 //!
 //! ```text
-//! wire_struct!(Tier { name, replication_factor });      // "name" bytes, then the factor's varint
+//! wire_struct!(Tier { name, replication_factor });      // the name, then the factor as a varint
 //! ```
 //!
-//! The list *is* the format: it is append-only, and whoever frames the value (a log entry, a
-//! snapshot) writes the format version in front. Enums are written by hand, a tag byte first.
+//! The field list defines the format, so it is append-only. The enclosing log entry or snapshot
+//! records the format version. Enums are encoded as a tag byte followed by the variant's fields.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,13 +23,13 @@ use super::ids::{
     TableId, TransactionId, UserId,
 };
 
-/// A value with one byte form: what `write` appends, `read` takes off again.
+/// A type with a binary encoding. `read` must consume exactly the bytes that `write` appends.
 pub trait Wire: Sized {
     fn write(&self, w: &mut Writer);
     fn read(r: &mut Reader) -> CodecResult<Self>;
 }
 
-/// Gives a struct its byte form: the named fields in the order of the list.
+/// Implements [`Wire`] for a struct by encoding the listed fields in order.
 #[macro_export]
 macro_rules! wire_struct {
     ($name:ident { $($field:ident),* $(,)? }) => {
@@ -46,7 +46,7 @@ macro_rules! wire_struct {
     };
 }
 
-/// Gives an enum without fields its byte form: one tag byte a variant.
+/// Implements [`Wire`] for a fieldless enum by encoding each variant as its tag byte.
 #[macro_export]
 macro_rules! wire_tags {
     ($name:ident { $($variant:ident = $tag:literal),* $(,)? }) => {
@@ -262,7 +262,7 @@ impl Wire for SqlState {
     fn read(r: &mut Reader) -> CodecResult<Self> {
         match SqlState::from_code(&r.string()?) {
             Some(state) => Ok(state),
-            None => r.invalid("a SQLSTATE this build does not know"),
+            None => r.invalid("unrecognized SQLSTATE"),
         }
     }
 }

@@ -1,22 +1,23 @@
-//! The error a user sees: a SQLSTATE, a message and PostgreSQL's optional fields.
+//! Errors reported to clients: a SQLSTATE, a message and PostgreSQL's optional error fields.
 
 use std::fmt;
 
 pub use super::sqlstate::SqlState;
 
-/// Optional parts of an error, boxed so that `Result<T, SqlError>` stays small.
+/// The optional fields of an `ErrorResponse`. Boxed in [`SqlError`] to keep `SqlResult` small.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ErrorFields {
     pub detail: Option<String>,
     pub hint: Option<String>,
-    /// 1-based character position in the query text.
+    /// The one-based character position in the query text.
     pub position: Option<u32>,
     pub schema: Option<String>,
     pub table: Option<String>,
     pub column: Option<String>,
     pub data_type: Option<String>,
     pub constraint: Option<String>,
-    /// Where in the client's data the error is. Whoever has the client says so: it does not travel.
+    /// The `CONTEXT` field, which locates the error in the client's data. It is set by the instance
+    /// that serves the client and is not sent between instances.
     pub context: Option<String>,
 }
 
@@ -26,16 +27,16 @@ const ROWS_ELSEWHERE: &str = "the rows are moving to another replica set";
 const STATEMENT_OUTDATED: &str = "could not serialize access: rows changed while the statement ran";
 const TABLE_CHANGED: &str = "the definition of a table has changed";
 
-/// An error of a statement, ready to become an `ErrorResponse`.
+/// A statement error, with the contents of a PostgreSQL `ErrorResponse`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SqlError {
     pub state: SqlState,
-    /// What was tried and what is wrong: PostgreSQL's primary message, lower case, no full stop.
+    /// The primary message. Follows PostgreSQL's style: lower case, with no final period.
     pub message: String,
     pub fields: Box<ErrorFields>,
 }
 
-/// Result of anything a statement does.
+/// The result of an operation that can fail with an SQL error.
 pub type SqlResult<T> = Result<T, SqlError>;
 
 impl SqlError {
@@ -43,15 +44,16 @@ impl SqlError {
         SqlError { state, message: message.into(), fields: Box::default() }
     }
 
-    /// `0A000`: the part of SQL named by `what` is not supported.
+    /// Returns a `feature_not_supported` error (0A000) with the message "`what` is not supported".
     pub fn unsupported(what: impl fmt::Display) -> SqlError {
         SqlError::new(SqlState::FeatureNotSupported, format!("{what} is not supported"))
     }
 
-    /// `0A000`: a transaction changes a table that it has used, and has deferred the check of a foreign key.
+    /// Returns the error (0A000) for a schema change in a transaction that has pending deferred
+    /// foreign key checks.
     pub fn change_with_deferred_checks() -> SqlError {
         SqlError::unsupported("a schema change after rows have violated a deferred foreign key")
-            .with_hint("Write the rows that are referred to first, or commit before the change.")
+            .with_hint("Insert the referenced rows first, or commit before the schema change.")
     }
 
     /// `0A000`: a prepared statement would now have other parameters or columns than its client was
@@ -102,7 +104,7 @@ impl SqlError {
         plan_changed.then_some("RevalidateCachedQuery")
     }
 
-    /// `XX000`: a broken invariant of ours, reported instead of a panic.
+    /// Returns an `internal_error` (XX000), which reports a violated invariant without panicking.
     pub fn internal(message: impl Into<String>) -> SqlError {
         SqlError::new(SqlState::InternalError, message)
     }
@@ -125,7 +127,7 @@ impl SqlError {
         self
     }
 
-    /// `position` is 1-based, in characters.
+    /// Sets the error position in the query text, as a one-based character offset.
     #[must_use]
     pub fn at(mut self, position: u32) -> SqlError {
         self.fields.position = Some(position);

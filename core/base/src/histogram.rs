@@ -1,24 +1,25 @@
-//! How often something took how long, in few fixed steps.
+//! A latency histogram with fixed buckets.
 
 use std::time::Duration;
 
-/// Upper bounds of the buckets in microseconds: three a decade from 10 µs to 10 s.
+/// The inclusive upper bounds of the buckets in microseconds, three per decade from 10 µs to 10 s.
 pub const BOUNDS_US: [u64; 19] = [
     10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000,
     500_000, 1_000_000, 2_000_000, 5_000_000, 10_000_000,
 ];
 
-/// Counts of times. A time on a bound counts below it.
+/// A histogram of durations. A duration equal to a bound is counted in that bound's bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Histogram {
-    /// One a bound; longer times are in `count` only.
+    /// The non-cumulative count for each bound. Durations above the last bound appear only in
+    /// `count` and `sum_us`.
     pub buckets: [u64; BOUNDS_US.len()],
     pub count: u64,
     pub sum_us: u64,
 }
 
 impl Histogram {
-    /// Counts one time.
+    /// Records one duration.
     pub fn observe(&mut self, time: Duration) {
         let us = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_US.partition_point(|bound| *bound < us);
@@ -29,7 +30,8 @@ impl Histogram {
         self.sum_us = self.sum_us.saturating_add(us);
     }
 
-    /// What was counted since it was `earlier`.
+    /// Returns the observations recorded since `earlier`, which must be a previous copy of this
+    /// histogram.
     pub fn since(&self, earlier: &Histogram) -> Histogram {
         Histogram {
             buckets: std::array::from_fn(|k| self.buckets[k] - earlier.buckets[k]),
@@ -38,7 +40,8 @@ impl Histogram {
         }
     }
 
-    /// The bound below which this share of the times is, in percent; the last bound for longer times.
+    /// Returns the upper bound, in microseconds, of the bucket that contains the given percentile.
+    /// The result is capped at the last bound, and is 0 for an empty histogram.
     pub fn percentile_us(&self, percent: u64) -> u64 {
         let wanted = (self.count * percent).div_ceil(100);
         let below = self.buckets.iter().scan(0, |below, count| {
@@ -50,7 +53,7 @@ impl Histogram {
         if self.count == 0 { 0 } else { found.unwrap_or(BOUNDS_US[BOUNDS_US.len() - 1]) }
     }
 
-    /// 0 without any.
+    /// Returns the mean in microseconds, or 0 for an empty histogram.
     pub fn mean_us(&self) -> u64 {
         self.sum_us.checked_div(self.count).unwrap_or(0)
     }

@@ -1,11 +1,12 @@
-//! The identities everything else is keyed by.
+//! Identifier types.
 //!
-//! Each is a newtype, so that an index cannot be passed for an id, nor a table for a bucket.
-//! Widths are part of the disk and wire formats and never depend on the machine.
+//! Each identifier is a newtype, so the compiler rejects a log index used as an id or a table id
+//! used as a bucket id. The integer widths are part of the disk and wire formats and do not depend
+//! on the platform.
 
 use std::fmt;
 
-/// Declares a newtype over an integer with the traits every id needs.
+/// Declares an integer newtype with the traits that all identifiers need.
 macro_rules! id {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
         $(#[$doc])*
@@ -27,48 +28,51 @@ macro_rules! id {
 }
 
 id!(
-    /// One shard replica: one core, one thread, one data directory. Also its Raft id in every
-    /// group, and `_pico_instance.raft_id`. Never reused; 0 means "not yet given".
+    /// Identifies an instance: one shard replica with its own core, thread and data directory. It
+    /// is also the instance's Raft id in every group, and appears as `_pico_instance.raft_id`. Ids
+    /// are never reused, and 0 means unassigned.
     InstanceId(u64)
 );
 id!(
-    /// A Raft group. 0 is the ring; replica sets count from 1.
+    /// Identifies a Raft group. Group 0 is the ring, and replica sets are numbered from 1.
     GroupId(u64)
 );
 id!(
-    /// A bucket, 1..=bucket count of its tier (3,000 by default). Global tables use [`BucketId::GLOBAL`].
+    /// Identifies a bucket, from 1 to the bucket count of its tier (3,000 by default). Global
+    /// tables use [`BucketId::GLOBAL`].
     BucketId(u16)
 );
 id!(
-    /// A table; also its PostgreSQL oid. User tables start at [`TableId::FIRST_USER`].
+    /// Identifies a table, and is also its OID. User tables start at [`TableId::FIRST_USER`].
     TableId(u32)
 );
 id!(
-    /// An index; also its PostgreSQL oid, drawn from the same counter as [`TableId`].
+    /// Identifies an index, and is also its OID. Allocated from the same counter as [`TableId`].
     IndexId(u32)
 );
 id!(
-    /// A constraint that has no index; also its PostgreSQL oid, drawn from the same counter as [`TableId`].
+    /// Identifies a constraint that has no index, and is also its OID. Allocated from the same
+    /// counter as [`TableId`].
     ConstraintId(u32)
 );
 id!(
-    /// A schema as SQL has it, a space of names; also its PostgreSQL oid.
+    /// Identifies an SQL schema, and is also its OID.
     NamespaceId(u32)
 );
 id!(
-    /// A database user or role; also its PostgreSQL oid.
+    /// Identifies a user or role, and is also its OID.
     UserId(u32)
 );
 id!(
-    /// A client connection, unique for the lifetime of one instance process.
+    /// Identifies a client connection. Unique within one incarnation of an instance.
     ConnId(u64)
 );
 id!(
-    /// One disk operation in flight, unique for the lifetime of one instance process.
+    /// Identifies an in-flight disk operation. Unique within one incarnation of an instance.
     OpId(u64)
 );
 id!(
-    /// Position in a group's Raft log. The first entry is 1; 0 is "before everything".
+    /// An index in a Raft log. The first entry has index 1, and 0 denotes the position before it.
     LogIndex(u64)
 );
 id!(
@@ -76,52 +80,53 @@ id!(
     Term(u64)
 );
 id!(
-    /// Version of the catalog; it grows by one with every committed change of schema or rights.
+    /// The catalog version, incremented by each committed schema or privilege change.
     CatalogVersion(u64)
 );
 id!(
-    /// Hybrid logical time of a version: 52 bits of microseconds, 12 bits of counter.
+    /// A hybrid logical clock timestamp, used for MVCC versions: 52 bits of microseconds since the
+    /// Unix epoch, followed by a 12-bit logical counter.
     Timestamp(u64)
 );
 
-/// A transaction over several statements, unique in the life of a cluster.
+/// Identifies a multi-statement transaction. Unique over the lifetime of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct TransactionId {
-    /// Where its client is connected.
+    /// The instance to which the client is connected.
     pub instance: InstanceId,
-    /// Counts from a random number in each life of that instance.
+    /// A per-instance counter that starts at a random value in each incarnation.
     pub number: u64,
 }
 
 impl GroupId {
-    /// The group that holds the catalog and the topology.
+    /// The ring: the cluster-wide Raft group that replicates the catalog and the topology.
     pub const RING: GroupId = GroupId(0);
-    /// The replica set that a cluster begins with: it has all rows until buckets move.
+    /// The cluster's initial replica set, which owns all buckets until rebalancing moves some.
     pub const FIRST: GroupId = GroupId(1);
 }
 
 impl BucketId {
-    /// The one bucket of a global table.
+    /// The single bucket that holds all rows of a global table.
     pub const GLOBAL: BucketId = BucketId(0);
 }
 
 impl TableId {
-    /// The first id given to a table of a user; PostgreSQL reserves the oids below.
+    /// The first OID for user tables. PostgreSQL reserves lower OIDs for system objects.
     pub const FIRST_USER: TableId = TableId(16_384);
 }
 
 impl Timestamp {
-    /// Bits of the logical counter below the microseconds.
+    /// The number of low-order bits that hold the logical counter.
     pub const COUNTER_BITS: u32 = 12;
-    /// After every version that can exist.
+    /// A timestamp later than every MVCC version.
     pub const MAX: Timestamp = Timestamp(u64::MAX);
 
-    /// The first timestamp of a microsecond since the Unix epoch.
+    /// Returns the timestamp with `micros` since the Unix epoch and a logical counter of zero.
     pub fn from_micros(micros: u64) -> Timestamp {
         Timestamp(micros << Self::COUNTER_BITS)
     }
 
-    /// Microseconds since the Unix epoch.
+    /// Returns the physical component, in microseconds since the Unix epoch.
     pub fn micros(self) -> u64 {
         self.0 >> Self::COUNTER_BITS
     }

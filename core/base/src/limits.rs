@@ -1,32 +1,39 @@
-//! Bounds on what a statement may hold, each with the SQLSTATE a client sees at the bound.
+//! Size limits for statements and values, each with the SQLSTATE reported when it is exceeded.
 //!
-//! Where PostgreSQL has a limit, ours is the same or lower, so that what fits here fits there.
+//! Where PostgreSQL has a corresponding limit, ours is equal or lower, so anything that fits in
+//! Basalt also fits in PostgreSQL.
 
-/// Columns of a table (54011), as PostgreSQL.
+/// The maximum number of columns in a table (54011). Same as PostgreSQL.
 pub const TABLE_COLUMNS_MAX: usize = 1600;
-/// Columns of what a statement returns (54011), as PostgreSQL; the protocol counts them in 16 bits.
+/// The maximum number of columns in a result (54011). Same as PostgreSQL. The wire protocol uses a
+/// 16-bit count.
 pub const TARGETS_MAX: usize = 1664;
-/// Bytes of an identifier; longer ones are cut, as PostgreSQL does with a notice.
+/// The maximum length of an identifier in bytes. Longer identifiers are truncated, as in
+/// PostgreSQL.
 pub const NAME_BYTES_MAX: usize = 63;
-/// Parameters of a statement: the protocol counts them in 16 bits.
+/// The maximum number of parameters in a statement. The wire protocol uses a 16-bit count.
 pub const PARAMS_MAX: usize = 65_535;
-/// Bytes of one value (54000): what `repeat`, `lpad` and `||` may make, and a row may hold.
+/// The maximum size of a value in bytes (54000). Limits both stored rows and the results of
+/// functions such as `repeat`, `lpad` and `||`.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
-/// Bytes of keys and rows that one statement may write (54000): they are one entry of the log, which
-/// travels in one piece.
+/// The maximum total size in bytes of the keys and rows that one statement writes (54000). They
+/// form a single Raft log entry, which is replicated in one message.
 pub const WRITE_BYTES_MAX: usize = 32 << 20;
-/// Bytes of a statement's parameters, or of its result, between two instances (54000).
+/// The maximum size in bytes of a statement's parameters or result when forwarded between instances
+/// (54000).
 pub const FORWARDED_BYTES_MAX: usize = 48 << 20;
-/// Elements of an array value.
+/// The maximum number of elements in an array (54000).
 pub const ARRAY_ELEMENTS_MAX: usize = 1 << 20;
-/// Bytes of an encoded key (54000): keys are copied into log entries, locks and range ends.
+/// The maximum size of an encoded key in bytes (54000). Keys are copied into log entries, locks and
+/// range bounds.
 pub const KEY_BYTES_MAX: usize = 8 << 10;
-/// Changes of users, rights and parameters that one statement may make (54000): each is an entry of the
-/// ring, and grantees, privileges and objects multiply.
+/// The maximum number of role, privilege and parameter changes in one statement (54000). Each
+/// change is a ring log entry, and a `GRANT` multiplies grantees by privileges by objects.
 pub const CATALOG_CHANGES_MAX: usize = 1_000;
-/// Items of all FROM clauses of a statement (54001): each makes the tree of joins one level deeper.
+/// The maximum number of `FROM` items in a statement (54001). Each item adds a level to the join
+/// tree.
 pub const RELATIONS_MAX: usize = 500;
-/// Depth of a parsed or built expression (54001): evaluation recurses once a level.
+/// The maximum depth of an expression (54001). Evaluation recurses once per level.
 pub const EXPR_DEPTH_MAX: usize = 256;
 
 const _: () = assert!(TABLE_COLUMNS_MAX <= TARGETS_MAX && TARGETS_MAX <= u16::MAX as usize);

@@ -1,32 +1,35 @@
-//! The one place where an error gets its SQLSTATE (PostgreSQL 15, appendix A).
+//! The SQLSTATE error codes that the server uses (PostgreSQL 15 manual, appendix A).
 
-/// Declares the codes with their five characters.
+/// Declares [`SqlState`] from a list of variants and their five-character codes.
 macro_rules! states {
     ($($(#[$doc:meta])* $name:ident = $code:literal,)*) => {
-        /// A SQLSTATE: what programs decide by.
+        /// A SQLSTATE error code, which clients use to classify errors.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum SqlState { $($(#[$doc])* $name,)* }
 
         impl SqlState {
-            /// Every code this server can send.
+            /// All codes that the server can send.
             pub const ALL: &'static [SqlState] = &[$(SqlState::$name,)*];
 
-            /// The five characters.
+            /// Returns the five-character code.
             pub fn code(self) -> &'static str {
                 match self { $(SqlState::$name => $code,)* }
             }
 
-            /// Whether values or rows are to blame, not the text of the statement.
+            /// Returns whether the error is caused by data rather than by the statement: a
+            /// cardinality violation (class 21), data exception (22) or integrity constraint
+            /// violation (23).
             pub fn is_about_data(self) -> bool {
                 matches!(&self.code()[..2], "21" | "22" | "23")
             }
 
-            /// Whether there is something of that name already.
+            /// Returns whether the error reports that a schema, table or other object already
+            /// exists.
             pub fn is_duplicate(self) -> bool {
                 matches!(self.code(), "42P06" | "42P07" | "42710")
             }
 
-            /// The state with these five characters, if this server knows it.
+            /// Looks up a five-character code. Returns `None` if the server does not use it.
             pub fn from_code(code: &str) -> Option<SqlState> {
                 match code { $($code => Some(SqlState::$name),)* _ => None }
             }

@@ -549,7 +549,7 @@ mod tests {
         assert_eq!(refused(b"{\"seed\": 7}"), expected);
         assert_eq!(refused(b"B\0"), expected);
         let newer = [MAGIC.as_slice(), &[VERSION + 1]].concat();
-        assert!(refused(&newer).contains("not one that this build reads"), "{}", refused(&newer));
+        assert!(refused(&newer).contains("not supported by this build"), "{}", refused(&newer));
     }
 
     proptest::proptest! {

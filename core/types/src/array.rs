@@ -1,12 +1,13 @@
-//! Arrays of one to six dimensions.
+//! Array values with up to six dimensions.
 //!
-//! An array is the list of its elements, row by row, and the lengths of its dimensions:
+//! An array is stored as its elements in row-major order, plus the length of each dimension:
 //!
 //! ```text
 //!   {{1,2,3},{4,5,6}}     lengths 2, 3     elements 1 2 3 4 5 6
 //!   {}                    no lengths       no elements
 //! ```
-//! Subscripts begin at 1. PostgreSQL's arrays with other bounds are refused where they come in.
+//! Subscripts always start at 1. PostgreSQL also allows other lower bounds, which are rejected on
+//! input.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -15,19 +16,22 @@ use basalt_base::{SqlError, SqlResult, SqlState, limits};
 
 use super::Datum;
 
-/// As in PostgreSQL.
+/// The maximum number of array dimensions (PostgreSQL's `MAXDIM`).
 pub const DIMENSIONS_MAX: usize = 6;
 
-/// How long each dimension is, the outermost first; none for an array without elements.
+/// The length of each dimension of an array, outermost first. An empty array has no dimensions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Lengths {
-    // In this order arrays with the same elements are compared.
+    // The field order matters, because the derived `Ord` breaks ties between arrays with equal
+    // elements.
     count: usize,
     of: [usize; DIMENSIONS_MAX],
 }
 
 impl Lengths {
-    /// Errors: 54000 for too many dimensions or elements.
+    /// Creates dimensions from their lengths. If any length is zero, the result has no dimensions.
+    ///
+    /// Errors: 54000 if there are too many dimensions or elements.
     pub fn new(lengths: &[usize]) -> SqlResult<Lengths> {
         let mut of = [0; DIMENSIONS_MAX];
         let Some(place) = of.get_mut(..lengths.len()) else {
@@ -42,12 +46,13 @@ impl Lengths {
         Ok(Lengths { count: lengths.len(), of })
     }
 
-    /// How many elements there are in all.
+    /// Returns the total number of elements.
     pub fn elements(&self) -> usize {
         if self.is_empty() { 0 } else { self.iter().product() }
     }
 
-    /// How many elements one step of a dimension, counted from 0, passes over.
+    /// Returns the distance, in elements, between consecutive subscripts of the zero-based
+    /// `dimension`.
     fn stride(&self, dimension: usize) -> usize {
         self[dimension + 1..].iter().product()
     }
@@ -61,7 +66,7 @@ impl Deref for Lengths {
     }
 }
 
-/// 54000.
+/// Returns the error (54000) for an array with more than [`DIMENSIONS_MAX`] dimensions.
 pub fn too_many_dimensions(dimensions: usize) -> SqlError {
     let message = format!(
         "number of array dimensions ({dimensions}) exceeds the maximum allowed ({DIMENSIONS_MAX})"
@@ -69,25 +74,26 @@ pub fn too_many_dimensions(dimensions: usize) -> SqlError {
     SqlError::new(SqlState::ProgramLimitExceeded, message)
 }
 
-/// 54000 for more elements than an array may have.
+/// Checks an element count against the array size limit. Errors: 54000.
 pub fn check_count(elements: usize) -> SqlResult<()> {
     if elements <= limits::ARRAY_ELEMENTS_MAX { Ok(()) } else { Err(too_many_elements()) }
 }
 
-/// 54000.
+/// Returns the error (54000) for an array that exceeds the size limit.
 pub fn too_many_elements() -> SqlError {
     let message =
         format!("array size exceeds the maximum allowed ({})", limits::ARRAY_ELEMENTS_MAX);
     SqlError::new(SqlState::ProgramLimitExceeded, message)
 }
 
-/// See the module. As a slice it is all elements, of whatever dimension.
+/// An immutable array value that is cheap to clone. Dereferences to all of its elements in
+/// row-major order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Array(Form);
 
 #[derive(Clone, Debug, PartialEq)]
 enum Form {
-    /// One dimension, or none.
+    /// An empty or one-dimensional array.
     List(Arc<[Datum]>),
     Nested(Arc<Nested>),
 }
@@ -134,7 +140,8 @@ impl FromIterator<Datum> for Array {
 }
 
 impl Array {
-    /// An array of these lengths, which say how many elements there are.
+    /// Creates an array from elements in row-major order. Panics if their number does not match
+    /// `lengths`.
     pub fn new(lengths: Lengths, elements: Vec<Datum>) -> Array {
         assert_eq!(lengths.elements(), elements.len(), "elements of an array of {lengths:?}");
         match lengths.len() {
@@ -155,18 +162,19 @@ impl Array {
         }
     }
 
-    /// Whether it has more than one dimension.
+    /// Returns whether the array has more than one dimension.
     pub fn is_nested(&self) -> bool {
         matches!(self.0, Form::Nested(_))
     }
 
-    /// The array with another value in the place of each element.
+    /// Applies `transform` to each element and returns an array of the same shape.
     pub fn map(&self, change: impl FnMut(&Datum) -> SqlResult<Datum>) -> SqlResult<Array> {
         let elements = self.iter().map(change).collect::<SqlResult<Vec<Datum>>>()?;
         Ok(Array::new(self.lengths(), elements))
     }
 
-    /// The element at these subscripts, from 1; `None` outside, and for other than one subscript a dimension.
+    /// Returns the element at the one-based `subscripts`, or `None` if a subscript is out of range
+    /// or their number differs from the number of dimensions.
     pub fn get_at(&self, subscripts: &[i32]) -> Option<&Datum> {
         let lengths = self.lengths();
         if subscripts.len() != lengths.len() {
@@ -183,8 +191,9 @@ impl Array {
         self.get(at)
     }
 
-    /// What lies within these bounds, first and last, of the outer dimensions, and all of the others; empty if there is
-    /// nothing.
+    /// Returns the array slice `a[first:last]...`. `bounds` holds inclusive, one-based bounds for
+    /// the leading dimensions and is clamped to the array. The remaining dimensions are included in
+    /// full. The result is empty if the bounds select no element.
     pub fn slice(&self, bounds: &[(i32, i32)]) -> Array {
         let mut lengths = self.lengths();
         if bounds.len() > lengths.len() {
@@ -205,9 +214,11 @@ impl Array {
         Array::new(lengths, elements.collect())
     }
 
-    /// The array with another element at these subscripts, from 1. One of one dimension grows as far as it has to.
+    /// Returns a copy with the element at the one-based `subscripts` replaced. A one-dimensional
+    /// array is extended with NULLs as needed.
     ///
-    /// Errors: 2202E outside of several dimensions, and for another number of subscripts; 54000.
+    /// Errors: 2202E if the number of subscripts is wrong or a subscript of a multidimensional
+    /// array is out of range, 54000 if the result is too large.
     pub fn with_element(&self, subscripts: &[i32], element: Datum) -> SqlResult<Array> {
         if !self.is_empty() && subscripts.len() != self.lengths().len() {
             return Err(subscript_error("wrong number of array subscripts"));
@@ -216,10 +227,11 @@ impl Array {
         self.with_slice(&bounds, &[element])
     }
 
-    /// The array with `values`, of which there may be more, in the place of what lies within these bounds, first and last.
-    /// Without one it is that of the dimension. One of one dimension grows as far as it has to.
+    /// Returns a copy with the slice at the inclusive, one-based `bounds` replaced by `values`. An
+    /// omitted bound defaults to the bound of its dimension, and surplus values are ignored. A
+    /// one-dimensional array is extended with NULLs as needed.
     ///
-    /// Errors: as [`Array::with_element`]; 2202E for too few values.
+    /// Errors: as [`Array::with_element`], and 2202E if there are too few values.
     pub fn with_slice(
         &self,
         bounds: &[(Option<i32>, Option<i32>)],
@@ -272,9 +284,10 @@ impl Array {
         Ok(Array::new(grown, elements))
     }
 
-    /// Arrays of the same lengths, side by side in a new outermost dimension; `None` if their lengths differ.
+    /// Combines arrays into one array with an additional outermost dimension. Returns `None` if
+    /// their dimensions differ.
     ///
-    /// Errors: 54000.
+    /// Errors: 54000 if the result is too large.
     pub fn stack<'a>(parts: impl Iterator<Item = &'a Array>) -> SqlResult<Option<Array>> {
         let (mut count, mut inner, mut elements) = (0, None, Vec::new());
         for part in parts {
@@ -293,7 +306,8 @@ impl Array {
         Ok(Some(Array::new(Lengths::new(&lengths)?, elements)))
     }
 
-    /// The arrays in the outermost of several dimensions.
+    /// Returns the subarrays along the outermost dimension. Yields nothing unless the array is
+    /// multidimensional.
     pub fn parts(&self) -> impl Iterator<Item = Array> {
         let mut lengths = self.lengths();
         lengths.of.rotate_left(1);
@@ -305,9 +319,10 @@ impl Array {
             .map(move |elements| Array::new(lengths, elements.to_vec()))
     }
 
-    /// `left || right`: of the same number of dimensions, or one is an element of the outermost dimension of the other.
+    /// Implements `left || right`. The operands must have the same number of dimensions, or one
+    /// must have the shape of a subarray of the other.
     ///
-    /// Errors: 2202E for lengths that do not fit, 54000.
+    /// Errors: 2202E for incompatible dimensions, 54000 if the result is too large.
     pub fn concat(left: &Array, right: &Array) -> SqlResult<Array> {
         let (a, b) = (left.lengths(), right.lengths());
         if a.is_empty() || b.is_empty() {
@@ -339,7 +354,8 @@ impl Array {
         Ok(Array::new(lengths, left.iter().chain(right.iter()).cloned().collect()))
     }
 
-    /// Each element, with how many brackets open before it and close behind it.
+    /// Yields each element with the number of brackets that open before it and close after it in
+    /// the text format.
     pub fn bracketed(&self) -> impl Iterator<Item = (usize, &Datum, usize)> {
         let lengths = self.lengths();
         let edges = move |nth: usize| {
@@ -352,7 +368,8 @@ impl Array {
     }
 }
 
-/// Where the elements of a part of these lengths, which begins at `firsts`, are among those of the whole.
+/// Returns the row-major offsets, in an array with dimensions `whole`, of the elements of a slice
+/// with dimensions `part` that starts at the zero-based subscripts `starts`.
 fn places(
     whole: &Lengths,
     firsts: &[usize; DIMENSIONS_MAX],
@@ -369,7 +386,7 @@ fn places(
     (0..part.elements()).map(place)
 }
 
-/// 2202E.
+/// Returns an `array_subscript_error` (2202E).
 fn subscript_error(message: &str) -> SqlError {
     SqlError::new(SqlState::ArraySubscriptError, message)
 }
@@ -385,7 +402,7 @@ mod tests {
 
     use super::*;
 
-    /// An array of these lengths with the elements 1, 2, ….
+    /// Returns an array with the given dimensions and the elements 1, 2, 3 and so on.
     fn numbered(lengths: &[usize]) -> Array {
         let lengths = Lengths::new(lengths).unwrap();
         Array::new(lengths, (1..=lengths.elements()).map(|n| Datum::Int4(n as i32)).collect())
@@ -416,7 +433,7 @@ mod tests {
     }
 
     proptest! {
-        /// The parts of an array are what it was stacked from, and joined they are the array.
+        /// `subarrays`, `slice` and `concat` are consistent with `stack`.
         #[test]
         fn stacked_arrays_come_apart(lengths in prop::collection::vec(1..4usize, 1..5), count in 1..4usize) {
             let part = numbered(&lengths);

@@ -1,15 +1,20 @@
-//! The text form of arrays: `{a,"b c",NULL}`, `{{1,2},{3,4}}`.
+//! The text format of arrays, such as `{a,"b c",NULL}` or `{{1,2},{3,4}}`.
 //!
-//! An element is quoted where it is empty, reads `NULL`, or holds a brace, comma, quote, backslash
-//! or blank. Bounds may stand before it, `[1:2][1:2]={{1,2},{3,4}}`; others than from 1 give 0A000. Source: manual 8.15.
+//! An element is quoted if it is empty, spells `NULL`, or contains a brace, comma, quote, backslash
+//! or whitespace. A literal may start with explicit bounds, as in `[1:2][1:2]={{1,2},{3,4}}`. Lower
+//! bounds other than 1 are not supported (0A000).
+//!
+//! Source: PostgreSQL manual, section 8.15.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
 use super::array::{DIMENSIONS_MAX, Lengths, check_count, too_many_dimensions};
 
-/// Splits a literal into its elements, unquoted, row by row; `None` is NULL.
+/// Parses an array literal into its dimensions and its unquoted elements in row-major order. A
+/// `None` element is NULL.
 ///
-/// Errors: 22P02 for what is no array, 0A000 for one with other bounds, 54000 for too many elements or dimensions.
+/// Errors: 22P02 for a malformed literal, 0A000 for a lower bound other than 1, 54000 for too many
+/// elements or dimensions.
 pub fn split(text: &str) -> SqlResult<(Lengths, Vec<Option<String>>)> {
     let mut body = text.trim_matches(is_blank);
     let mut announced = None;
@@ -34,7 +39,7 @@ pub fn split(text: &str) -> SqlResult<(Lengths, Vec<Option<String>>)> {
     Ok((lengths, parser.elements))
 }
 
-/// The lengths in `[1:2][3]=…`, and what is behind them.
+/// Parses the explicit bounds in `[1:2][3]=...`. Returns the dimensions and the text after the `=`.
 fn bounds<'t>(text: &str, body: &'t str) -> SqlResult<(Lengths, &'t str)> {
     let detail = "\"[\" must introduce explicitly-specified array dimensions.";
     let no_bounds = || malformed(text, detail);
@@ -60,7 +65,7 @@ fn bounds<'t>(text: &str, body: &'t str) -> SqlResult<(Lengths, &'t str)> {
     Ok((Lengths::new(&lengths)?, contents.trim_start_matches(is_blank)))
 }
 
-/// Appends the form of one element, given by its text; `None` is NULL.
+/// Appends the text of one element, quoted if necessary. `None` is NULL.
 pub fn write_element(element: Option<&Vec<u8>>, out: &mut Vec<u8>) {
     match element {
         None => out.extend_from_slice(b"NULL"),
@@ -99,14 +104,15 @@ struct Parser<'a> {
     text: &'a str,
     rest: &'a str,
     elements: Vec<Option<String>>,
-    /// The length of each dimension, once an array of it was read to its end.
+    /// The length of each dimension, or 0 until the first subarray of that dimension has been
+    /// parsed.
     lengths: Vec<usize>,
 }
 
 impl Parser<'_> {
-    /// The whole literal, which begins with a brace.
+    /// Parses the entire literal, which must start with a brace.
     fn array(&mut self) -> SqlResult<()> {
-        // The first element is as deep as all others.
+        // All elements have the same depth, so the leading braces give the number of dimensions.
         let is_opening = |c: &char| *c == '{' || is_blank(*c);
         let opening = self.rest.chars().take_while(is_opening).filter(|c| *c == '{');
         let dimensions = opening.count();
@@ -126,7 +132,8 @@ impl Parser<'_> {
         Err(malformed(self.text, "Junk after closing right brace."))
     }
 
-    /// The items of an array in a dimension, behind its opening brace, and the closing one.
+    /// Parses the items of one subarray in `dimension`, from after its opening brace through its
+    /// closing brace.
     fn items(&mut self, dimension: usize) -> SqlResult<()> {
         let mut count = 0;
         loop {
@@ -192,7 +199,7 @@ impl Parser<'_> {
 
     fn plain(&mut self) -> SqlResult<Option<String>> {
         let mut value = String::new();
-        // Blanks at the end do not count, unless they were escaped.
+        // Trailing whitespace is dropped unless it is escaped.
         let mut kept = 0;
         let mut escaped_any = false;
         let mut chars = self.rest.char_indices();
@@ -255,7 +262,7 @@ mod tests {
         text_format::to_string(SqlType::TextArray, &array)
     }
 
-    /// As PostgreSQL 15 answers `select 'input'::text[]`.
+    /// The expected values are PostgreSQL 15's results for `select 'input'::text[]`.
     #[test]
     fn literals_in_and_out() {
         for (input, expected) in [

@@ -1,22 +1,23 @@
-//! The binary form of every type, as PostgreSQL's send and receive functions have it.
+//! The binary format of each type, as defined by PostgreSQL's send and receive functions.
 //!
-//! Numbers are big-endian. It is what drivers that ask for format 1 get, and what rows in storage
-//! hold, so that a stored value goes to the wire as it is.
+//! Clients select this format with format code 1. Stored rows use it too, so a stored value can be
+//! sent to a client without conversion. Numbers are big-endian.
 //!
-//! `numeric` is base 10,000:
+//! `numeric` uses base-10,000 digits:
 //!
 //! | bytes | field |
 //! |---|---|
-//! | 2 | count of digits that follow |
-//! | 2 | weight: the first digit counts 10,000^weight; signed |
-//! | 2 | sign: 0000 plus, 4000 minus, C000 NaN, D000 Infinity, F000 -Infinity |
-//! | 2 | scale: decimal digits after the point |
-//! | 2 each | the digits, without zeros at either end |
+//! | 2 | number of digits that follow |
+//! | 2 | weight (signed): the first digit is multiplied by 10,000^weight |
+//! | 2 | sign: 0000 positive, 4000 negative, C000 NaN, D000 Infinity, F000 -Infinity |
+//! | 2 | scale: number of decimal digits after the point |
+//! | 2 each | the digits, without leading or trailing zeros |
 //!
-//! `jsonb` is a byte 01 and its text.
+//! `jsonb` is the version byte 01 followed by the JSON text.
 //!
-//! An array is `dimensions, has-nulls, element oid`, per dimension `length, lower bound`, then each
-//! element as `length, bytes`, all 4 bytes wide; the length of NULL is -1.
+//! An array has the header `dimensions, has-nulls, element OID`, then `length, lower bound` for
+//! each dimension, then `length, bytes` for each element. All integers are 4 bytes wide. A NULL
+//! element has length -1.
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
 use bigdecimal::BigDecimal;
@@ -29,15 +30,15 @@ use super::inet::Inet;
 use super::range::Range;
 use super::{Array, Datum, Numeric, SqlType, TextStyle, json};
 
-/// The first byte of a `jsonb`; PostgreSQL has known no other.
+/// The version byte that starts a binary `jsonb` value. PostgreSQL defines no other version.
 pub const JSONB_VERSION: u8 = 1;
 const NUMERIC_NEGATIVE: u16 = 0x4000;
 const NUMERIC_NAN: u16 = 0xC000;
 const NUMERIC_INFINITY: u16 = 0xD000;
 const NUMERIC_NEG_INFINITY: u16 = 0xF000;
-/// What PostgreSQL sends as the scale of an infinity.
+/// The scale that PostgreSQL sends for an infinite `numeric`.
 const NUMERIC_INFINITY_SCALE: u16 = 32;
-/// Largest scale the format can say.
+/// The largest scale that the format can represent.
 const NUMERIC_SCALE_MAX: u16 = 0x3FFF;
 
 fn invalid(message: impl Into<String>) -> SqlError {
@@ -56,12 +57,12 @@ fn fixed<const N: usize>(bytes: &[u8]) -> SqlResult<[u8; N]> {
     bytes.try_into().map_err(|_| if bytes.len() < N { too_short() } else { wrong_length() })
 }
 
-/// The value in `bytes` of a client, which nobody has looked at yet.
+/// Decodes and validates an untrusted binary value from a client.
 ///
-/// Errors: as [`decode`], 22P02 for text that is no JSON, 42622 for a name that is too long.
+/// Errors: as [`decode`], and 22P02 for invalid JSON or 42622 for a `name` that is too long.
 pub fn receive(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
     if ty.is_object() {
-        // A client sends the oid only.
+        // For OID alias types, clients send only the OID and no name.
         return decode(ty, &fixed::<4>(bytes)?);
     }
     match ty {
@@ -72,16 +73,18 @@ pub fn receive(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
     }
 }
 
-/// The value in `bytes` that [`send`] made; an object is shown by its oid.
+/// Decodes a value that [`send`] produced. The name of a `regclass` or similar value is not sent,
+/// so it is displayed as its OID.
 ///
 /// Errors: as [`decode`].
 pub fn decode_sent(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
     if ty.is_enum() { receive(ty, bytes) } else { decode(ty, bytes) }
 }
 
-/// Appends what a client gets of a value that is not NULL: as [`encode`], but for what is shown by a name.
+/// Appends the client wire format of a non-NULL value. This differs from [`encode`] for values that
+/// have both an OID and a name: an enum is sent as its label, and an OID alias type as its OID.
 ///
-/// Errors: XX000 if the value is not of the type.
+/// Errors: 0A000 for a record, XX000 if the value does not have type `ty`.
 pub fn send(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
     match (ty, value) {
         (SqlType::Enum(_), Datum::Object { name, .. }) => out.extend_from_slice(name.as_bytes()),
@@ -97,7 +100,7 @@ pub fn send(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
     Ok(())
 }
 
-/// The value, with what [`decode`] takes on trust.
+/// Applies the checks and canonicalization that [`decode`] skips because it trusts its input.
 fn checked(ty: SqlType, value: Datum) -> SqlResult<Datum> {
     match (ty, &value) {
         (SqlType::Json, Datum::Text(text)) => json::check(text)?,
@@ -119,10 +122,11 @@ fn checked(ty: SqlType, value: Datum) -> SqlResult<Datum> {
     Ok(value)
 }
 
-/// The value in `bytes` that [`encode`] made, without a type modifier. NULL has no binary form.
+/// Decodes a value that [`encode`] produced, without applying a type modifier. NULL has no binary
+/// representation.
 ///
-/// Errors: 08P01 for too few bytes, 22P03 for bytes that are no value of the type, 22021 for text
-/// that is not UTF-8.
+/// Errors: 08P01 for truncated input, 22P03 for an invalid value, 22021 for text that is not valid
+/// UTF-8.
 pub fn decode(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
     Ok(match ty {
         SqlType::Bool => Datum::Bool(fixed::<1>(bytes)?[0] != 0),
@@ -212,9 +216,9 @@ pub fn decode(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
     })
 }
 
-/// Appends the binary form of a value that is not NULL.
+/// Appends the stored binary representation of a non-NULL value.
 ///
-/// Errors: XX000 if the value is not of the type.
+/// Errors: XX000 if the value does not have type `ty`.
 pub fn encode(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
     match (ty, value) {
         (SqlType::Bool, Datum::Bool(v)) => out.push(u8::from(*v)),
@@ -280,7 +284,8 @@ pub fn encode(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
     Ok(())
 }
 
-/// The text in `bytes`: UTF-8 without zero bytes. 22021 otherwise, naming the bad bytes.
+/// Validates that `bytes` is UTF-8 without NUL bytes. Errors: 22021, with the invalid bytes in the
+/// message.
 pub fn decode_text(bytes: &[u8]) -> SqlResult<&str> {
     let bad = match std::str::from_utf8(bytes) {
         Ok(text) if !text.contains('\0') => return Ok(text),
@@ -298,7 +303,8 @@ pub fn decode_text(bytes: &[u8]) -> SqlResult<&str> {
     ))
 }
 
-/// Bytes of the character that starts with `first`, as PostgreSQL reads its length.
+/// Returns the length in bytes of the UTF-8 sequence that starts with `first`, as PostgreSQL
+/// computes it.
 fn expected_sequence_length(first: u8) -> usize {
     match first {
         0xC0..=0xDF => 2,
@@ -338,7 +344,7 @@ fn encode_numeric(value: &Numeric, out: &mut Vec<u8>) {
     }
 }
 
-/// The same as [`numeric_groups`] for digits that fit 64 bits.
+/// A fast path of [`numeric_groups`] for an unscaled value that fits in 64 bits.
 fn small_groups(digits: u64, scale: u16) -> (Vec<u16>, i16) {
     let behind_point = scale.div_ceil(4);
     let mut rest = u128::from(digits) * 10u128.pow(u32::from(behind_point * 4 - scale));
@@ -355,8 +361,8 @@ fn small_groups(digits: u64, scale: u16) -> (Vec<u16>, i16) {
     if groups.is_empty() { (groups, 0) } else { (groups, weight) }
 }
 
-/// Groups of four digits, aligned at the point, without zeros at the ends; and the weight of the
-/// first.
+/// Converts decimal digits to base-10,000 digits aligned at the decimal point, without leading or
+/// trailing zeros. Also returns the weight of the first digit.
 fn numeric_groups(digits: &str, scale: usize) -> (Vec<u16>, i16) {
     let padded = format!("{digits:0>scale$}");
     let (whole, fraction) = padded.split_at(padded.len() - scale);
@@ -409,15 +415,16 @@ fn decode_numeric(bytes: &[u8]) -> SqlResult<Numeric> {
     if sign == NUMERIC_NEGATIVE {
         digits = -digits;
     }
-    // The last group counts 10,000^(weight - count + 1).
+    // The last group has the weight `weight - count + 1`.
     let exact_scale = 4 * (i64::from(count) - 1 - i64::from(weight));
     let value =
         if count == 0 { BigDecimal::new(digits, 0) } else { BigDecimal::new(digits, exact_scale) };
-    // Digits beyond the announced scale are cut.
+    // Digits beyond the declared scale are truncated.
     Ok(Numeric::from(value.with_scale(i64::from(scale))))
 }
 
-/// Digits and scale of a finite numeric whose digits fit 64 bits. `None` for any other one, and for bytes that are none.
+/// Decodes a finite `numeric` into its unscaled value and scale without allocating. Returns `None`
+/// if the value is not finite, does not fit in 64 bits, or is malformed.
 pub fn decode_small_numeric(bytes: &[u8]) -> Option<(i64, u16)> {
     let (header, groups) = bytes.split_first_chunk::<8>()?;
     let field = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
@@ -429,7 +436,8 @@ pub fn decode_small_numeric(bytes: &[u8]) -> Option<(i64, u16)> {
     Some((small_digits(groups, weight, sign == NUMERIC_NEGATIVE, scale)?, scale))
 }
 
-/// The digits of a numeric at its scale, from its groups; `None` where they do not fit 64 bits, and where a group is none.
+/// Converts base-10,000 digits to the unscaled value at `scale`. Returns `None` if the value does
+/// not fit in 64 bits or a digit is out of range.
 fn small_digits(groups: &[u8], weight: i16, negative: bool, scale: u16) -> Option<i64> {
     const GROUPS_MAX: usize = 5;
     const TENS: [u64; 5] = [1, 10, 100, 1_000, 10_000];
@@ -445,11 +453,11 @@ fn small_digits(groups: &[u8], weight: i16, negative: bool, scale: u16) -> Optio
         }
         digits = digits * 10_000 + u128::from(group);
     }
-    // What the last group lacks to the scale, or has beyond it.
+    // The power of ten that converts from the last group's scale to `scale`.
     let missing = i64::from(scale) - 4 * (count as i64 - 1 - i64::from(weight));
     let digits = match (u64::try_from(digits), missing) {
         _ if digits == 0 => 0,
-        // Nearly all. To divide by what is known is fast.
+        // These arms cover almost all values, and division by a constant is fast.
         (Ok(digits), 0..=4) => u128::from(digits) * u128::from(TENS[missing as usize]),
         (Ok(digits), -1) => (digits / 10).into(),
         (Ok(digits), -2) => (digits / 100).into(),
@@ -463,7 +471,8 @@ fn small_digits(groups: &[u8], weight: i16, negative: bool, scale: u16) -> Optio
     i64::try_from(if negative { -digits } else { digits }).ok()
 }
 
-/// `one` encodes an element.
+/// Appends an array, using `element_codec` for each non-NULL element. `first` is the lower bound
+/// of every dimension.
 fn encode_array(
     element: SqlType,
     one: fn(SqlType, &Datum, &mut Vec<u8>) -> SqlResult<()>,
@@ -500,7 +509,7 @@ fn too_long() -> SqlError {
     )
 }
 
-/// Takes big-endian words and slices from the front.
+/// A cursor that reads big-endian 32-bit integers and byte strings.
 struct Words<'a>(&'a [u8]);
 
 impl<'a> Words<'a> {
@@ -515,7 +524,8 @@ impl<'a> Words<'a> {
     }
 }
 
-/// `one` decodes an element.
+/// Decodes an array, using `element_codec` for each non-NULL element. Every dimension must have
+/// the lower bound `first`.
 fn decode_array(
     element: SqlType,
     one: fn(SqlType, &[u8]) -> SqlResult<Datum>,
@@ -539,7 +549,7 @@ fn decode_array(
     }
     let lengths = Lengths::new(&lengths)?;
     let count = lengths.elements();
-    // Each element takes four bytes at least, which bounds the count.
+    // Each element occupies at least four bytes, which bounds the allocation below.
     if count > words.0.len() / 4 {
         return Err(too_short());
     }
@@ -557,7 +567,7 @@ fn decode_array(
     Ok(Datum::Array(Array::new(lengths, values)))
 }
 
-/// Text and varchar arrays are interchangeable.
+/// Maps `varchar` to `text`, because arrays of the two types are interchangeable.
 fn representation(ty: SqlType) -> SqlType {
     if ty == SqlType::Varchar { SqlType::Text } else { ty }
 }
@@ -590,7 +600,7 @@ mod tests {
         assert_eq!(state(SqlType::NameArray, &names), SqlState::NameTooLong);
     }
 
-    /// What PostgreSQL 15's send functions give.
+    /// The expected bytes come from PostgreSQL 15's send functions.
     #[test]
     fn golden_bytes() {
         for (ty, text, expected) in [

@@ -1,28 +1,30 @@
-//! From the values of the distribution columns to a bucket.
+//! The hash function that maps a row's distribution columns to its bucket.
 //!
 //! ```text
-//!   bucket = murmur3_32(seed 13, key bytes of the values) % count + 1
+//!   bucket = murmur3_32(seed 13, memcomparable encoding of the values) % count + 1
 //! ```
 //!
-//! The bytes are those of [`crate::base::keycode`], so values that are equal fall into one bucket:
-//! `1.0` with `1.00`, -0 with 0. The values must have the columns' *declared* types. A literal `1`
-//! compared with a `bigint` column is converted first: hashed as `integer`, it would be looked for
-//! in another bucket than its row lies in.
+//! The memcomparable encoding is identical for equal values, so `1.0` and `1.00`, or -0 and 0, map
+//! to the same bucket. Values must have the columns' *declared* types. For example, the literal `1`
+//! must be cast before it is used to look up a `bigint` column, because hashing it as `integer`
+//! would select a different bucket.
 //!
-//! Buckets count from 1. The function is part of the data on disk and may never change.
-//! Source: MurmurHash3_x86_32, Austin Appleby, public domain.
+//! Buckets are numbered from 1. The function determines where data is stored, so it must never
+//! change.
+//!
+//! Source: MurmurHash3_x86_32 by Austin Appleby (public domain).
 
 use basalt_base::{BucketId, SqlResult};
 
 use crate::{Datum, KeyOrder, SqlType, memcomparable};
 
-/// Seed of the hash.
+/// The MurmurHash3 seed.
 const SEED: u32 = 13;
 
-/// The bucket of a row with these values in its distribution columns, in the order of the columns,
-/// among `count` buckets.
+/// Returns the bucket, out of `count`, of a row whose distribution columns have the given types and
+/// values.
 ///
-/// Errors: those of [`keycode::encode`].
+/// Errors: as [`keycode::encode`].
 pub fn bucket_of(columns: &[(SqlType, &Datum)], count: u16) -> SqlResult<BucketId> {
     let mut key = Vec::with_capacity(32);
     for (ty, value) in columns {
@@ -31,14 +33,15 @@ pub fn bucket_of(columns: &[(SqlType, &Datum)], count: u16) -> SqlResult<BucketI
     Ok(bucket_of_key(&key, count))
 }
 
-/// The bucket of distribution columns whose key bytes are at hand.
+/// Returns the bucket, out of `count`, for already encoded distribution columns. Panics if `count`
+/// is 0.
 pub fn bucket_of_key(key: &[u8], count: u16) -> BucketId {
-    assert!(count > 0, "a tier without buckets");
+    assert!(count > 0, "a tier must have at least one bucket");
     let bucket = murmur3_32(key, SEED) % u32::from(count) + 1;
-    BucketId(u16::try_from(bucket).expect("a remainder of a u16, and one"))
+    BucketId(u16::try_from(bucket).expect("bucket id is at most the bucket count"))
 }
 
-/// MurmurHash3, 32 bits.
+/// Computes the 32-bit MurmurHash3 (x86 variant) of `bytes`.
 pub fn murmur3_32(bytes: &[u8], seed: u32) -> u32 {
     let scramble =
         |block: u32| block.wrapping_mul(0xcc9e_2d51).rotate_left(15).wrapping_mul(0x1b87_3593);
@@ -51,7 +54,7 @@ pub fn murmur3_32(bytes: &[u8], seed: u32) -> u32 {
     let tail = blocks.remainder();
     let tail = tail.iter().rev().fold(0, |block, byte| block << 8 | u32::from(*byte));
     hash ^= scramble(tail);
-    // Keys are far shorter than 4 GiB; the algorithm takes the length modulo 2^32.
+    // The algorithm uses the length modulo 2^32. Keys are far shorter than that.
     hash ^= bytes.len() as u32;
     hash = (hash ^ hash >> 16).wrapping_mul(0x85eb_ca6b);
     hash = (hash ^ hash >> 13).wrapping_mul(0xc2b2_ae35);
@@ -64,7 +67,7 @@ mod tests {
     use crate::Numeric;
     use std::collections::BTreeMap;
 
-    /// Vectors published with the algorithm's ports.
+    /// Test vectors published with other implementations of the algorithm.
     #[test]
     fn published_vectors() {
         for (text, seed, expected) in [
@@ -82,7 +85,7 @@ mod tests {
         }
     }
 
-    /// Rows lie where this says: these numbers may never change.
+    /// Bucket assignments determine where rows are stored, so these values must never change.
     #[test]
     fn golden_buckets() {
         let bucket = |ty, value: Datum| bucket_of(&[(ty, &value)], 3000).unwrap().0;

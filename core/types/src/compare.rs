@@ -1,9 +1,13 @@
-//! Order and equality of values: PostgreSQL's btree order of every type.
+//! Value comparison, following PostgreSQL's B-tree ordering for each type.
 //!
-//! Text is compared by its bytes (collation C), `char(n)` without its trailing blanks, floats with
-//! -0 equal to 0 and NaN above everything, numerics by value whatever their scale, arrays element
-//! by element and then by length, `jsonb` as its keys. Values of different integer widths, of different float widths,
-//! and of date and timestamp compare with each other, as PostgreSQL's cross-type operators do.
+//! - Text is compared bytewise (the C collation). `char(n)` ignores trailing spaces.
+//! - For floats, -0 equals 0 and NaN is greater than every other value.
+//! - Numerics are compared by value, regardless of scale.
+//! - Arrays are compared element by element, then by length.
+//! - `jsonb` values are compared by their memcomparable encoding.
+//!
+//! As with PostgreSQL's cross-type operators, integers of different widths, floats of different
+//! widths, and dates and timestamps can be compared with each other.
 
 use std::cmp::Ordering;
 
@@ -11,9 +15,9 @@ use super::datetime::{self, DAY_MICROS};
 use super::{Array, Datum, SqlType, range};
 use crate::memcomparable::{self, KeyOrder};
 
-/// Order of two values that are not NULL. `ty` is the type of either side: it only matters whether
-/// that is `char(n)` or `jsonb`. Values of representations that no operator compares are ordered by
-/// representation, so that this is a total order in any case. NULL sorts above all values.
+/// Compares two values. `ty` is the type of either operand and selects the ordering for types that
+/// share a representation, such as `text`, `char(n)` and `jsonb`. The order is total: values that
+/// no SQL operator compares are ordered by their `Datum` variant, with NULL last.
 pub fn compare(ty: SqlType, a: &Datum, b: &Datum) -> Ordering {
     match (a, b) {
         (Datum::Int4(a), Datum::Int4(b)) => a.cmp(b),
@@ -43,17 +47,17 @@ pub fn compare(ty: SqlType, a: &Datum, b: &Datum) -> Ordering {
     }
 }
 
-/// The type by which values of two comparable types are compared.
+/// Returns the type to pass to [`compare`] for operands of two comparable types.
 pub fn common_type(left: SqlType, right: SqlType) -> SqlType {
     if right == SqlType::Bpchar { right } else { left }
 }
 
-/// Whether two values that are not NULL are equal.
+/// Returns whether two non-NULL values are equal.
 pub fn equal(ty: SqlType, a: &Datum, b: &Datum) -> bool {
     compare(ty, a, b).is_eq()
 }
 
-/// Order of two values for sorting, NULL included.
+/// Compares two possibly NULL values under the sort direction and NULL placement in `order`.
 pub fn compare_ordered(ty: SqlType, a: &Datum, b: &Datum, order: KeyOrder) -> Ordering {
     match (a.is_null(), b.is_null()) {
         (true, true) => Ordering::Equal,
@@ -66,17 +70,19 @@ pub fn compare_ordered(ty: SqlType, a: &Datum, b: &Datum, order: KeyOrder) -> Or
     }
 }
 
-/// `char(n)` as it counts: without trailing blanks.
+/// Strips trailing spaces, which are insignificant in `char(n)` values.
 pub fn trimmed(text: &str) -> &str {
     text.trim_end_matches(' ')
 }
 
-/// Order of doubles: NaN above everything and equal to itself, -0 equal to 0.
+/// Compares two doubles as PostgreSQL does: NaN equals itself and is greater than all other values,
+/// and -0 equals 0.
 pub fn compare_f64(a: f64, b: f64) -> Ordering {
     a.partial_cmp(&b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
 }
 
-/// Order of days and microseconds; infinities of both kinds are equal.
+/// Compares a date with a timestamp. An infinite date equals the infinite timestamp of the same
+/// sign.
 fn compare_date_timestamp(days: i32, micros: i64) -> Ordering {
     match days {
         datetime::DATE_INFINITY => datetime::TIMESTAMP_INFINITY.cmp(&micros),
@@ -93,14 +99,14 @@ fn compare_jsonb(a: &str, b: &str) -> Ordering {
     };
     match (key(a), key(b)) {
         (Ok(a), Ok(b)) => a.cmp(&b),
-        // No value of the type: it was checked when it was made.
+        // Not reached for valid values, because `jsonb` is validated on input.
         _ => a.cmp(b),
     }
 }
 
 fn compare_arrays(element: SqlType, a: &Array, b: &Array) -> Ordering {
     for (left, right) in a.iter().zip(b.iter()) {
-        // Unlike elsewhere, a NULL element equals a NULL element and is above the others.
+        // Within arrays, NULL elements are equal to each other and greater than non-NULL elements.
         let order = compare_ordered(element, left, right, KeyOrder::ASCENDING);
         if order.is_ne() {
             return order;

@@ -1,7 +1,7 @@
-//! Composite types, as users make them, and the text of their values.
+//! User-defined composite types and the text format of their values.
 //!
-//! As an enum, a [`CompositeType`] is a reference to its definition, which is never freed. A value is the text that a
-//! session gets which has changed no setting:
+//! Like an enum type, a [`CompositeType`] is a reference to an interned definition that is never
+//! freed. A value is stored as its text output under default session settings:
 //!
 //! ```text
 //!   CREATE TYPE pair AS (n int, name text)      ROW(1, 'b, c')     (1,"b, c")
@@ -20,26 +20,27 @@ use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 use super::types::{SqlType, TypeInfo};
 use super::{Datum, TextContext, TextStyle, quote_identifier, text_format};
 
-/// What is kept of a composite type.
+/// The catalog definition of a composite type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CompositeDef {
     pub oid: u32,
     pub array_oid: u32,
-    /// Under which the catalog has its fields, as columns of a relation.
+    /// The OID of the `pg_class` entry whose columns describe the type's fields.
     pub relation_oid: u32,
     pub name: String,
     pub fields: Vec<Field>,
 }
 
+/// An attribute of a composite type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Field {
     pub name: String,
-    /// Of those that are there from the start.
+    /// The field's type, which must be a built-in type.
     pub ty: SqlType,
     pub typmod: i32,
 }
 
-/// A composite type. Two are equal if their oids are.
+/// A handle to an interned composite type. Equality, ordering and hashing use only the OID.
 #[derive(Clone, Copy)]
 pub struct CompositeType(&'static Known);
 
@@ -54,7 +55,7 @@ thread_local! {
 }
 
 impl CompositeType {
-    /// The type with this definition.
+    /// Interns `def` for the current thread and returns its handle.
     pub fn of(def: CompositeDef) -> CompositeType {
         if let Some(known) = KNOWN.with_borrow(|all| all.get(&def).copied()) {
             return known;
@@ -82,10 +83,10 @@ impl CompositeType {
         &self.0.info
     }
 
-    /// The value that a text stands for.
+    /// Parses a record literal and returns the value in its canonical text form.
     ///
     /// # Errors
-    /// `22P02`, and those of the fields.
+    /// `22P02` for a malformed literal, or the input error of a field's type.
     pub fn parse(self, text: &str, context: &TextContext<'_>) -> SqlResult<Datum> {
         let fields = &self.def().fields;
         let texts = split(text, fields.len())?;
@@ -101,7 +102,7 @@ impl CompositeType {
         Ok(Datum::text(value))
     }
 
-    /// The text of a value in a session's style.
+    /// Formats a stored value using the session's format settings.
     pub fn shown(self, value: &str, style: &TextStyle) -> String {
         let is_plain = |field: &Field| !depends_on_style(field.ty);
         let fields = &self.def().fields;
@@ -122,7 +123,7 @@ impl CompositeType {
     }
 }
 
-/// Whether the text of a type's values differs between sessions.
+/// Returns whether the text output of `ty` depends on session settings such as `DateStyle`.
 pub fn depends_on_style(ty: SqlType) -> bool {
     match ty {
         SqlType::Composite(ty) => ty.def().fields.iter().any(|field| depends_on_style(field.ty)),
@@ -134,7 +135,8 @@ pub fn depends_on_style(ty: SqlType) -> bool {
     }
 }
 
-/// The text of a field of a value; `None` for NULL.
+/// Returns the text of the zero-based field `at` of a record value, or `None` if the field is NULL
+/// or does not exist.
 pub fn field(value: &str, at: usize) -> Option<String> {
     let mut parts = Parts(value.strip_prefix('(')?);
     for _ in 0..at {
@@ -144,7 +146,7 @@ pub fn field(value: &str, at: usize) -> Option<String> {
     parts.next_field()?
 }
 
-/// Appends a field to the text of a row, between quotes if it needs them.
+/// Appends a field to a record literal, quoting it if necessary.
 pub fn write_field(field: &str, out: &mut String) {
     let is_special = |c: char| c.is_whitespace() || matches!(c, '(' | ')' | ',' | '"' | '\\');
     if !field.is_empty() && !field.contains(is_special) {
@@ -161,11 +163,12 @@ pub fn write_field(field: &str, out: &mut String) {
     out.push('"');
 }
 
-/// What is left of the text of a row.
+/// A cursor over the unparsed remainder of a record literal.
 struct Parts<'t>(&'t str);
 
 impl Parts<'_> {
-    /// Takes a field, up to the comma or parenthesis behind it; NULL where there is nothing. `None`: the text ends.
+    /// Consumes one field, up to but excluding the next comma or closing parenthesis. Returns
+    /// `Some(None)` for an empty field, which is NULL, and `None` if the input ends prematurely.
     fn next_field(&mut self) -> Option<Option<String>> {
         if self.0.starts_with([',', ')']) {
             return Some(None);
@@ -190,7 +193,8 @@ impl Parts<'_> {
     }
 }
 
-/// The texts of so many fields.
+/// Splits a record literal into exactly `count` unquoted fields, with `None` for NULL. Errors:
+/// 22P02.
 fn split(text: &str, count: usize) -> SqlResult<Vec<Option<String>>> {
     let malformed = |detail: &str| {
         let message = format!("malformed record literal: \"{text}\"");
@@ -254,7 +258,7 @@ impl Wire for CompositeType {
     fn read(r: &mut Reader) -> CodecResult<Self> {
         let def = CompositeDef::read(r)?;
         if def.fields.iter().any(|field| SqlType::from_oid(field.ty.info().oid).is_none()) {
-            return r.invalid("a field of a type that a user made");
+            return r.invalid("composite field has a user-defined type");
         }
         Ok(CompositeType::of(def))
     }

@@ -1,8 +1,8 @@
-//! A value of a SQL type, as expressions compute with it.
+//! The in-memory representation of SQL values.
 //!
-//! Rows in storage stay bytes (see [`super::row`]); a `Datum` exists while a value is being
-//! computed with, sent or received. The date and time values count from 2000-01-01, as
-//! PostgreSQL's binary format does.
+//! Stored rows remain encoded (see [`super::row`]). A `Datum` exists only while a value is being
+//! evaluated, sent or received. Dates and timestamps count from 2000-01-01, as in PostgreSQL's
+//! binary format.
 
 use std::sync::Arc;
 
@@ -11,24 +11,24 @@ use bigdecimal::BigDecimal;
 use super::array::Array;
 use super::datetime::{Interval, TimeTz};
 
-/// An exact decimal, or one of PostgreSQL's three special values.
+/// A `numeric` value: an exact decimal, an infinity or NaN.
 #[derive(Clone, Debug)]
 pub enum Numeric {
     NegInfinity,
-    /// `digits × 10^-scale`: every finite value whose digits fit.
+    /// The value `digits × 10^-scale`. Used for every finite value whose digits fit in an `i64`.
     Small {
         digits: i64,
         scale: u16,
     },
-    /// Any other finite value. Its scale is not negative.
+    /// A finite value that does not fit in `Small`. The scale is never negative.
     Large(Box<BigDecimal>),
     Infinity,
     NaN,
 }
 
-/// One value. The variants are representations, not types: `text`, `varchar` and `json` are all
-/// [`Datum::Text`]; `date` is [`Datum::Date`]; `timestamp` and `timestamptz` are both
-/// [`Datum::Timestamp`]. The type comes from the expression or column.
+/// An SQL value. The variants are representations rather than types: `text`, `varchar` and `json`
+/// all use [`Datum::Text`], and `timestamp` and `timestamptz` both use [`Datum::Timestamp`]. The
+/// type is known from the expression or column.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Datum {
     Null,
@@ -39,33 +39,34 @@ pub enum Datum {
     Float4(f32),
     Float8(f64),
     Numeric(Numeric),
-    /// text, varchar, bpchar, name, "char", json, unknown; jsonb and jsonpath as their canonical text
-    /// ([`super::json`]); a range as that of [`super::range`].
+    /// `text`, `varchar`, `bpchar`, `name`, `"char"`, `json` and `unknown`. Also holds `jsonb` and
+    /// `jsonpath` ([`super::json`]) and ranges ([`super::range`]) as canonical text.
     Text(Arc<str>),
-    /// bytea; inet and cidr as [`super::inet`] keeps them.
+    /// `bytea`, and also `inet` and `cidr` in the encoding defined by [`super::inet`].
     Bytea(Arc<[u8]>),
     /// Days since 2000-01-01; `i32::MAX` is infinity, `i32::MIN` is -infinity.
     Date(i32),
     /// Microseconds since 2000-01-01 00:00 (UTC for timestamptz); `i64::MAX`/`MIN` are ±infinity.
     Timestamp(i64),
-    /// Microseconds since midnight, at most a whole day.
+    /// Microseconds since midnight, up to and including 24:00:00.
     Time(i64),
     TimeTz(TimeTz),
     Interval(Interval),
     Uuid([u8; 16]),
     Oid(u32),
-    /// What the catalog has under an oid, with the name it is shown by: `regclass` and its like. Or the place of an
-    /// enum's value, with its label.
+    /// A value of an OID alias type such as `regclass`, with its display name. Also holds an enum
+    /// value, with its position in `oid` and its label in `name`.
     Object {
         oid: u32,
         name: Arc<str>,
     },
-    /// Its elements may be `Null`, and are no arrays.
+    /// An array. Elements may be `Null` but are never arrays themselves.
     Array(Array),
 }
 
 impl Datum {
-    /// Bytes of the value and of what it points to, which others may point to as well.
+    /// Estimates the memory used by the value in bytes, including heap data that may be shared with
+    /// other values.
     pub fn memory_bytes(&self) -> usize {
         std::mem::size_of::<Datum>()
             + match self {
@@ -77,12 +78,12 @@ impl Datum {
             }
     }
 
-    /// Whether this is SQL's NULL.
+    /// Returns whether the value is SQL NULL.
     pub fn is_null(&self) -> bool {
         matches!(self, Datum::Null)
     }
 
-    /// A text value.
+    /// Creates a text value.
     pub fn text(s: impl Into<Arc<str>>) -> Datum {
         Datum::Text(s.into())
     }

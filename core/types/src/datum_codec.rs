@@ -1,19 +1,20 @@
-//! The byte form of a value whose type nobody tells: of what one process writes and reads again.
+//! A self-describing encoding of [`Datum`], for values that a process writes and later reads back
+//! without knowing their types.
 //!
-//! | tag | value | bytes behind the tag |
+//! | tag | value | payload |
 //! |---|---|---|
 //! | 0, 1, 2 | NULL, false, true | |
-//! | 3, 4, 5 | int2, int4, int8 | as wide, little-endian |
-//! | 6, 7 | float4, float8 | their bits |
-//! | 8 | numeric of up to 64 bits | digits as int8, scale as 2 bytes |
+//! | 3, 4, 5 | int2, int4, int8 | fixed width, little-endian |
+//! | 6, 7 | float4, float8 | IEEE 754 bits |
+//! | 8 | numeric that fits in 64 bits | digits as int8, 2-byte scale |
 //! | 9 | any other numeric | its [binary format](super::binary_format) |
-//! | 10, 11 | text, bytea | |
+//! | 10, 11 | text, bytea | length-prefixed bytes |
 //! | 12, 13, 14 | date, timestamp, time | days or microseconds |
 //! | 15 | timetz | microseconds, seconds west of UTC |
 //! | 16 | interval | months, days, microseconds |
-//! | 17, 18 | uuid, oid | |
-//! | 19 | oid with a name | |
-//! | 20 | array | how many dimensions, the length of each, the elements |
+//! | 17, 18 | uuid, oid | 16 or 4 bytes |
+//! | 19 | OID with a name | OID, length-prefixed name |
+//! | 20 | array | number of dimensions, their lengths, the elements |
 
 use std::sync::Arc;
 
@@ -58,7 +59,7 @@ impl Wire for Datum {
                 w.u8(9);
                 let mut bytes = Vec::new();
                 let written = binary_format::encode(SqlType::Numeric, self, &mut bytes);
-                assert!(written.is_ok(), "a numeric is one: {written:?}");
+                assert!(written.is_ok(), "could not encode numeric: {written:?}");
                 w.bytes(&bytes);
             }
             Datum::Text(text) => {
@@ -126,7 +127,7 @@ impl Wire for Datum {
             8 => Datum::Numeric(Numeric::Small { digits: r.i64()?, scale: r.u16()? }),
             9 => match binary_format::decode(SqlType::Numeric, &r.bytes()?) {
                 Ok(value) => value,
-                Err(_) => return r.invalid("a numeric that is none"),
+                Err(_) => return r.invalid("invalid numeric value"),
             },
             10 => Datum::Text(text(r)?),
             11 => Datum::Bytea(r.bytes()?[..].into()),
@@ -151,16 +152,16 @@ impl Wire for Datum {
 fn text(r: &mut Reader) -> CodecResult<Arc<str>> {
     match std::str::from_utf8(&r.bytes()?) {
         Ok(text) => Ok(text.into()),
-        Err(_) => r.invalid("text that is not UTF-8"),
+        Err(_) => r.invalid("string is not valid UTF-8"),
     }
 }
 
 fn array(r: &mut Reader) -> CodecResult<Array> {
     let lengths = r.list(|r| r.varint_as::<usize>())?;
-    let Ok(lengths) = Lengths::new(&lengths) else { return r.invalid("an array too large") };
+    let Ok(lengths) = Lengths::new(&lengths) else { return r.invalid("array is too large") };
     let count = lengths.elements();
     if count > r.left() {
-        return r.invalid("an array without its elements");
+        return r.invalid("array elements are truncated");
     }
     let mut elements = Vec::with_capacity(count);
     for _ in 0..count {
@@ -210,7 +211,7 @@ mod tests {
         values.write(&mut w);
         let mut r = Reader::new(w.into_bytes(), "test");
         let read = Vec::<Datum>::read(&mut r).unwrap();
-        // `1.5` equals `1.50`, and -0 equals 0.
+        // Compare the debug output, because `==` treats `1.5` and `1.50`, or -0 and 0, as equal.
         assert_eq!(format!("{read:?}"), format!("{values:?}"));
         assert_eq!(r.finish(), Ok(()));
     }

@@ -1,15 +1,17 @@
-//! Enum types, as users make them.
+//! User-defined enum types.
 //!
-//! Types are copied and compared everywhere, so an [`EnumType`] is a reference, and what it refers to is all that is known
-//! of the type: reading and writing its values takes no catalog. Equal definitions are one. They are never freed: a thread
-//! keeps as many as `CREATE TYPE` and `ALTER TYPE` have made.
+//! Types are copied and compared frequently, so an [`EnumType`] is a reference to an interned
+//! definition. The definition is complete, so values can be parsed and formatted without the
+//! catalog. Interned definitions are never freed: each thread keeps one for every distinct
+//! definition that `CREATE TYPE` and `ALTER TYPE` have produced.
 //!
 //! ```text
 //!   CREATE TYPE mood AS ENUM ('sad', 'ok')             sad 0x10000                  ok 0x20000
 //!   ALTER TYPE mood ADD VALUE 'so-so' BEFORE 'ok'      sad 0x10000  so-so 0x18000   ok 0x20000
 //! ```
-//! A value is its place, and is shown by its label: [`Datum::Object`]. Rows and keys have the place alone, so that a label
-//! can change.
+//! Each label has a fixed position, which defines the sort order. A [`Datum::Object`] holds both
+//! the position and the label. Rows and keys store only the position, so a label can be renamed
+//! without rewriting data.
 
 use std::cell::RefCell;
 use std::cmp::Ordering;
@@ -24,38 +26,39 @@ use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 use super::types::TypeInfo;
 use super::{Datum, quote_identifier};
 
-/// Between neighbours of a new type, so that others fit between them.
+/// The gap between the positions of appended labels, which leaves space for later insertions.
 const SPACING: u32 = 1 << 16;
-/// What a new type may have.
+/// The maximum number of labels in a new enum type.
 pub const LABELS_MAX: usize = 10_000;
 
-/// What is kept of an enum type.
+/// The catalog definition of an enum type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EnumDef {
     pub oid: u32,
     pub array_oid: u32,
     pub name: String,
-    /// In the order of their places.
+    /// The labels, sorted by position.
     pub labels: Vec<EnumLabel>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EnumLabel {
     pub oid: u32,
-    /// Never changes.
+    /// The label's sort key and stored representation. Never changes.
     pub place: u32,
     pub name: Arc<str>,
 }
 
 impl EnumLabel {
-    /// `enumsortorder`: 1, 2, … for those of a new type.
+    /// Returns `pg_enum.enumsortorder`, which is 1, 2, 3 and so on for the labels of a new type.
     pub fn sort_order(&self) -> f32 {
         self.place as f32 / SPACING as f32
     }
 }
 
 impl EnumDef {
-    /// The place of the label that comes at `at`; `None` where no other fits.
+    /// Returns the position for a new label inserted at index `at`, or `None` if there is no free
+    /// position between its neighbors.
     pub fn place_at(&self, at: usize) -> Option<u32> {
         let before = at.checked_sub(1).map_or(0, |at| self.labels[at].place);
         let place = match self.labels.get(at) {
@@ -66,7 +69,7 @@ impl EnumDef {
     }
 }
 
-/// An enum type. Two are equal if their oids are.
+/// A handle to an interned enum type. Equality, ordering and hashing use only the OID.
 #[derive(Clone, Copy)]
 pub struct EnumType(&'static Known);
 
@@ -81,7 +84,7 @@ thread_local! {
 }
 
 impl EnumType {
-    /// The type with this definition.
+    /// Interns `def` for the current thread and returns its handle.
     pub fn of(def: EnumDef) -> EnumType {
         if let Some(known) = KNOWN.with_borrow(|all| all.get(&def).copied()) {
             return known;
@@ -123,12 +126,12 @@ impl EnumType {
         &self.0.array_info
     }
 
-    /// All values, in their order.
+    /// Returns all values in sort order.
     pub fn values(self) -> impl Iterator<Item = Datum> {
         self.def().labels.iter().map(value)
     }
 
-    /// The value with this label. `22P02` for none.
+    /// Returns the value with the given label. Errors: 22P02 if there is no such label.
     pub fn labelled(self, label: &str) -> SqlResult<Datum> {
         let found = self.def().labels.iter().find(|known| &*known.name == label);
         found.map(value).ok_or_else(|| {
@@ -138,7 +141,7 @@ impl EnumType {
         })
     }
 
-    /// The value at this place. `XX001` for none.
+    /// Returns the value stored as `position`. Errors: XX001 if no label has that position.
     pub fn at(self, place: u32) -> SqlResult<Datum> {
         let labels = &self.def().labels;
         match labels.binary_search_by_key(&place, |label| label.place) {
@@ -194,7 +197,7 @@ impl Wire for EnumType {
     fn read(r: &mut Reader) -> CodecResult<Self> {
         let def = EnumDef::read(r)?;
         if !def.labels.is_sorted_by(|a, b| a.place < b.place) {
-            return r.invalid("labels of an enum that are not in order");
+            return r.invalid("enum labels are out of order");
         }
         Ok(EnumType::of(def))
     }
@@ -228,7 +231,7 @@ mod tests {
             added += 1;
         }
         assert_eq!(added, 16);
-        assert!(def.place_at(def.labels.len()).is_some(), "there is room behind the last one");
+        assert!(def.place_at(def.labels.len()).is_some(), "appending is still possible");
     }
 
     #[test]

@@ -1,25 +1,25 @@
-//! Text forms of `real` and `double precision`.
+//! Text input and output for `real` and `double precision`.
 //!
-//! Output is the shortest decimal that reads back as the same value, in PostgreSQL's layout: an
-//! exponent below 10^-4 and from 10^15 (real: 10^6) on, at least two exponent digits.
+//! Output is the shortest decimal that parses back to the same value, formatted as in PostgreSQL:
+//! scientific notation with at least two exponent digits is used below 10^-4 and from 10^15 (10^6
+//! for `real`) upward. If `extra_float_digits` is less than 1, output follows C's `%g` instead.
 //!
-//! A session may ask for fewer digits (`extra_float_digits` below 1): then it is C's `%g`.
-//!
-//! One difference to Rust's own shortest digits: PostgreSQL does not use a decimal that lies
-//! exactly on the border to the neighbouring float, since a reader that does not round half to even
-//! would take the neighbour. Such borders exist only between 2^20 and 2^140 or so.
+//! The digits differ from Rust's shortest representation in one case. PostgreSQL never outputs a
+//! decimal that is exactly halfway between two adjacent floats, because a parser that does not
+//! round half to even could return the other float. Such midpoints arise only between about 2^20
+//! and 2^140.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use bigdecimal::num_bigint::BigInt;
 
-/// What the two widths differ in.
+/// The properties that differ between `f32` and `f64`.
 trait Float: Copy + PartialEq + std::fmt::LowerExp + std::str::FromStr {
     const TYPE_NAME: &'static str;
-    /// First exponent of ten that is written in exponent form.
+    /// The smallest positive decimal exponent that is printed in scientific notation.
     const EXPONENT_FROM: i32;
-    /// Mantissa bits, the implied one included.
+    /// The number of mantissa bits, including the implicit leading bit.
     const MANTISSA_BITS: u32;
-    /// Decimal digits that the type can always hold.
+    /// The number of decimal digits that the type always preserves (`FLT_DIG` or `DBL_DIG`).
     const DIGITS: i32;
     fn to_f64(self) -> f64;
 }
@@ -44,24 +44,24 @@ impl Float for f32 {
     }
 }
 
-/// Appends the text form; `extra_digits` is the setting `extra_float_digits`.
+/// Appends a `double precision` value as text. `extra_digits` is the `extra_float_digits` setting.
 pub fn write_f64(value: f64, extra_digits: i8, out: &mut Vec<u8>) {
     write(value, extra_digits, out);
 }
 
-/// Appends the text form; `extra_digits` is the setting `extra_float_digits`.
+/// Appends a `real` value as text. `extra_digits` is the `extra_float_digits` setting.
 pub fn write_f32(value: f32, extra_digits: i8, out: &mut Vec<u8>) {
     write(value, extra_digits, out);
 }
 
-/// The value with so many significant digits, as C's `%g` prints it: without zeros at the end.
+/// Formats `value` with `digits` significant digits and no trailing zeros, like C's `%g`.
 pub fn general(value: f64, digits: usize) -> String {
     let mut out = Vec::new();
     match value.is_finite() {
         true => write_general(value, digits, &mut out),
         false => write_f64(value, 1, &mut out),
     }
-    String::from_utf8(out).expect("digits are text")
+    String::from_utf8(out).expect("digits are ASCII")
 }
 
 fn write_general(value: f64, digits: usize, out: &mut Vec<u8>) {
@@ -77,12 +77,13 @@ fn write_general(value: f64, digits: usize, out: &mut Vec<u8>) {
     layout(figures, exponent.parse().expect("the exponent is a number"), digits as i32, out);
 }
 
-/// Text input of `double precision`.
+/// Parses a `double precision` value. Errors: 22P02 for invalid syntax, 22003 for overflow or
+/// underflow.
 pub fn parse_f64(text: &str) -> SqlResult<f64> {
     parse(text)
 }
 
-/// Text input of `real`.
+/// Parses a `real` value. Errors: 22P02 for invalid syntax, 22003 for overflow or underflow.
 pub fn parse_f32(text: &str) -> SqlResult<f32> {
     parse(text)
 }
@@ -108,13 +109,14 @@ fn write<F: Float>(value: F, extra_digits: i8, out: &mut Vec<u8>) {
     layout(&digits, exponent, F::EXPONENT_FROM, out);
 }
 
-/// Significant digits without sign, and the exponent of ten of the first one.
+/// Returns the shortest significant digits, without a sign, and the decimal exponent of the first
+/// digit.
 fn shortest_digits<F: Float>(value: F) -> (String, i32) {
     let mut text = format!("{value:e}");
     if may_have_border(value) {
         let mut precision = 0;
         while on_border(value, &text) {
-            // The digits nearest to the value, one more each time, until they are inside.
+            // Add one digit at a time until the decimal is strictly inside the rounding interval.
             text = format!("{value:.precision$e}");
             if text.parse::<F>().ok() != Some(value) {
                 text = format!("{value:e}");
@@ -134,15 +136,15 @@ fn may_have_border<F: Float>(value: F) -> bool {
     magnitude >= f64::from(1u32 << 20) && magnitude < 2f64.powi(140)
 }
 
-/// Whether the decimal is exactly half way to a neighbour of `value`.
+/// Returns whether the decimal `text` is exactly halfway between `value` and an adjacent float.
 fn on_border<F: Float>(value: F, text: &str) -> bool {
     let wide = value.to_f64().abs();
     let bits = wide.to_bits();
     let exponent = ((bits >> 52) as i32) - 1075;
     let mantissa = (bits & ((1 << 52) - 1)) | (1 << 52);
-    // value = mantissa × 2^exponent; a unit of this width's last place is 2^unit.
+    // value = mantissa × 2^exponent, and one ulp of type `F` is 2^unit.
     let unit = exponent + 53 - F::MANTISSA_BITS as i32;
-    // Everything times four and to a common power of two, so that halves and quarters are whole.
+    // Scale by a common power of two so that half and quarter ulps are integers.
     let shift = (unit - 2).min(0).min(exponent).unsigned_abs();
     let scaled = |value: u64, power: i32| BigInt::from(value) << (power + shift as i32) as usize;
     let exact = scaled(mantissa, exponent);
@@ -150,13 +152,14 @@ fn on_border<F: Float>(value: F, text: &str) -> bool {
     let quarter_unit = scaled(1, unit - 2);
     let Some(decimal) = decimal_times(text, shift) else { return false };
     let distance = (&decimal - &exact).magnitude().clone();
-    // Below a power of two the neighbour is only half as far.
+    // Below a power of two, the adjacent float is only half an ulp away.
     let is_power = mantissa == 1 << 52;
     distance == *half_unit.magnitude()
         || (is_power && decimal < exact && distance == *quarter_unit.magnitude())
 }
 
-/// `|decimal| × 2^shift`, where that is a whole number.
+/// Returns `|text| × 2^shift` for a decimal in scientific notation, or `None` if the result is not
+/// an integer.
 fn decimal_times(text: &str, shift: u32) -> Option<BigInt> {
     let (mantissa, exponent) = text.trim_start_matches('-').split_once('e')?;
     let fraction = mantissa.split_once('.').map_or(0, |(_, f)| f.len() as i32);
@@ -237,7 +240,7 @@ mod tests {
         String::from_utf8(out).unwrap()
     }
 
-    /// As PostgreSQL 15 prints them.
+    /// The expected strings are PostgreSQL 15's output.
     #[test]
     fn doubles() {
         let cases = [

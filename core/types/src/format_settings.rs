@@ -1,4 +1,4 @@
-//! What the text form of a value depends on beside the value: the settings of a session.
+//! The session settings that affect the text input and output of values.
 //!
 //! | setting | field |
 //! |---|---|
@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 
 use super::datetime::zone::TimeZone;
 
-/// How dates are written.
+/// The output format component of the `DateStyle` setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DateStyle {
     /// `2024-12-31 07:37:16+01`
@@ -27,7 +27,7 @@ pub enum DateStyle {
     German,
 }
 
-/// The order of day, month and year in a date that does not show it by itself.
+/// The field order component of the `DateStyle` setting, which resolves ambiguous dates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DateOrder {
     #[default]
@@ -36,7 +36,7 @@ pub enum DateOrder {
     Ymd,
 }
 
-/// How intervals are written.
+/// The `IntervalStyle` setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum IntervalStyle {
     /// `1 year 2 mons 3 days 04:05:06`
@@ -50,17 +50,19 @@ pub enum IntervalStyle {
     Iso8601,
 }
 
-/// How a session reads and writes values as text.
+/// A session's settings for parsing and formatting values as text.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TextStyle {
     pub zone: TimeZone,
     pub date_style: DateStyle,
     pub date_order: DateOrder,
     pub interval_style: IntervalStyle,
-    /// -15 to 3. Floats are written in their shortest exact form from 1 on, below with this many digits more
-    /// than they can always hold.
+    /// The `extra_float_digits` setting, from -15 to 3. At 1 or above, floats use the shortest
+    /// representation that round-trips. Otherwise the value is added to the type's standard
+    /// precision.
     pub float_digits: i8,
-    /// `bytea` is written in the older form: `\000` for what is not printable.
+    /// Whether `bytea` output uses the `escape` format (octal escapes such as `\000`) instead of
+    /// `hex`.
     pub bytea_escape: bool,
 }
 
@@ -78,14 +80,15 @@ impl Default for TextStyle {
 }
 
 impl TextStyle {
-    /// The style that no session has changed: ISO dates in UTC.
+    /// Returns the default settings, which use ISO dates and UTC.
     pub fn plain() -> &'static TextStyle {
         static PLAIN: LazyLock<TextStyle> = LazyLock::new(TextStyle::default);
         &PLAIN
     }
 }
 
-/// What reading a text may look at: the session's style and, for `now` and `today`, the time.
+/// The context for parsing text input: the session's format settings, and the current time for
+/// inputs such as `now` and `today`.
 #[derive(Debug)]
 pub struct TextContext<'a> {
     pub style: &'a TextStyle,
@@ -94,18 +97,20 @@ pub struct TextContext<'a> {
 }
 
 impl<'a> TextContext<'a> {
-    /// `now` is the start of the transaction, in microseconds since 2000-01-01 UTC.
+    /// Creates a context. `now` is the transaction start time, in microseconds since 2000-01-01
+    /// UTC.
     pub fn new(style: &'a TextStyle, now: i64) -> TextContext<'a> {
         TextContext { style, now, was_asked: Cell::new(false) }
     }
 
-    /// The start of the transaction, in microseconds since 2000-01-01 UTC.
+    /// Returns the transaction start time, in microseconds since 2000-01-01 UTC, and records that
+    /// it was used.
     pub fn now(&self) -> i64 {
         self.was_asked.set(true);
         self.now
     }
 
-    /// Whether what was read depends on the time.
+    /// Returns whether any input parsed with this context used the current time.
     pub fn depends_on_now(&self) -> bool {
         self.was_asked.get()
     }

@@ -1,4 +1,4 @@
-//! Functions that users write in SQL, as the catalog keeps them.
+//! Catalog definitions of user-defined SQL functions.
 
 use basalt_base::ids::{CatalogVersion, UserId};
 use basalt_base::{wire_struct, wire_tags};
@@ -7,48 +7,49 @@ use super::types::SqlType;
 use super::typmod::format_type;
 use super::{quote_identifier, quote_literal};
 
-/// A function of a user.
+/// A user-defined SQL function.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FunctionDef {
     pub oid: u32,
     pub schema: String,
     pub name: String,
     pub owner: UserId,
-    /// The catalog version that last changed it.
+    /// The catalog version in which the function was last modified.
     pub version: CatalogVersion,
     pub parameters: Vec<Parameter>,
     pub returns: Returns,
     pub volatility: FunctionVolatility,
-    /// NULL for any argument gives NULL, or no rows.
+    /// Whether the function is `STRICT`: a NULL argument yields NULL, or no rows, without running
+    /// the body.
     pub is_strict: bool,
     pub body: FunctionBody,
-    /// The query, with the arguments as `$1`… or by their names.
+    /// The SQL text of the body, which refers to arguments by name or as `$1`, `$2` and so on.
     pub query: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parameter {
-    /// Empty for one without a name.
+    /// The parameter name, or an empty string if it is unnamed.
     pub name: String,
     pub ty: SqlType,
-    /// SQL text.
+    /// The SQL text of the default expression.
     pub default: Option<String>,
 }
 
-/// What a function gives.
+/// The `RETURNS` clause of a function.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Returns {
-    /// Any number of rows.
+    /// Whether the function returns a set (`SETOF` or `TABLE`).
     pub is_set: bool,
-    /// Its type, where it gives values.
+    /// The result type, or `None` if the function returns rows.
     pub ty: Option<SqlType>,
-    /// Names and types of the columns, where it gives rows.
+    /// The column names and types, if the function returns rows.
     pub columns: Vec<(String, SqlType)>,
-    /// The relation whose rows it gives, as SQL writes its name.
+    /// The SQL name of the relation whose row type the function returns, if any.
     pub relation: Option<String>,
 }
 
-/// Whether the function may give something else for the same arguments.
+/// The volatility category of a function (PostgreSQL manual, "Function Volatility Categories").
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FunctionVolatility {
     Immutable,
@@ -56,7 +57,7 @@ pub enum FunctionVolatility {
     Volatile,
 }
 
-/// How the query was written.
+/// The syntax in which the function body was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FunctionBody {
     /// `AS '…'`
@@ -68,7 +69,7 @@ pub enum FunctionBody {
 }
 
 impl FunctionDef {
-    /// Whether a call may leave this parameter and those behind it out.
+    /// Returns the number of leading parameters without a default, which every call must supply.
     pub fn required(&self) -> usize {
         self.parameters.iter().take_while(|parameter| parameter.default.is_none()).count()
     }
@@ -77,12 +78,12 @@ impl FunctionDef {
         self.parameters.iter().map(|parameter| parameter.ty).collect()
     }
 
-    /// `f(integer, text)`, as messages name it.
+    /// Returns the signature for use in messages, such as `f(integer,text)`.
     pub fn signature(&self) -> String {
         format!("{}({})", self.name, self.arguments(false, false).replace(", ", ","))
     }
 
-    /// The parameters as SQL declares them.
+    /// Formats the parameter list as SQL, optionally with parameter names and defaults.
     pub fn arguments(&self, names: bool, defaults: bool) -> String {
         let shown = self.parameters.iter().map(|Parameter { name, ty, default }| {
             let mut text = String::new();
@@ -98,7 +99,7 @@ impl FunctionDef {
         shown.collect::<Vec<String>>().join(", ")
     }
 
-    /// What stands behind `RETURNS`.
+    /// Formats the result type as it appears after `RETURNS`.
     pub fn result(&self) -> String {
         let Returns { is_set, ty, columns, relation } = &self.returns;
         let set = if *is_set { "SETOF " } else { "" };
@@ -114,7 +115,7 @@ impl FunctionDef {
         }
     }
 
-    /// The statement that makes it.
+    /// Returns the `CREATE OR REPLACE FUNCTION` statement that defines the function.
     pub fn definition(&self) -> String {
         let mut properties = String::new();
         match self.volatility {
@@ -144,7 +145,8 @@ impl FunctionDef {
         )
     }
 
-    /// A body that is no string.
+    /// Formats an SQL-standard body (`RETURN` or `BEGIN ATOMIC`). Returns `None` if the body is a
+    /// string literal.
     pub fn sql_body(&self) -> Option<String> {
         match self.body {
             FunctionBody::Text => None,

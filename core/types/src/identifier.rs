@@ -1,6 +1,6 @@
-//! Names and strings in SQL text.
+//! Quoting of identifiers and string literals in SQL text.
 
-/// A name as it stands in SQL text: quoted if it would not be read back as it is.
+/// Quotes an identifier if necessary, like PostgreSQL's `quote_ident`.
 pub fn quote_identifier(name: &str) -> String {
     let plain = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
@@ -8,7 +8,7 @@ pub fn quote_identifier(name: &str) -> String {
     if plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
-/// A string as it stands in SQL text.
+/// Quotes a string as an SQL literal, like PostgreSQL's `quote_literal`.
 pub fn quote_literal(s: &str) -> String {
     let quoted = s.replace('\'', "''");
     if s.contains('\\') {
@@ -17,7 +17,8 @@ pub fn quote_literal(s: &str) -> String {
     format!("'{quoted}'")
 }
 
-/// PostgreSQL's key words that are not plain names everywhere (manual, appendix C: all but "non-reserved"), sorted.
+/// The keywords that must be quoted as identifiers, in sorted order: all except the non-reserved
+/// ones in appendix C of the PostgreSQL manual.
 #[rustfmt::skip]
 static RESERVED: &[&str] = &[
     "all", "analyse", "analyze", "and", "any", "array", "as", "asc", "asymmetric", "authorization",

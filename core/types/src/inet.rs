@@ -1,13 +1,14 @@
-//! `inet` and `cidr`: addresses of the Internet with the length of their network's part.
+//! The `inet` and `cidr` types: an IP address with a prefix length.
 //!
-//! A value is kept as bytes in PostgreSQL's order, by family, network, length and address:
+//! The stored encoding sorts bytewise in PostgreSQL's order, which is by family, network, prefix
+//! length and address:
 //!
-//! | byte | holds |
+//! | bytes | field |
 //! |---|---|
-//! | 0 | 2 for IPv4, 3 for IPv6 |
-//! | 4 or 16 | the address without the bits behind the network's part |
-//! | 1 | bits of the network's part |
-//! | 4 or 16 | the address |
+//! | 1 | 2 for IPv4, 3 for IPv6 |
+//! | 4 or 16 | the address with its host bits cleared |
+//! | 1 | the prefix length |
+//! | 4 or 16 | the full address |
 
 use core::net::IpAddr;
 
@@ -18,7 +19,7 @@ use super::SqlType;
 const IPV4: u8 = 2;
 const IPV6: u8 = 3;
 
-/// An address and the length of its network's part in bits.
+/// An IP address and its prefix length in bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inet {
     pub address: IpAddr,
@@ -26,17 +27,17 @@ pub struct Inet {
 }
 
 impl Inet {
-    /// All of the address is the network's part.
+    /// Returns whether the prefix covers the entire address.
     fn is_host(self) -> bool {
         u32::from(self.bits) == width(self.address)
     }
 
-    /// 4 or 6.
+    /// Returns the IP version, 4 or 6.
     pub fn version(self) -> i32 {
         if self.address.is_ipv4() { 4 } else { 6 }
     }
 
-    /// The address with zeros behind the network's part.
+    /// Returns the address with its host bits cleared.
     pub fn network(self) -> IpAddr {
         let hidden = width(self.address) - u32::from(self.bits);
         match self.address {
@@ -49,7 +50,7 @@ impl Inet {
         }
     }
 
-    /// As it is kept.
+    /// Returns the stored encoding described in the module documentation.
     pub fn to_bytes(self) -> Vec<u8> {
         let mut bytes = vec![if self.address.is_ipv4() { IPV4 } else { IPV6 }];
         push(self.network(), &mut bytes);
@@ -58,16 +59,17 @@ impl Inet {
         bytes
     }
 
-    /// From what [`Inet::to_bytes`] gave.
+    /// Decodes the output of [`Inet::to_bytes`].
     pub fn from_bytes(bytes: &[u8]) -> SqlResult<Inet> {
-        let corrupt = || SqlError::internal("bytes that are no address".to_owned());
+        let corrupt = || SqlError::internal("invalid stored network address".to_owned());
         let length = if bytes.first() == Some(&IPV4) { 4 } else { 16 };
         let bits = *bytes.get(1 + length).ok_or_else(corrupt)?;
         let address = bytes.get(2 + length..).and_then(address_of).ok_or_else(corrupt)?;
         Ok(Inet { address, bits })
     }
 
-    /// The text of `inet` or `cidr`; an `inet` does not show the length of a whole address.
+    /// Formats the value as type `ty`. An `inet` omits the prefix length if it covers the entire
+    /// address.
     pub fn text(self, ty: SqlType) -> String {
         match ty {
             SqlType::Inet if self.is_host() => self.address.to_string(),
@@ -75,8 +77,10 @@ impl Inet {
         }
     }
 
+    /// Parses the text format of `inet` or `cidr`.
+    ///
     /// # Errors
-    /// `22P02`, also for a `cidr` with bits behind the network's part.
+    /// `22P02` for invalid syntax, or for a `cidr` with host bits set.
     pub fn parse(ty: SqlType, text: &str) -> SqlResult<Inet> {
         let invalid = || {
             let message = format!("invalid input syntax for type {}: \"{text}\"", ty.info().name);
@@ -100,7 +104,8 @@ impl Inet {
         Ok(inet)
     }
 
-    /// PostgreSQL's binary form: family, bits, whether it is a `cidr`, bytes of the address, the address.
+    /// Appends PostgreSQL's binary format: family, prefix length, `cidr` flag, address length and
+    /// address.
     pub fn send(self, ty: SqlType, out: &mut Vec<u8>) {
         let family = if self.address.is_ipv4() { IPV4 } else { IPV6 };
         let length = (width(self.address) / 8) as u8;
@@ -108,8 +113,10 @@ impl Inet {
         push(self.address, out);
     }
 
+    /// Decodes PostgreSQL's binary format.
+    ///
     /// # Errors
-    /// `22P03`, also for a `cidr` with bits behind the network's part.
+    /// `22P03` for malformed input, or for a `cidr` with host bits set.
     pub fn receive(ty: SqlType, bytes: &[u8]) -> SqlResult<Inet> {
         let invalid = || {
             let message = format!("invalid address in external \"{}\" value", ty.info().name);

@@ -1,4 +1,5 @@
-//! Words everything else is written in: ids, types, values, rows, keys, errors, limits.
+//! Foundation types shared by all layers: identifiers, SQL types and values, row and key encodings,
+//! errors and limits.
 
 pub mod array;
 pub mod array_text;

@@ -1,23 +1,26 @@
-//! What advisory locks are on: numbers of the clients, or tables (`LOCK TABLE`).
+//! Lock tags for advisory locks and for `LOCK TABLE`.
 
 use basalt_base::{TableId, wire_struct};
 
-/// What an advisory lock is on: one number, two numbers, or a table. In the order of `pg_locks`' columns `classid`,
-/// `objid` and `objsubid`.
+/// The object that an advisory lock protects: one `bigint` key, a pair of `integer` keys, or a
+/// table. The fields correspond to the `classid`, `objid` and `objsubid` columns of `pg_locks`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct AdvisoryKey {
-    /// The upper half of one number, or the first of two.
+    /// The high 32 bits of a `bigint` key, or the first key of a pair.
     pub class: u32,
+    /// The low 32 bits of a `bigint` key, the second key of a pair, or a table OID.
     pub object: u32,
-    /// 1 for one number, 2 for two, [`AdvisoryKey::TABLE`] for the oid of a table: these are different keys.
+    /// The key space: 1 for a `bigint` key, 2 for a pair, [`AdvisoryKey::TABLE`] for a table. Keys
+    /// in different key spaces never conflict.
     pub parts: u8,
 }
 
 impl AdvisoryKey {
-    /// [`AdvisoryKey::parts`] of a table.
+    /// The [`AdvisoryKey::key_space`] of table locks.
     pub const TABLE: u8 = 3;
 
-    /// What `LOCK TABLE` locks; no function gives this key.
+    /// Returns the key that `LOCK TABLE` locks. The advisory lock functions cannot produce this
+    /// key.
     pub fn of_table(table: TableId) -> AdvisoryKey {
         AdvisoryKey { class: 0, object: table.0, parts: AdvisoryKey::TABLE }
     }
@@ -33,21 +36,21 @@ impl AdvisoryKey {
     }
 }
 
-/// A lock as a session asks for it.
+/// A lock request: a key and a lock mode.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct AdvisoryLock {
     pub key: AdvisoryKey,
-    /// Others may share it. Nobody else has an exclusive one at the same time.
+    /// True for shared mode, false for exclusive mode.
     pub is_shared: bool,
 }
 
 impl AdvisoryLock {
-    /// Whether two sessions cannot have both.
+    /// Returns whether the two locks conflict when they are held by different sessions.
     pub fn excludes(self, other: AdvisoryLock) -> bool {
         self.key == other.key && !(self.is_shared && other.is_shared)
     }
 
-    /// As PostgreSQL calls it.
+    /// Returns PostgreSQL's name for the lock mode, as shown in `pg_locks`.
     pub fn mode(self) -> &'static str {
         if self.is_shared { "ShareLock" } else { "ExclusiveLock" }
     }

@@ -1,30 +1,31 @@
-//! Memcomparable keys: bytes whose order is the order of the values they encode.
+//! Memcomparable key encoding: encoded keys sort bytewise in the same order as their values.
 //!
-//! An index key is its columns' encodings, one after the other. Each is prefix-free, so no column
-//! runs into the next, and each can be decoded.
+//! An index key is the concatenation of its encoded columns. Each column encoding is prefix-free,
+//! so column boundaries are unambiguous and keys can be decoded.
 //!
-//! | part | bytes |
+//! | column | bytes |
 //! |---|---|
-//! | NULL | `00` if NULLs come first, else `02` |
-//! | value | `01`, then the body; all body bytes inverted when descending |
+//! | NULL | `00` for NULLS FIRST, `02` for NULLS LAST |
+//! | value | `01`, then the body, with all body bytes inverted for descending order |
 //!
 //! | type | body |
 //! |---|---|
-//! | bool | `00`, `01` |
+//! | bool | `00` or `01` |
 //! | int2, int4, int8, date, timestamp, time | big-endian, sign bit inverted |
-//! | timetz | microseconds in UTC as int8, then seconds west of UTC as int4 |
-//! | interval | microseconds, of months of 30 days: 16 bytes, big-endian, sign bit inverted |
-//! | oid, uuid, "char" | big-endian, as they are |
-//! | float4, float8 | big-endian bits: all inverted if negative, else the sign bit; NaN is all ones |
-//! | text, bytea, … | each `00` becomes `00 FF`; end is `00 01`; char(n) without trailing blanks |
+//! | timetz | UTC microseconds as int8, then seconds west of UTC as int4 |
+//! | interval | total microseconds with 30-day months: 16 bytes, big-endian, sign bit inverted |
+//! | oid, uuid, "char" | big-endian, unchanged |
+//! | float4, float8 | big-endian float8 bits: all inverted if negative, otherwise only the sign bit; NaN is all ones |
+//! | text, bytea, ... | `00` is escaped as `00 FF`; terminated by `00 01`; char(n) drops trailing spaces |
 //! | numeric | class: `00` -Infinity, `01` negative, `02` zero, `03` positive, `04` Infinity, `05` NaN |
-//! | … finite | power of ten of the first digit (4 bytes, sign bit inverted), pairs of digits plus 1, `00`; all inverted if negative |
+//! | ... finite, nonzero | decimal exponent of the first digit (4 bytes, sign bit inverted), each digit pair plus 1, `00`; all inverted if negative |
 //! | jsonb | see [`json`] |
-//! | arrays | elements as `01 body` or `02` for NULL, then `00` |
-//! | … of several dimensions | then `03`, how many, and the length of each as 4 bytes, big-endian |
+//! | arrays | `01 body` per element or `02` for NULL, then `00` |
+//! | ... multidimensional | then `03`, the number of dimensions, and each length as 4 big-endian bytes |
 //!
-//! Values that are equal have equal bytes, so a decoded value is *an* equal value: -0 becomes 0,
-//! `1.50` becomes `1.5`, `char(n)` loses its blanks, 30 days become a month. The row keeps the original.
+//! Equal values have identical encodings, so decoding returns an equal value but not necessarily
+//! the original one: -0 becomes 0, `1.50` becomes `1.5`, `char(n)` loses its padding, and 30 days
+//! become a month. The row stores the original value.
 
 pub(super) mod json;
 
@@ -37,7 +38,7 @@ use super::datetime::{Interval, SECOND_MICROS, TimeTz};
 use super::range::{Bound, Bounds, Range};
 use super::{Array, Datum, Numeric, SqlType, TextStyle, binary_format, compare};
 
-/// Direction of one key column.
+/// The sort direction and NULL placement of a key column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub struct KeyOrder {
     pub descending: bool,
@@ -45,9 +46,9 @@ pub struct KeyOrder {
 }
 
 impl KeyOrder {
-    /// PostgreSQL's default: NULLs last.
+    /// `ASC NULLS LAST`, PostgreSQL's default order.
     pub const ASCENDING: KeyOrder = KeyOrder { descending: false, nulls_first: false };
-    /// PostgreSQL's default for DESC: NULLs first.
+    /// `DESC NULLS FIRST`, PostgreSQL's default for descending order.
     pub const DESCENDING: KeyOrder = KeyOrder { descending: true, nulls_first: true };
 }
 
@@ -60,19 +61,20 @@ const ESCAPED_ZERO: u8 = 0xFF;
 const TEXT_END: u8 = 0x01;
 
 const ARRAY_END: u8 = 0x00;
-/// Behind the end of an array of several dimensions: above whatever else the next column may begin with.
+/// Introduces the dimensions after a multidimensional array. It is greater than every byte that can
+/// start the next column.
 const DIMENSIONS: u8 = 0x03;
 
-/// Whether values of the type can be ordered, hence be in keys.
+/// Returns whether the type has a sort order and can therefore be used in keys.
 pub fn is_orderable(ty: SqlType) -> bool {
     let has_no_order =
         matches!(ty, SqlType::Json | SqlType::JsonArray | SqlType::Jsonpath | SqlType::Void);
     !ty.is_row() && !has_no_order
 }
 
-/// Appends the encoding of a value of type `ty`.
+/// Appends the encoding of one key column of type `ty`.
 ///
-/// Errors: 42883 for a type without an order, XX000 if the value is not of the type.
+/// Errors: 42883 if the type has no sort order, XX000 if the value does not have type `ty`.
 pub fn encode(ty: SqlType, value: &Datum, order: KeyOrder, out: &mut Vec<u8>) -> SqlResult<()> {
     if value.is_null() {
         out.push(if order.nulls_first { NULL_FIRST } else { NULL_LAST });
@@ -87,7 +89,8 @@ pub fn encode(ty: SqlType, value: &Datum, order: KeyOrder, out: &mut Vec<u8>) ->
     Ok(())
 }
 
-/// The encoding of a whole key. 54000 if it is longer than a key may be.
+/// Encodes a multi-column key. Errors: 54000 if the result exceeds [`limits::KEY_BYTES_MAX`], or as
+/// [`encode`].
 pub fn encode_key<'a>(
     columns: impl IntoIterator<Item = (SqlType, &'a Datum, KeyOrder)>,
 ) -> SqlResult<Vec<u8>> {
@@ -104,31 +107,35 @@ pub fn encode_key<'a>(
     Ok(out)
 }
 
-/// Takes one value off the front of `input`. XX001 for bytes that no value encodes to.
+/// Decodes one column from the front of `input` and advances past it. Errors: XX001 for an invalid
+/// encoding.
 pub fn decode(ty: SqlType, order: KeyOrder, input: &mut &[u8]) -> SqlResult<Datum> {
     match take::<1>(input)?[0] {
         NOT_NULL => decode_body(ty, &mut Input { rest: input, inverted: order.descending }),
         NULL_FIRST if order.nulls_first => Ok(Datum::Null),
         NULL_LAST if !order.nulls_first => Ok(Datum::Null),
-        _ => Err(corrupt("a key column starts with an unknown byte")),
+        _ => Err(corrupt("invalid NULL marker in key")),
     }
 }
 
-/// As [`encode`] has a text in ascending order, for one that is no value yet.
+/// Appends the same bytes as [`encode`] does for an ascending text column, without requiring a
+/// `Datum`.
 pub fn encode_text(ty: SqlType, text: &str, out: &mut Vec<u8>) {
     let text = if ty == SqlType::Bpchar { compare::trimmed(text) } else { text };
     out.push(NOT_NULL);
     encode_bytes(text.as_bytes(), out);
 }
 
-/// The smallest byte string above all keys whose first columns are `columns`.
+/// Returns the exclusive upper bound of all keys whose leading columns encode to `columns`.
 pub fn columns_end(mut columns: Vec<u8>) -> Vec<u8> {
-    // The next column begins with less; an array of several dimensions goes on with it, which is another value.
+    // Every following column starts with a smaller byte. A multidimensional array continues with
+    // this byte, but it is a different value and must be excluded.
     columns.push(DIMENSIONS);
     columns
 }
 
-/// The smallest byte string above everything that starts with `prefix`; `None` if there is none.
+/// Returns the smallest byte string greater than every string that starts with `prefix`, or `None`
+/// if the prefix is empty or all `FF`.
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|b| *b != 0xFF)?;
     let mut end = prefix[..=last].to_vec();
@@ -146,7 +153,7 @@ fn corrupt(message: &str) -> SqlError {
     SqlError::new(SqlState::DataCorrupted, message)
 }
 
-/// Bits of a double in the order of doubles; one pattern for every NaN, one for both zeros.
+/// Maps a double to an integer with the same sort order. All NaNs map to one value, as do -0 and 0.
 fn float_bits(value: f64) -> u64 {
     if value.is_nan() {
         return u64::MAX;
@@ -188,7 +195,7 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
         }
         (SqlType::Uuid, Datum::Uuid(v)) => out.extend_from_slice(v),
         (SqlType::Float8, Datum::Float8(v)) => out.extend_from_slice(&float_bits(*v).to_be_bytes()),
-        // A float is ordered by the double of the same value.
+        // A `float4` is encoded as the `float8` with the same value.
         (SqlType::Float4, Datum::Float4(v)) => {
             out.extend_from_slice(&float_bits(f64::from(*v)).to_be_bytes());
         }
@@ -222,7 +229,8 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
     Ok(())
 }
 
-/// 42883, as PostgreSQL words it where a type has no order.
+/// Returns the error for a type without a sort order: PostgreSQL's 42883, or 0A000 for record
+/// types.
 pub fn not_orderable(ty: SqlType) -> SqlError {
     if ty.is_row() {
         return SqlError::unsupported("ordering by a row value");
@@ -252,7 +260,7 @@ fn encode_numeric(value: &Numeric, out: &mut Vec<u8>) {
         Numeric::Small { digits, scale } => {
             (*digits < 0, digits.unsigned_abs().to_string(), i64::from(*scale))
         }
-        // Zero with more than 64 bits there is not.
+        // A `Large` value is never zero.
         Numeric::Large(v) => {
             let (digits, scale) = v.as_bigint_and_scale();
             (digits.sign() == Sign::Minus, digits.magnitude().to_string(), scale)
@@ -260,7 +268,7 @@ fn encode_numeric(value: &Numeric, out: &mut Vec<u8>) {
     };
     let (negative, text, scale) = value;
     let power = text.len() as i64 - 1 - scale;
-    let power = i32::try_from(power).expect("a numeric's digits are bounded");
+    let power = i32::try_from(power).expect("numeric exponent fits in i32");
     out.push(if negative { 1 } else { 3 });
     let start = out.len();
     out.extend_from_slice(&(power ^ i32::MIN).to_be_bytes());
@@ -275,12 +283,12 @@ fn encode_numeric(value: &Numeric, out: &mut Vec<u8>) {
 }
 
 fn take<const N: usize>(input: &mut &[u8]) -> SqlResult<[u8; N]> {
-    let (head, rest) = input.split_first_chunk().ok_or_else(|| corrupt("a key is too short"))?;
+    let (head, rest) = input.split_first_chunk().ok_or_else(|| corrupt("key is truncated"))?;
     *input = rest;
     Ok(*head)
 }
 
-/// The bytes of a body, inverted back where it is descending.
+/// A cursor over an encoded column body. Undoes the byte inversion of descending columns.
 struct Input<'a, 'b> {
     rest: &'a mut &'b [u8],
     inverted: bool,
@@ -299,7 +307,7 @@ impl Input<'_, '_> {
         Ok(self.take::<1>()?[0])
     }
 
-    /// Takes the next byte if it is this one.
+    /// Consumes the next byte if it equals `byte`, and returns whether it did.
     fn accept(&mut self, byte: u8) -> bool {
         let wanted = if self.inverted { !byte } else { byte };
         let rest = self.rest.strip_prefix(&[wanted]);
@@ -316,7 +324,7 @@ impl Input<'_, '_> {
                 ESCAPE => match self.byte()? {
                     ESCAPED_ZERO => out.push(0),
                     TEXT_END => return Ok(out),
-                    _ => return Err(corrupt("a key holds an unknown escape")),
+                    _ => return Err(corrupt("invalid escape sequence in key")),
                 },
                 byte => out.push(byte),
             }
@@ -353,7 +361,7 @@ fn decode_body(ty: SqlType, input: &mut Input) -> SqlResult<Datum> {
         SqlType::Char => match input.byte()? {
             0 => Datum::text(""),
             byte if byte.is_ascii() => Datum::text(char::from(byte).to_string()),
-            _ => return Err(corrupt("a key holds a \"char\" that is not ASCII")),
+            _ => return Err(corrupt("non-ASCII \"char\" value in key")),
         },
         SqlType::Text | SqlType::Varchar | SqlType::Bpchar | SqlType::Name | SqlType::Unknown => {
             let bytes = input.bytes()?;
@@ -381,8 +389,9 @@ fn decode_body(ty: SqlType, input: &mut Input) -> SqlResult<Datum> {
     })
 }
 
-/// Bytes of a range, before its bounds: each is a byte and, unless there is no bound, its value and a byte that says on which
-/// side of that it is.
+/// A range is encoded as `EMPTY_RANGE`, or as `RANGE` followed by its two bounds. An infinite bound
+/// is `NO_LOWER` or `NO_UPPER`. A finite bound is `BOUND`, the value, and one of `BEFORE`, `AT` or
+/// `AFTER` to place the bound relative to the value.
 const EMPTY_RANGE: u8 = 0;
 const RANGE: u8 = 1;
 const NO_LOWER: u8 = 0;
@@ -428,7 +437,7 @@ fn decode_range(subtype: SqlType, input: &mut Input) -> SqlResult<Datum> {
     Ok(Datum::text(range.to_text(subtype, TextStyle::plain())))
 }
 
-/// The lengths of an array with so many elements, whose end was read.
+/// Decodes the dimensions that follow the end marker of an array with `elements` elements.
 fn decode_lengths(elements: usize, input: &mut Input) -> SqlResult<Lengths> {
     if !input.accept(DIMENSIONS) {
         return Lengths::new(&[elements]);
@@ -439,7 +448,7 @@ fn decode_lengths(elements: usize, input: &mut Input) -> SqlResult<Lengths> {
     }
     let lengths = Lengths::new(&lengths)?;
     if lengths.elements() != elements {
-        return Err(corrupt("a key's array has other dimensions than elements"));
+        return Err(corrupt("array dimensions in key do not match element count"));
     }
     Ok(lengths)
 }
@@ -454,7 +463,7 @@ fn decode_array(element: SqlType, input: &mut Input) -> SqlResult<Datum> {
             }
             NOT_NULL => elements.push(decode_body(element, input)?),
             NULL_LAST => elements.push(Datum::Null),
-            _ => return Err(corrupt("a key's array holds an unknown byte")),
+            _ => return Err(corrupt("invalid array element marker in key")),
         }
     }
 }
@@ -467,7 +476,7 @@ fn decode_numeric(input: &mut Input) -> SqlResult<Numeric> {
         3 => false,
         4 => return Ok(Numeric::Infinity),
         5 => return Ok(Numeric::NaN),
-        _ => return Err(corrupt("a key holds an unknown class of numeric")),
+        _ => return Err(corrupt("invalid numeric class in key")),
     };
     input.inverted ^= negative;
     let power = i64::from(i32::from_be_bytes(input.take()?) ^ i32::MIN);
@@ -479,15 +488,15 @@ fn decode_numeric(input: &mut Input) -> SqlResult<Numeric> {
                 text.push(char::from(b'0' + (pair - 1) / 10));
                 text.push(char::from(b'0' + (pair - 1) % 10));
             }
-            _ => return Err(corrupt("a key holds an unknown digit of numeric")),
+            _ => return Err(corrupt("invalid numeric digit in key")),
         }
     }
     input.inverted ^= negative;
     let text = text.trim_end_matches('0');
     if text.is_empty() || !(-20_000..=140_000).contains(&power) {
-        return Err(corrupt("a key holds a numeric without digits or out of range"));
+        return Err(corrupt("numeric in key is empty or out of range"));
     }
-    let digits: BigInt = text.parse().map_err(|_| corrupt("a key holds a malformed numeric"))?;
+    let digits: BigInt = text.parse().map_err(|_| corrupt("malformed numeric in key"))?;
     let value =
         BigDecimal::new(if negative { -digits } else { digits }, text.len() as i64 - 1 - power);
     let scale = value.fractional_digit_count().max(0);
@@ -507,7 +516,7 @@ mod tests {
         out
     }
 
-    /// Values of a type, small and special ones often.
+    /// Generates values of type `ty`, biased toward small and special values.
     fn values(ty: SqlType) -> BoxedStrategy<Datum> {
         let text = prop_oneof!["[ab\u{1}\u{7f}é ]{0,4}", ".{0,6}"]
             .prop_map(|s| Datum::text(s.replace('\0', "")));
@@ -595,7 +604,7 @@ mod tests {
                     .prop_map(move |(lower, upper)| {
                         let range = Range::new(subtype, lower, upper).unwrap_or(Range(None));
                         let text = range.to_text(subtype, TextStyle::plain());
-                        // Dates and times here may be some that there are not.
+                        // The generated dates and times may be out of range.
                         let is_valid = Range::from_canonical(subtype, &text).is_ok();
                         Datum::text(if is_valid { text } else { "empty".to_owned() })
                     })
@@ -655,7 +664,7 @@ mod tests {
         }
     }
 
-    /// Keys are on disk in snapshots and logs: these bytes may never change.
+    /// Keys are persisted in snapshots and logs, so these encodings must never change.
     #[test]
     fn golden_bytes() {
         for (ty, text, expected) in [

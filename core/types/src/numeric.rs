@@ -1,14 +1,17 @@
-//! `numeric`: exact decimals with PostgreSQL's scales, limits and special values.
+//! The `numeric` type: exact decimals with PostgreSQL's scale rules, limits and special values.
 //!
-//! A finite value is an integer and a scale: `1.50` is 150 at scale 2. The scale is what is shown
-//! and is kept by every operation as PostgreSQL keeps it, so `1.50 + 1` is `2.50` and `1.50 * 2.0`
-//! is `3.000`. Addition and multiplication are exact. Division, roots and powers pick a scale that
-//! gives at least 16 significant digits ([`division_scale`] and its neighbours), then round half
-//! away from zero. PostgreSQL computes in base 10,000, and that shows: where it counts digits to
-//! pick a scale, it counts groups of four, and so do we.
+//! A finite value is an unscaled integer and a scale: `1.50` is 150 with scale 2. The scale is the
+//! number of fractional digits displayed, and each operation derives it as PostgreSQL does, so
+//! `1.50 + 1` is `2.50` and `1.50 * 2.0` is `3.000`. Addition and multiplication are exact.
+//! Division, roots and powers choose a scale that gives at least 16 significant digits (see
+//! [`division_scale`]) and round half away from zero. PostgreSQL estimates magnitudes in
+//! base-10,000 digits when it chooses a scale, so this module also counts groups of four decimal
+//! digits.
 //!
-//! Limits: 131,072 digits before the point, 16,383 after it. NaN equals itself and is larger than
-//! everything, Infinity included. Source: `numeric.c`; manual 8.1.2.
+//! A value has at most 131,072 digits before the decimal point and 16,383 after it. NaN equals
+//! itself and is greater than all other values, including Infinity.
+//!
+//! Source: PostgreSQL's `numeric.c` and manual section 8.1.2.
 
 use std::cmp::Ordering;
 
@@ -25,24 +28,24 @@ mod transcendental;
 
 pub use integers::bucket_error;
 
-/// Most digits after the point.
+/// The maximum number of digits after the decimal point.
 const SCALE_MAX: i64 = 16_383;
-/// Most digits before the point.
+/// The maximum number of digits before the decimal point.
 const INTEGER_DIGITS_MAX: i64 = 131_072;
-/// Significant digits that inexact results have at least.
+/// The minimum number of significant digits in an inexact result.
 const SIGNIFICANT_DIGITS_MIN: i64 = 16;
-/// Largest scale an inexact result is given.
+/// The maximum scale of an inexact result.
 const RESULT_SCALE_MAX: i64 = 1_000;
 const COMPLEX_POWER: &str =
     "a negative number raised to a non-integer power yields a complex result";
-/// Decimal digits in one digit of PostgreSQL's representation.
+/// The number of decimal digits in one base-10,000 digit (PostgreSQL's `DEC_DIGITS`).
 const GROUP_DIGITS: i64 = 4;
 
 fn overflow() -> SqlError {
     SqlError::new(SqlState::NumericValueOutOfRange, "value overflows numeric format")
 }
 
-/// `22012`.
+/// Returns the `division_by_zero` error (22012).
 pub fn division_by_zero() -> SqlError {
     SqlError::new(SqlState::DivisionByZero, "division by zero")
 }
@@ -51,26 +54,26 @@ fn ten_to(power: i64) -> BigInt {
     BigInt::from(10u8).pow(u32::try_from(power).expect("scales are bounded by SCALE_MAX"))
 }
 
-/// `value / divisor`, rounded half away from zero.
+/// Returns `value / divisor`, rounded half away from zero.
 fn divide_rounded(value: &BigInt, divisor: &BigInt) -> BigInt {
     let doubled: BigInt = value.abs() * 2u8 + divisor.abs();
     let quotient = doubled / (divisor.abs() * 2u8);
     if value.is_negative() == divisor.is_negative() { quotient } else { -quotient }
 }
 
-/// Decimal digits of `|value|`; 0 has none.
+/// Returns the number of decimal digits in `|value|`, which is 0 for zero.
 fn digit_count(value: &BigInt) -> i64 {
     if value.is_zero() {
         return 0;
     }
-    // log10(2) from both sides gives at most two candidates.
+    // The bit length narrows the digit count to two candidates.
     let low = ((value.bits() - 1) as f64 * std::f64::consts::LOG10_2) as i64;
     let reaches = value.magnitude() >= ten_to(low).magnitude();
     let reaches_next = value.magnitude() >= ten_to(low + 1).magnitude();
     low + i64::from(reaches) + i64::from(reaches_next)
 }
 
-/// A finite value taken apart: `digits × 10^-scale`, scale ≥ 0.
+/// A finite value `digits × 10^-scale`. The scale is negative only in intermediate results.
 #[derive(Clone, Debug)]
 struct Decimal {
     digits: BigInt,
@@ -88,7 +91,7 @@ impl Decimal {
         decimal
     }
 
-    /// The digits at a scale not below the own.
+    /// Returns the unscaled value at `scale`, which must be at least the current scale.
     fn digits_at(&self, scale: i64) -> BigInt {
         if scale == self.scale {
             self.digits.clone()
@@ -97,13 +100,13 @@ impl Decimal {
         }
     }
 
-    /// The value at `scale`, rounded half away from zero if that loses digits.
+    /// Returns the value at `scale`, rounded half away from zero if digits are dropped.
     fn rounded(&self, scale: i64) -> Decimal {
         if scale >= self.scale {
             return Decimal { digits: self.digits_at(scale), scale };
         }
         let lost = self.scale - scale;
-        // More digits lost than there are, and one: nothing is left to round up.
+        // The value is less than a tenth of the rounding unit, so it rounds to zero.
         if lost > digit_count(&self.digits) + 1 {
             return Decimal { digits: BigInt::zero(), scale };
         }
@@ -121,7 +124,7 @@ impl Decimal {
         Decimal { digits: &self.digits / ten_to(lost), scale }
     }
 
-    /// Brings a negative scale back to 0: this is how the number is shown.
+    /// Rescales a value with a negative scale to scale 0.
     fn shown(self) -> Decimal {
         if self.scale >= 0 {
             return self;
@@ -129,12 +132,14 @@ impl Decimal {
         Decimal { digits: self.digits * ten_to(-self.scale), scale: 0 }
     }
 
-    /// Digits before the point; negative when zeros follow it, as -1 for 0.01.
+    /// Returns the number of digits before the decimal point. Leading fractional zeros count
+    /// negatively, so 0.01 gives -1.
     fn integer_digits(&self) -> i64 {
         digit_count(&self.digits) - self.scale
     }
 
-    /// Power of 10,000 of the first group of four digits, and that group. `(0, 0)` for zero.
+    /// Returns the weight and value of the most significant base-10,000 digit, or `(0, 0)` for
+    /// zero.
     fn leading_group(&self) -> (i64, i64) {
         if self.digits.is_zero() {
             return (0, 0);
@@ -163,7 +168,8 @@ impl Decimal {
     }
 }
 
-/// Scale of a quotient: enough for 16 significant digits, not below the operands' scales.
+/// Returns the scale of a quotient: enough for 16 significant digits and at least the scale of
+/// either operand, like PostgreSQL's `select_div_scale`.
 fn division_scale(dividend: &Decimal, divisor: &Decimal) -> i64 {
     let (dividend_weight, dividend_first) = dividend.leading_group();
     let (divisor_weight, divisor_first) = divisor.leading_group();
@@ -195,12 +201,12 @@ impl From<BigDecimal> for Numeric {
 }
 
 impl Numeric {
-    /// The integer, at scale 0.
+    /// Converts an integer to a `numeric` with scale 0.
     pub fn from_i128(value: i128) -> Numeric {
         Numeric::from_digits(value, 0)
     }
 
-    /// `digits × 10^-scale`.
+    /// Returns `digits × 10^-scale` for a 128-bit unscaled value.
     pub fn from_digits(digits: i128, scale: u16) -> Numeric {
         match i64::try_from(digits) {
             Ok(digits) => Numeric::Small { digits, scale },
@@ -208,22 +214,22 @@ impl Numeric {
         }
     }
 
-    /// `digits × 10^-scale`.
+    /// Returns `digits × 10^-scale` for a 64-bit unscaled value.
     pub fn from_parts(digits: i64, scale: u16) -> Numeric {
         Numeric::Small { digits, scale }
     }
 
-    /// Neither infinite nor NaN.
+    /// Returns whether the value is neither infinite nor NaN.
     pub fn is_finite(&self) -> bool {
         matches!(self, Numeric::Small { .. } | Numeric::Large(_))
     }
 
-    /// A finite value; `None` for another one.
+    /// Converts the value to a `BigDecimal`. Returns `None` for NaN and infinities.
     pub fn to_big_decimal(&self) -> Option<BigDecimal> {
         self.decimal().map(|value| BigDecimal::new(value.digits, value.scale))
     }
 
-    /// -1, 0 or 1 at scale 0; NaN for NaN.
+    /// Implements `sign`: returns -1, 0 or 1 with scale 0, or NaN for NaN.
     pub fn sign(&self) -> Numeric {
         match self {
             Numeric::NaN => Numeric::NaN,
@@ -231,7 +237,7 @@ impl Numeric {
         }
     }
 
-    /// -1, 0 or 1; 1 for NaN, which sorts above everything.
+    /// Returns -1, 0 or 1. NaN gives 1 because it sorts above all other values.
     fn signum(&self) -> i64 {
         match self {
             Numeric::NegInfinity => -1,
@@ -314,7 +320,7 @@ impl Numeric {
         }
     }
 
-    /// Product of the signs; `None` if either is NaN.
+    /// Returns the product of the operands' signs, or `None` if either is NaN.
     fn special_sign(&self, other: &Numeric) -> Option<i64> {
         if matches!(self, Numeric::NaN) || matches!(other, Numeric::NaN) {
             return None;
@@ -322,7 +328,8 @@ impl Numeric {
         Some(self.signum() * other.signum())
     }
 
-    /// What a quotient or remainder is when an operand is not finite.
+    /// Returns the quotient, or the remainder if `remainder` is set, when at least one operand is
+    /// NaN or infinite.
     fn divide_special(&self, other: &Numeric, remainder: bool) -> SqlResult<Numeric> {
         let Some(_) = self.special_sign(other) else { return Ok(Numeric::NaN) };
         if other.is_zero() {
@@ -347,7 +354,7 @@ impl Numeric {
         quotient(&a, &b, scale).finish()
     }
 
-    /// The quotient cut to an integer: `div(a, b)`.
+    /// Implements `div(a, b)`: the quotient truncated to an integer.
     pub fn divide_integer(&self, other: &Numeric) -> SqlResult<Numeric> {
         let (Some(a), Some(b)) = (self.decimal(), other.decimal()) else {
             return self.divide_special(other, false);
@@ -359,7 +366,7 @@ impl Numeric {
         Decimal { digits: a.digits_at(scale) / b.digits_at(scale), scale: 0 }.finish()
     }
 
-    /// Has the sign of the dividend.
+    /// Implements `%`. The result has the sign of the dividend.
     pub fn remainder(&self, other: &Numeric) -> SqlResult<Numeric> {
         let (Some(a), Some(b)) = (self.decimal(), other.decimal()) else {
             return self.divide_special(other, true);
@@ -371,22 +378,22 @@ impl Numeric {
         Decimal { digits: a.digits_at(scale) % b.digits_at(scale), scale }.finish()
     }
 
-    /// Rounded half away from zero to `scale` digits after the point; a negative scale rounds
-    /// before it.
+    /// Rounds half away from zero to `scale` fractional digits. A negative scale rounds to the left
+    /// of the decimal point.
     pub fn round(&self, scale: i32) -> SqlResult<Numeric> {
         let Some(value) = self.decimal() else { return Ok(self.clone()) };
         let scale = i64::from(scale).clamp(-INTEGER_DIGITS_MAX, SCALE_MAX);
         value.rounded(scale).shown().finish()
     }
 
-    /// Cut to `scale` digits after the point.
+    /// Truncates toward zero to `scale` fractional digits.
     pub fn truncate(&self, scale: i32) -> SqlResult<Numeric> {
         let Some(value) = self.decimal() else { return Ok(self.clone()) };
         let scale = i64::from(scale).clamp(-INTEGER_DIGITS_MAX, SCALE_MAX);
         value.truncated(scale).shown().finish()
     }
 
-    /// The largest integer not above.
+    /// Returns the largest integer less than or equal to the value.
     pub fn floor(&self) -> SqlResult<Numeric> {
         let Some(value) = self.decimal() else { return Ok(self.clone()) };
         let mut cut = value.truncated(0);
@@ -396,7 +403,7 @@ impl Numeric {
         cut.finish()
     }
 
-    /// The smallest integer not below.
+    /// Returns the smallest integer greater than or equal to the value.
     pub fn ceil(&self) -> SqlResult<Numeric> {
         Ok(self.negate().floor()?.negate())
     }
@@ -417,7 +424,8 @@ impl Numeric {
         root(&value, scale.clamp(0, RESULT_SCALE_MAX))
     }
 
-    /// The root of a number that is not negative, with as many digits after the point as that has.
+    /// Returns the square root with the same scale as the input. Errors: 2201F for a negative
+    /// input.
     pub fn sqrt_at_own_scale(&self) -> SqlResult<Numeric> {
         match self.decimal() {
             Some(value) if !value.digits.is_negative() => root(&value, value.scale),
@@ -425,7 +433,8 @@ impl Numeric {
         }
     }
 
-    /// `self ^ exponent`. 2201F for zero to a negative power and for a complex result.
+    /// Returns `self ^ exponent`. Errors: 2201F if zero is raised to a negative power or the result
+    /// is complex.
     pub fn power(&self, exponent: &Numeric) -> SqlResult<Numeric> {
         let undefined = |message| Err(SqlError::new(SqlState::InvalidArgumentForPower, message));
         if self.is_zero() && !matches!(exponent, Numeric::NaN) && exponent.signum() < 0 {
@@ -480,7 +489,8 @@ impl Numeric {
         infinity(if self.signum() < 0 && odd { -1 } else { 1 })
     }
 
-    /// Rounds to `numeric(p,s)`'s scale and checks its precision; -1 is no modifier.
+    /// Applies a `numeric(p,s)` type modifier: rounds to scale `s` and checks precision `p`. A
+    /// modifier of -1 has no effect. Errors: 22003 if the value does not fit.
     pub fn apply_typmod(self, typmod: i32) -> SqlResult<Numeric> {
         let Some((precision, scale)) = typmod_parts(typmod) else { return Ok(self) };
         if fast_path::fits(&self, precision, scale) || matches!(self, Numeric::NaN) {
@@ -503,7 +513,7 @@ impl Numeric {
         rounded.finish()
     }
 
-    /// Rounded half away from zero to an integer; `type_name` is for the error.
+    /// Rounds half away from zero to an `i64`. `type_name` names the target type in error messages.
     pub fn to_i64(&self, type_name: &str) -> SqlResult<i64> {
         let refused = |what| {
             let message = format!("cannot convert {what} to {type_name}");
@@ -517,14 +527,14 @@ impl Numeric {
         value.digits.to_i64().ok_or_else(|| out_of_range(type_name))
     }
 
-    /// The value, if it is an integer that fits.
+    /// Returns the value as an `i128`, or `None` if it is not an integer or does not fit.
     pub fn to_i128(&self) -> Option<i128> {
         let value = self.decimal()?;
         let whole = value.truncated(0);
         (whole.digits_at(value.scale) == value.digits).then(|| whole.digits.to_i128()).flatten()
     }
 
-    /// The nearest double. 22003 if its magnitude is too large.
+    /// Converts to the nearest `f64`. Errors: 22003 if the value is out of range.
     pub fn to_f64(&self) -> SqlResult<f64> {
         let value = match self {
             Numeric::NegInfinity => return Ok(f64::NEG_INFINITY),
@@ -535,7 +545,7 @@ impl Numeric {
         Ok(value)
     }
 
-    /// The nearest float. 22003 if its magnitude is too large.
+    /// Converts to the nearest `f32`. Errors: 22003 if the value is out of range.
     pub fn to_f32(&self) -> SqlResult<f32> {
         match self.is_finite() {
             true => super::float::parse_f32(&self.to_string()),
@@ -543,17 +553,18 @@ impl Numeric {
         }
     }
 
-    /// The double at 15 significant digits, as PostgreSQL's cast.
+    /// Converts a double using 15 significant digits, as PostgreSQL's cast does.
     pub fn from_f64(value: f64) -> Numeric {
         from_float(value, 14)
     }
 
-    /// The float at 6 significant digits, as PostgreSQL's cast.
+    /// Converts a float using 6 significant digits, as PostgreSQL's cast does.
     pub fn from_f32(value: f32) -> Numeric {
         from_float(f64::from(value), 5)
     }
 
-    /// Text input: digits with an optional point and exponent, `NaN`, `[+-]Infinity`, `[+-]inf`.
+    /// Parses digits with an optional decimal point and exponent, or `NaN`, `[+-]Infinity` or
+    /// `[+-]inf`. Errors: 22P02 for invalid syntax, 22003 for overflow.
     pub fn parse(text: &str) -> SqlResult<Numeric> {
         let invalid = || {
             let message = format!("invalid input syntax for type numeric: \"{text}\"");
@@ -586,7 +597,7 @@ impl Numeric {
         if digits.is_empty() {
             scale = scale.max(0);
         }
-        // Before the digits are read, which takes a square of their number.
+        // Check the limits first, because parsing the digits takes quadratic time.
         if scale.max(0) > SCALE_MAX || digits.len() as i64 - scale > INTEGER_DIGITS_MAX {
             return Err(overflow());
         }
@@ -598,7 +609,7 @@ impl Numeric {
     }
 }
 
-/// An exponent, saturated: nothing so large is accepted anyway.
+/// Parses an exponent, saturating at ±2^40, which is far beyond any valid value.
 fn parse_exponent(text: &str) -> Option<i64> {
     let (sign, digits) = match text.as_bytes().first()? {
         b'-' => (-1, &text[1..]),
@@ -621,7 +632,7 @@ fn from_float(value: f64, digits_after_first: usize) -> Numeric {
     let text = format!("{value:.digits_after_first$e}");
     let (mantissa, exponent) = text.split_once('e').expect("exponent form has an e");
     let mantissa = mantissa.trim_end_matches('0').trim_end_matches('.');
-    Numeric::parse(&format!("{mantissa}e{exponent}")).expect("a float's digits are a numeric")
+    Numeric::parse(&format!("{mantissa}e{exponent}")).expect("a formatted float is a valid numeric")
 }
 
 fn infinity(sign: i64) -> Numeric {
@@ -632,7 +643,7 @@ fn negative_root() -> SqlError {
     SqlError::new(SqlState::InvalidArgumentForPower, "cannot take square root of a negative number")
 }
 
-/// 22003 `integer out of range`.
+/// Returns the error (22003) for a value that is out of range for `type_name`.
 pub fn out_of_range(type_name: &str) -> SqlError {
     SqlError::new(SqlState::NumericValueOutOfRange, format!("{type_name} out of range"))
 }
@@ -641,7 +652,8 @@ fn field_overflow(detail: String) -> SqlError {
     SqlError::new(SqlState::NumericValueOutOfRange, "numeric field overflow").with_detail(detail)
 }
 
-/// Precision and scale of a type modifier of `numeric`; the scale may be negative.
+/// Decodes a `numeric` type modifier into its precision and scale, or returns `None` if there is no
+/// modifier. The scale may be negative.
 pub fn typmod_parts(typmod: i32) -> Option<(i32, i32)> {
     if typmod < 4 {
         return None;
@@ -652,9 +664,9 @@ pub fn typmod_parts(typmod: i32) -> Option<(i32, i32)> {
     Some(((packed >> 16) & 0xffff, scale))
 }
 
-/// The root of a value that is not negative, at a scale.
+/// Returns the square root of a non-negative value, rounded to `scale`.
 fn root(value: &Decimal, scale: i64) -> SqlResult<Numeric> {
-    // One more digit decides how it is rounded.
+    // Compute one extra digit for rounding.
     let root = value.truncated(2 * (scale + 1)).digits.sqrt();
     Decimal { digits: (root + 5_i32) / 10_i32, scale }.finish()
 }
@@ -669,7 +681,8 @@ fn quotient(dividend: &Decimal, divisor: &Decimal, scale: i64) -> Decimal {
     Decimal { digits, scale }
 }
 
-/// `base ^ exponent` at `scale`, with guard digits as PostgreSQL's `power_var_int` keeps them.
+/// Returns `base ^ exponent` rounded to `scale`, using guard digits as PostgreSQL's `power_var_int`
+/// does.
 fn integer_power(base: &Decimal, exponent: i32, scale: i64) -> SqlResult<Decimal> {
     match exponent {
         0 => return Ok(Decimal { digits: ten_to(scale), scale }),
@@ -700,14 +713,15 @@ fn integer_power(base: &Decimal, exponent: i32, scale: i64) -> SqlResult<Decimal
     Ok(if power.scale >= 0 { power.rounded(scale) } else { power.shown().rounded(scale) })
 }
 
-/// The first digits as a number in [1, 10).
+/// Returns the significand of `|value|`, in the range [1, 10).
 fn leading_fraction(value: &Decimal) -> f64 {
     let count = digit_count(&value.digits);
     let kept = value.digits.abs() / ten_to((count - 16).max(0));
     kept.to_f64().expect("sixteen digits fit a double") / 10f64.powi(count.min(16) as i32 - 1)
 }
 
-/// Keeps `significant` digits between steps. The result's scale may be negative.
+/// Computes `base ^ exponent`, truncating intermediate results to `significant` digits. The scale
+/// of the result may be negative.
 fn power_by_squaring(base: &Decimal, exponent: u32, significant: i64) -> Decimal {
     let trim = |value: Decimal| {
         let excess = digit_count(&value.digits) - significant;
@@ -750,7 +764,8 @@ impl PartialOrd for Numeric {
 }
 
 impl Ord for Numeric {
-    /// -Infinity, the finite ones by value, Infinity, NaN. Scale does not matter.
+    /// Orders -Infinity, then finite values, then Infinity, then NaN. Values that differ only in
+    /// scale are equal.
     fn cmp(&self, other: &Numeric) -> Ordering {
         let rank = |n: &Numeric| match n {
             Numeric::NegInfinity => 0,
@@ -769,7 +784,7 @@ impl Ord for Numeric {
 }
 
 impl std::fmt::Display for Numeric {
-    /// Plain digits with the value's scale: never an exponent.
+    /// Formats the value with as many fractional digits as its scale, never using an exponent.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let value = match self {
             Numeric::NegInfinity => return f.write_str("-Infinity"),
@@ -805,7 +820,7 @@ mod tests {
         Numeric::parse(text).unwrap()
     }
 
-    /// Each line as PostgreSQL 15 answers it.
+    /// The expected values are PostgreSQL 15's results.
     #[test]
     fn arithmetic_keeps_postgresql_scales() {
         let cases = [
@@ -929,7 +944,7 @@ mod tests {
             let error = Numeric::parse(input).unwrap_err();
             assert_eq!(error.state, SqlState::InvalidTextRepresentation, "{input}");
         }
-        // The last one is refused before it is read, which would take minutes.
+        // The last input must be rejected before its digits are parsed, which would take minutes.
         let long = format!("0.{}e16000000", "9".repeat(16_000_000));
         for input in ["1e1000000", "1e3000000000000000000000", "1e-20000", &long] {
             assert_eq!(Numeric::parse(input).unwrap_err().state, SqlState::NumericValueOutOfRange);

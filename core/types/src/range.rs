@@ -1,12 +1,12 @@
-//! Ranges of values that have an order: `int4range`, `numrange`, `tsrange`, ….
+//! Range types: `int4range`, `numrange`, `tsrange` and so on.
 //!
-//! A value is kept as its canonical text in the default style. Ranges of integers and dates include their lower bound and
-//! exclude the upper one:
+//! A value is stored as its canonical text under default format settings. Ranges of integers and
+//! dates are canonicalized to an inclusive lower bound and an exclusive upper bound:
 //!
 //! ```text
 //!   '[1,5]'::int4range     [1,6)          '(,5)'::numrange     (,5)          '[3,3)'::numrange     empty
 //! ```
-//! Left out: multiranges.
+//! Multiranges are not supported.
 
 use std::cmp::Ordering;
 
@@ -17,28 +17,30 @@ use super::{
     text_format,
 };
 
-/// `None` is the empty range.
+/// A parsed range value. `None` is the empty range.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Range(pub Option<Bounds>);
 
+/// The bounds of a non-empty range.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Bounds {
     pub lower: Bound,
     pub upper: Bound,
 }
 
-/// An end of a range.
+/// The lower or upper bound of a range.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Bound {
-    /// `None` for an end that there is not.
+    /// The bound's value, or `None` if the range is unbounded on this side.
     pub value: Option<Datum>,
-    /// Whether the value is in the range.
+    /// Whether the range includes `value`.
     pub is_inclusive: bool,
 }
 
-/// A place among the values of a type, just before one, at it or just behind it.
+/// A point in the subtype's order: just before, at or just after a value. Lets inclusive, exclusive
+/// and infinite bounds be compared uniformly.
 struct Place<'b> {
-    /// `Err` beyond all values.
+    /// The value, or `Err(Less)` and `Err(Greater)` for negative and positive infinity.
     value: Result<&'b Datum, Ordering>,
     shift: Ordering,
 }
@@ -59,19 +61,20 @@ fn invalid_data(message: &str) -> SqlError {
 }
 
 impl Bounds {
-    /// Where the first value is.
+    /// Returns the lowest point in the range.
     fn first(&self) -> Place<'_> {
         let shift = if self.lower.is_inclusive { Ordering::Equal } else { Ordering::Greater };
         Place { value: self.lower.value.as_ref().ok_or(Ordering::Less), shift }
     }
 
-    /// Where the last value is.
+    /// Returns the highest point in the range.
     fn last(&self) -> Place<'_> {
         let shift = if self.upper.is_inclusive { Ordering::Equal } else { Ordering::Less };
         Place { value: self.upper.value.as_ref().ok_or(Ordering::Greater), shift }
     }
 
-    /// Whether `upper` ends right where this begins.
+    /// Returns whether this range starts immediately after the bound `upper`, with no gap or
+    /// overlap.
     fn follows(&self, upper: &Bound, subtype: SqlType) -> bool {
         match (&upper.value, &self.lower.value) {
             (Some(a), Some(b)) => {
@@ -82,7 +85,8 @@ impl Bounds {
     }
 }
 
-/// The next value of a type that has one.
+/// Returns the successor of a value of a discrete subtype. Infinite dates and other types are
+/// unchanged.
 fn next(value: Datum) -> SqlResult<Datum> {
     match value {
         Datum::Int4(value) => value.checked_add(1).map(Datum::Int4),
@@ -101,9 +105,10 @@ fn next(value: Datum) -> SqlResult<Datum> {
 }
 
 impl Range {
-    /// A range in its canonical form.
+    /// Creates a range in canonical form.
     ///
-    /// Errors: 22000 for a lower bound above the upper one; 22003.
+    /// Errors: 22000 if the lower bound is greater than the upper bound, 22003 or 22008 if
+    /// canonicalizing a bound overflows.
     pub fn new(subtype: SqlType, mut lower: Bound, mut upper: Bound) -> SqlResult<Range> {
         if let (Some(a), Some(b)) = (&lower.value, &upper.value) {
             match order::compare(subtype, a, b) {
@@ -136,7 +141,8 @@ impl Range {
         Ok(Range((!is_empty).then_some(bounds)))
     }
 
-    /// Errors: 22P02, and those of the bounds.
+    /// Parses a range literal. Errors: 22P02 for a malformed literal, or the input error of the
+    /// subtype.
     pub fn parse(subtype: SqlType, text: &str, context: &TextContext<'_>) -> SqlResult<Range> {
         let malformed = |detail: &str| {
             let message = format!("malformed range literal: \"{text}\"");
@@ -174,7 +180,7 @@ impl Range {
         Range::new(subtype, bound(lower, is_lower_inclusive)?, bound(upper, is_upper_inclusive)?)
     }
 
-    /// The range that is kept as `text`.
+    /// Parses the stored canonical text of a range.
     pub fn from_canonical(subtype: SqlType, text: &str) -> SqlResult<Range> {
         Range::parse(subtype, text, &TextContext::new(TextStyle::plain(), 0))
     }
@@ -192,7 +198,8 @@ impl Range {
         format!("{open}{},{}{close}", shown(&bounds.lower), shown(&bounds.upper))
     }
 
-    /// Order: the empty one first, then by the lower bounds, then by the upper ones.
+    /// Compares two ranges. The empty range sorts first, and other ranges sort by lower bound and
+    /// then by upper bound.
     pub fn compare(&self, other: &Range, subtype: SqlType) -> Ordering {
         match (&self.0, &other.0) {
             (Some(a), Some(b)) => a
@@ -222,7 +229,8 @@ impl Range {
         }
     }
 
-    /// Whether a relation holds between the bounds of two ranges, of which none is empty.
+    /// Returns whether `relation` holds between this range and `other`. Returns false if either is
+    /// empty.
     pub fn relates(&self, other: &Range, relation: Relation, subtype: SqlType) -> bool {
         let (Some(a), Some(b)) = (&self.0, &other.0) else { return false };
         let order = |a: Place<'_>, b: Place<'_>| a.compare(&b, subtype);
@@ -238,7 +246,7 @@ impl Range {
         }
     }
 
-    /// The smallest range that has both in it.
+    /// Returns the smallest range that contains both ranges.
     pub fn span(&self, other: &Range, subtype: SqlType) -> Range {
         let (Some(a), Some(b)) = (&self.0, &other.0) else {
             return if self.0.is_some() { self } else { other }.clone();
@@ -248,7 +256,7 @@ impl Range {
         Range(Some(Bounds { lower: lower.lower.clone(), upper: upper.upper.clone() }))
     }
 
-    /// Errors: 22000 where there is a gap.
+    /// Returns the union. Errors: 22000 if the result would not be contiguous.
     pub fn union(&self, other: &Range, subtype: SqlType) -> SqlResult<Range> {
         let is_one = self.0.is_none()
             || other.0.is_none()
@@ -270,7 +278,8 @@ impl Range {
         Range(Some(Bounds { lower: lower.lower.clone(), upper: upper.upper.clone() }))
     }
 
-    /// What is in this range alone. Errors: 22000 where that is in two parts.
+    /// Returns the part of this range that is not in `other`. Errors: 22000 if the result would not
+    /// be contiguous.
     pub fn difference(&self, other: &Range, subtype: SqlType) -> SqlResult<Range> {
         let (Some(a), Some(b)) = (&self.0, &other.0) else { return Ok(self.clone()) };
         if !self.relates(other, Relation::Overlaps, subtype) {
@@ -290,7 +299,8 @@ impl Range {
         }
     }
 
-    /// The binary form: flags, then the bounds that there are with their lengths.
+    /// Appends PostgreSQL's binary format: a flags byte, then each finite bound with a length
+    /// prefix.
     pub fn encode(&self, subtype: SqlType, out: &mut Vec<u8>) -> SqlResult<()> {
         let Some(bounds) = &self.0 else {
             out.push(EMPTY);
@@ -313,7 +323,8 @@ impl Range {
         Ok(())
     }
 
-    /// Errors: 08P01, 22P03, and those of the bounds.
+    /// Decodes PostgreSQL's binary format. Errors: 22P03 for malformed input, or the decoding error
+    /// of the subtype.
     pub fn decode(subtype: SqlType, bytes: &[u8]) -> SqlResult<Range> {
         let invalid = || {
             let message = "incorrect binary data format";
@@ -346,20 +357,20 @@ const UPPER_INCLUSIVE: u8 = 4;
 const NO_LOWER: u8 = 8;
 const NO_UPPER: u8 = 16;
 
-/// How two ranges may lie to each other.
+/// A positional relationship between two ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
     Overlaps,
     Before,
     After,
-    /// It ends no later than the other.
+    /// The `&<` operator: does not extend to the right of the other range.
     EndsNoLater,
-    /// It begins no earlier.
+    /// The `&>` operator: does not extend to the left of the other range.
     BeginsNoEarlier,
     Adjacent,
 }
 
-/// The text of a value in a session's style.
+/// Formats a stored range value using the session's format settings.
 pub fn shown(ty: SqlType, value: &str, style: &TextStyle) -> String {
     let subtype = ty.subtype().unwrap_or(ty);
     if style == TextStyle::plain() || !composite::depends_on_style(subtype) {
@@ -369,17 +380,18 @@ pub fn shown(ty: SqlType, value: &str, style: &TextStyle) -> String {
         .map_or_else(|_| value.to_owned(), |range| range.to_text(subtype, style))
 }
 
-/// Order of two values of a range type.
+/// Compares two stored values of the range type `ty`.
 pub fn compare(ty: SqlType, a: &str, b: &str) -> Ordering {
     let subtype = ty.subtype().unwrap_or(ty);
     match (Range::from_canonical(subtype, a), Range::from_canonical(subtype, b)) {
         (Ok(a), Ok(b)) => a.compare(&b, subtype),
-        // No value of the type: it was checked when it was made.
+        // Not reached for valid values, because ranges are validated on input.
         _ => a.cmp(b),
     }
 }
 
-/// A bound and what is behind it; `None` for an end that there is not. Nothing if the text ends before.
+/// Parses one bound and returns its unquoted text (`None` if unbounded) and the remaining input.
+/// Returns `None` if the input ends prematurely.
 fn part(text: &str) -> Option<(Option<String>, &str)> {
     if text.starts_with([',', ')', ']']) {
         return Some((None, text));

@@ -1,27 +1,27 @@
-//! Rows as bytes: what storage keeps, the log ships and the point path sends.
+//! The row encoding used in storage, in the Raft log and by the point-query path.
 //!
-//! Values are in PostgreSQL's binary form, so a driver that asks for it gets the stored bytes.
-//! Header fields are little-endian.
+//! Values are in PostgreSQL's binary format, so a client that requests that format receives the
+//! stored bytes. Header fields are little-endian.
 //!
 //! | bytes | field |
 //! |---|---|
-//! | 2 | schema version the row was written under: it is refused where its table has another one |
-//! | 2 | 8 × n, the columns it was written with, plus the form: 4 if there is a null bitmap, and the binary logarithm of w |
-//! | ⌈n/8⌉ | null bitmap: bit k of byte j is set where column 8j + k is NULL. Not there if none is |
-//! | sum of widths | fixed-width columns in order, zeros where NULL |
-//! | w each | end of each variable-width column's bytes but the last one's, counted from the start of those |
-//! | | bytes of the variable-width columns, in order |
+//! | 2 | schema version under which the row was written; a row with another version than its table is rejected |
+//! | 2 | 8 × n + flags, where n is the column count; flags are log2(w), plus 4 if there is a null bitmap |
+//! | ⌈n/8⌉ | null bitmap: bit k of byte j is set if column 8j + k is NULL; omitted if no column is NULL |
+//! | sum of widths | fixed-width columns in order, zero-filled if NULL |
+//! | w each | end offset of each variable-width column except the last, relative to the variable-width data |
+//! | | variable-width data, in column order |
 //!
 //! ```text
-//!   (a int4, b text, c bool, d text) = (7, 'hi', NULL, 'you'), schema version 1: 4 columns, some NULL, ends of 1 byte
+//!   (a int4, b text, c bool, d text) = (7, 'hi', NULL, 'you'), schema version 1: 4 columns, a null bitmap, w = 1
 //!
 //!   01 00   24 00    04      00 00 00 07  00   02         68 69  79 6f 75
 //!   version columns  nulls   a            c    end of b   b      d
 //! ```
 //!
-//! Columns are only ever added at the end, so where a column lies follows from n and the columns
-//! before it: a row written with fewer columns is read in place, the missing ones as NULL, or as what
-//! [`ColumnDef::missing`] says. A [`RowLayout`] holds those positions for every n.
+//! Columns are only ever appended, so a column's location depends only on n and on the preceding
+//! columns. A row written with fewer columns can therefore be read in place, and the absent columns
+//! read as [`ColumnDef::missing`] or NULL. A [`RowLayout`] precomputes the locations for every n.
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
 use bytes::Bytes;
@@ -29,44 +29,46 @@ use bytes::Bytes;
 use super::schema::ColumnDef;
 use super::{Datum, SqlType, binary_format, datetime};
 
-/// Bytes before the null bitmap.
+/// The size in bytes of the header, which precedes the null bitmap.
 const HEADER_BYTES: usize = 4;
-/// Bytes of one end of a variable-width column while a row is being written.
+/// The size in bytes of an end offset during encoding, before the offsets are narrowed.
 const END_BYTES: usize = 4;
-/// The bit of the header that says that there is a null bitmap.
+/// The header flag that indicates a null bitmap.
 const HAS_NULLS: usize = 4;
-/// The bits of the header with the binary logarithm of the bytes of an end.
+/// The mask of the header bits that hold log2 of the end offset size.
 const END_WIDTH: usize = 3;
-/// The logarithm of four bytes, the longest ends.
+/// The log2 of the largest end offset size, 4 bytes.
 const END_WIDTH_MAX: usize = 2;
-/// Bits of the header below the number of columns.
+/// The number of flag bits below the column count in the header.
 const FORM_BITS: u32 = 3;
 
 const _: () = assert!(limits::TABLE_COLUMNS_MAX << FORM_BITS <= u16::MAX as usize);
 
-/// Where the bytes of a column are.
+/// The location of a column within an encoded row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
-    /// Bytes from the start of the fixed part.
+    /// A fixed-width column, at a byte offset from the start of the fixed-width section.
     Fixed { offset: usize, width: usize },
-    /// Position among the variable-width columns.
+    /// A variable-width column, by its index among the variable-width columns.
     Variable { index: usize },
 }
 
-/// Positions of a table's columns in its rows; computed once for a version of a table.
+/// The locations of a table's columns in encoded rows. Computed once per table version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowLayout {
     version: u16,
     types: Vec<SqlType>,
     places: Vec<Place>,
-    /// At n: bytes of the fixed part, and count of variable-width columns, of the first n columns.
+    /// For each n, the size in bytes of the fixed-width section and the number of variable-width
+    /// columns in a row with n columns.
     sizes: Vec<(usize, usize)>,
-    /// What each column has in rows without it; empty where that is NULL for all.
+    /// The value of each column in rows that were written before it was added. Empty if all such
+    /// values are NULL.
     missing: Vec<Option<Bytes>>,
 }
 
 impl RowLayout {
-    /// The layout of rows with these columns, written under schema `version`.
+    /// Creates the layout for rows with the given columns and schema `version`.
     pub fn new(columns: &[ColumnDef], version: u16) -> RowLayout {
         let mut layout = RowLayout::of_types(columns.iter().map(|c| c.ty), version);
         if columns.iter().any(|column| column.missing.is_some()) {
@@ -75,7 +77,7 @@ impl RowLayout {
         layout
     }
 
-    /// The layout of rows with columns of these types.
+    /// Creates a layout from column types alone. Absent columns read as NULL.
     pub fn of_types(types: impl IntoIterator<Item = SqlType>, version: u16) -> RowLayout {
         let mut layout = RowLayout {
             version,
@@ -93,7 +95,8 @@ impl RowLayout {
                     layout.places.push(Place::Fixed { offset, width });
                     offset += width;
                 }
-                // A name is as long as it is, not always its 64 bytes; an object has one behind its oid.
+                // A `name` is stored at its actual length instead of 64 bytes, and an OID alias
+                // type stores a name after the OID.
                 _ => {
                     layout.places.push(Place::Variable { index });
                     index += 1;
@@ -104,12 +107,13 @@ impl RowLayout {
         layout
     }
 
-    /// What a column has in a row that was written without it.
+    /// Returns the value of `column` in rows that were written before it was added, or `None` for
+    /// NULL.
     fn missing(&self, column: usize) -> Option<&[u8]> {
         self.missing.get(column)?.as_deref()
     }
 
-    /// How many columns rows of this layout have.
+    /// Returns the number of columns.
     pub fn len(&self) -> usize {
         self.types.len()
     }
@@ -118,15 +122,15 @@ impl RowLayout {
         self.types.is_empty()
     }
 
-    /// The column's type.
+    /// Returns the type of `column`, or `None` if it is out of range.
     pub fn column_type(&self, column: usize) -> Option<SqlType> {
         self.types.get(column).copied()
     }
 
-    /// Appends the row. Values have the columns' types, one a column.
+    /// Appends an encoded row. `values` must contain one value of the right type per column.
     ///
-    /// Errors: XX000 for values that do not match the layout, 54000 for a row that is too large; what reading
-    /// the row would give for a value that cannot be read.
+    /// Errors: XX000 if the values do not match the layout, 54000 if the row is too large. A value
+    /// that could not be decoded again fails with its decoding error.
     pub fn encode(&self, values: &[Datum], out: &mut Vec<u8>) -> SqlResult<()> {
         let count = self.types.len();
         if values.len() != count {
@@ -170,7 +174,7 @@ impl RowLayout {
         Ok(())
     }
 
-    /// Encodes at the end, then moves the bytes to their place.
+    /// Encodes a fixed-width value at the end of `out`, then moves it to its slot in the row.
     fn encode_fixed(
         &self,
         column: usize,
@@ -189,7 +193,8 @@ impl RowLayout {
     }
 }
 
-/// Leaves the last end out and writes the others as short as they can be; gives the binary logarithm of their bytes.
+/// Drops the last end offset and rewrites the others at the smallest sufficient width. Returns log2
+/// of that width in bytes.
 fn narrow_ends(out: &mut Vec<u8>, ends: usize, variable: usize) -> usize {
     let count = ((variable - ends) / END_BYTES).saturating_sub(1);
     let end = |out: &[u8], index: usize| read_end(&out[ends + index * END_BYTES..], END_WIDTH_MAX);
@@ -208,7 +213,7 @@ fn narrow_ends(out: &mut Vec<u8>, ends: usize, variable: usize) -> usize {
     width
 }
 
-/// A number of 1, 2 or 4 bytes, of which this is the binary logarithm.
+/// Reads a little-endian end offset that is `1 << width` bytes long.
 #[inline]
 fn read_end(bytes: &[u8], width: usize) -> usize {
     match (width, bytes) {
@@ -219,8 +224,8 @@ fn read_end(bytes: &[u8], width: usize) -> usize {
     }
 }
 
-/// Refuses what [`binary_format::decode`] refuses: a row with it could be neither read nor deleted. No
-/// expression gives such a value unless we have missed one.
+/// Rejects values that [`binary_format::decode`] would reject, because a row containing one could
+/// be neither read nor deleted. This is a safeguard: expressions should never produce such values.
 fn check_readable(value: &Datum) -> SqlResult<()> {
     match value {
         Datum::Date(days) if !datetime::date_is_valid(*days) => Err(datetime::out_of_range("date")),
@@ -241,7 +246,8 @@ fn check_readable(value: &Datum) -> SqlResult<()> {
     }
 }
 
-/// A length within a row, checked against the bound of values.
+/// Converts a length within a row to `u32`. Errors: 54000 if it exceeds
+/// [`limits::VALUE_BYTES_MAX`].
 fn row_end(bytes: usize) -> SqlResult<u32> {
     match u32::try_from(bytes) {
         Ok(end) if bytes <= limits::VALUE_BYTES_MAX => Ok(end),
@@ -256,55 +262,65 @@ fn corrupt(message: String) -> SqlError {
     SqlError::new(SqlState::DataCorrupted, message)
 }
 
-/// The schema version that a row was written under; `None` for bytes that are no row.
+/// Returns the schema version under which `row` was written, or `None` if `row` is too short.
 pub fn schema_version(row: &[u8]) -> Option<u16> {
     row.first_chunk().map(|version| u16::from_le_bytes(*version))
 }
 
-/// A row's bytes, read through a layout. Reading never looks outside the bytes, whatever they are.
+/// A view of an encoded row. All accesses are bounds-checked, so corrupt bytes produce errors
+/// instead of panics.
 #[derive(Clone, Copy, Debug)]
 pub struct RowRef<'a> {
     layout: &'a RowLayout,
     bytes: &'a [u8],
-    /// Columns in the bytes that the layout knows.
+    /// The number of columns stored in the row, which may be fewer than the layout has.
     present: usize,
-    /// Binary logarithm of the bytes of an end. Wide, as all fields: rows are made and copied by the thousand.
+    /// The log2 of the end offset size. A `usize` like the other fields, because `RowRef`s are
+    /// created and copied in hot loops.
     end_width: usize,
-    /// Start of the fixed part. There is a null bitmap before it if it is not right behind the header.
+    /// The offset of the fixed-width section. It exceeds `HEADER_BYTES` exactly when the row has a
+    /// null bitmap.
     fixed: usize,
-    /// Start of the ends.
+    /// The offset of the end offset array.
     ends: usize,
-    /// Start of the variable-width bytes.
+    /// The offset of the variable-width data.
     variable: usize,
 }
 
 impl<'a> RowRef<'a> {
-    /// Reads the header. XX001 for bytes shorter than their header says, or with more columns than
-    /// the layout knows.
+    /// Parses the row header. Errors: XX001 if the header is invalid, the row is truncated, or it
+    /// has more columns than `layout`.
     pub fn new(layout: &'a RowLayout, bytes: &'a [u8]) -> SqlResult<RowRef<'a>> {
         let Some([_, _, low, high]) = bytes.first_chunk::<HEADER_BYTES>() else {
-            return Err(corrupt(format!("a row of {} bytes has no header", bytes.len())));
+            return Err(corrupt(format!(
+                "row of {} bytes is too short for its header",
+                bytes.len()
+            )));
         };
         let header = usize::from(u16::from_le_bytes([*low, *high]));
         let (present, has_nulls) = (header >> FORM_BITS, header & HAS_NULLS != 0);
         if header & END_WIDTH == END_WIDTH {
-            return Err(corrupt(format!("a row has {header:#06x} for its columns")));
+            return Err(corrupt(format!("invalid row header {header:#06x}")));
         }
         let Some((fixed_bytes, variable_count)) = layout.sizes.get(present) else {
             let known = layout.types.len();
-            return Err(corrupt(format!("a row of {present} columns in a table of {known}")));
+            return Err(corrupt(format!("row has {present} columns, but table has {known}")));
         };
         let fixed = HEADER_BYTES + if has_nulls { present.div_ceil(8) } else { 0 };
         let ends = fixed + fixed_bytes;
         let end_width = header & END_WIDTH;
         let variable = ends + (variable_count.saturating_sub(1) << end_width);
         if bytes.len() < variable {
-            return Err(corrupt(format!("a row of {} bytes needs {variable}", bytes.len())));
+            return Err(corrupt(format!(
+                "row has {} bytes, expected at least {variable}",
+                bytes.len()
+            )));
         }
         Ok(RowRef { layout, bytes, present, end_width, fixed, ends, variable })
     }
 
-    /// How many columns the layout has; all can be asked for.
+    /// Returns the number of columns in the layout. All of them can be read, even if the row stores
+    /// fewer.
     pub fn len(&self) -> usize {
         self.layout.types.len()
     }
@@ -313,7 +329,7 @@ impl<'a> RowRef<'a> {
         self.layout.types.is_empty()
     }
 
-    /// The column's bytes in PostgreSQL's binary form; `None` is NULL.
+    /// Returns the column's bytes in PostgreSQL's binary format, or `None` for NULL.
     pub fn raw(&self, column: usize) -> SqlResult<Option<&'a [u8]>> {
         let Some(place) = self.layout.places.get(column) else {
             return Err(SqlError::internal(format!("column {column} of {}", self.len())));
@@ -333,11 +349,11 @@ impl<'a> RowRef<'a> {
         };
         match self.bytes.get(range) {
             Some(bytes) => Ok(Some(bytes)),
-            None => Err(corrupt(format!("column {column} lies outside its row"))),
+            None => Err(corrupt(format!("column {column} extends past the end of the row"))),
         }
     }
 
-    /// The column's value.
+    /// Decodes one column.
     pub fn datum(&self, column: usize) -> SqlResult<Datum> {
         match self.raw(column)? {
             Some(bytes) => binary_format::decode(self.layout.types[column], bytes),
@@ -345,7 +361,7 @@ impl<'a> RowRef<'a> {
         }
     }
 
-    /// Every column's value.
+    /// Decodes all columns.
     pub fn datums(&self) -> SqlResult<Vec<Datum>> {
         (0..self.len()).map(|column| self.datum(column)).collect()
     }
@@ -355,7 +371,8 @@ impl<'a> RowRef<'a> {
             && self.bytes[HEADER_BYTES + column / 8] & (1 << (column % 8)) != 0
     }
 
-    /// The last one is the row's.
+    /// Returns the end offset of a variable-width column. The last column has no stored offset and
+    /// ends with the row.
     fn end(&self, index: usize) -> usize {
         let at = self.ends + (index << self.end_width);
         if at == self.variable {
@@ -365,31 +382,33 @@ impl<'a> RowRef<'a> {
     }
 }
 
-/// Reads one column of many rows. Where it lies is worked out once for neighbours with the same header.
+/// A reader for one column across many rows. Caches the column's location while consecutive rows
+/// have the same header.
 #[derive(Debug)]
 pub struct ColumnReader<'a> {
     layout: &'a RowLayout,
     column: usize,
-    /// The header of the row that was read last.
+    /// The header of the most recently read row.
     header: Option<[u8; HEADER_BYTES]>,
-    /// Where the column is in such rows; `None` where they lack it.
+    /// The column's location in rows with `header`, or `None` if they do not store the column.
     place: Option<PlaceInRow>,
     has_nulls: bool,
 }
 
-/// Where rows with one header have a column, from their first byte.
+/// The location of a column in rows with a particular header, as offsets from the start of the row.
 #[derive(Clone, Copy, Debug)]
 enum PlaceInRow {
     Fixed {
         start: usize,
         end: usize,
     },
-    /// Where the end of the column before stands, and its own: the first one begins at 0, the last one ends with the row.
+    /// `start_at` and `end_at` locate the end offsets of the previous column and of this column.
+    /// They are `None` for the first and the last variable-width column, respectively.
     Variable {
         start_at: Option<usize>,
         end_at: Option<usize>,
         end_width: usize,
-        /// What ends are counted from.
+        /// The start of the variable-width data, to which end offsets are relative.
         variable: usize,
     },
 }
@@ -399,7 +418,7 @@ impl<'a> ColumnReader<'a> {
         ColumnReader { layout, column, header: None, place: None, has_nulls: false }
     }
 
-    /// As [`RowRef::raw`].
+    /// Returns the column's bytes in `row`, or `None` for NULL, like [`RowRef::raw`].
     #[inline(always)]
     pub fn raw<'r>(&mut self, row: &'r [u8]) -> SqlResult<Option<&'r [u8]>>
     where
@@ -461,7 +480,7 @@ impl<'a> ColumnReader<'a> {
 
     #[cold]
     fn outside(&self) -> SqlError {
-        corrupt(format!("column {} lies outside its row", self.column))
+        corrupt(format!("column {} extends past the end of the row", self.column))
     }
 }
 
@@ -477,7 +496,7 @@ mod tests {
         out
     }
 
-    /// Rows are on disk: these bytes may never change.
+    /// Rows are persisted, so these encodings must never change.
     #[test]
     fn golden_bytes() {
         let hex = |types: &[SqlType], values: &[Datum]| -> String {

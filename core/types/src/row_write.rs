@@ -1,22 +1,22 @@
-//! A change of one row: what statements produce, log entries carry and storage applies.
+//! Row-level writes, which statements produce, log entries replicate and storage applies.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
 use basalt_base::ids::{BucketId, TableId};
 use bytes::Bytes;
 
-/// Puts or deletes one row.
+/// An upsert or deletion of one row.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RowWrite {
     pub table: TableId,
     pub bucket: BucketId,
-    /// The primary key, memcomparable.
+    /// The primary key, in memcomparable encoding.
     pub key: Bytes,
-    /// The new row image; `None` deletes.
+    /// The new encoded row, or `None` to delete the row.
     pub row: Option<Bytes>,
 }
 
-/// Table, bucket, key bytes, row as optional bytes.
+/// Encodes the table, bucket, key and optional row, in that order.
 impl Wire for RowWrite {
     fn write(&self, w: &mut Writer) {
         self.table.write(w);

@@ -1,4 +1,4 @@
-//! The shape of a table, as storage, planner and catalog all see it.
+//! Table definitions, shared by the catalog, the planner and storage.
 
 use std::sync::Arc;
 
@@ -12,39 +12,42 @@ use super::user_type::DomainDef;
 use crate::format_settings::DateOrder;
 use crate::memcomparable::KeyOrder;
 
-/// Position of a column in its table, from 0. `attnum` is one more.
+/// The zero-based position of a column in its table. PostgreSQL's `attnum` is this value plus one.
 pub type ColumnIndex = u16;
 
-/// A column.
+/// The definition of a table column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColumnDef {
     pub name: String,
     pub ty: SqlType,
-    /// PostgreSQL's `atttypmod`; -1 for none. varchar(n): n + 4; numeric(p,s): (p << 16 | s) + 4.
+    /// The type modifier (`atttypmod`), or -1 for none. It is `n + 4` for `varchar(n)` and
+    /// `(p << 16 | s) + 4` for `numeric(p,s)`.
     pub typmod: i32,
     pub nullable: bool,
-    /// SQL text of the default expression. It names sequences by their oids, as `nextval('16384'::regclass)`, so
-    /// that they may be renamed.
+    /// The SQL text of the default expression. Sequences are referenced by OID, as in
+    /// `nextval('16384'::regclass)`, so that they can be renamed.
     pub default: Option<String>,
-    /// The default is a sequence of the column's own.
+    /// Set for an identity column, whose default comes from a sequence that the column owns.
     pub identity: Option<Identity>,
-    /// `GENERATED ALWAYS AS (…) STORED`: an encoded expression over the other columns of the row.
+    /// The encoded expression of a `GENERATED ALWAYS AS (...) STORED` column, over the row's other
+    /// columns.
     pub generated: Option<Bytes>,
-    /// The functions of users that `generated` was made from, by their oids.
+    /// The OIDs of the user-defined functions on which `generated` depends.
     pub calls: Vec<u32>,
-    /// A column the user did not declare: `SELECT *` skips it. It is the key of a table without one, or generated for an
-    /// index on an expression.
+    /// Whether this is an internal column, which `SELECT *` omits. It is either the implicit
+    /// primary key of a table that declares none, or the value of an index expression.
     pub hidden: bool,
-    /// `ty` and `typmod` are its own, then.
+    /// The column's domain, if any. In that case `ty` and `typmod` describe the domain's base type.
     pub domain: Option<Arc<DomainDef>>,
-    /// What `COMMENT ON COLUMN` says.
+    /// The text set by `COMMENT ON COLUMN`.
     pub comment: Option<String>,
-    /// The value in rows written before the column was added (`attmissingval` in PostgreSQL), in binary form; `None`: NULL.
+    /// The value in rows written before the column was added (PostgreSQL's `attmissingval`), in
+    /// binary format. `None` means NULL.
     pub missing: Option<Bytes>,
 }
 
 impl ColumnDef {
-    /// A column that may be NULL, without a default.
+    /// Creates a nullable column without a default.
     pub fn plain(name: impl Into<String>, ty: SqlType, typmod: i32) -> ColumnDef {
         ColumnDef {
             name: name.into(),
@@ -63,32 +66,34 @@ impl ColumnDef {
     }
 }
 
-/// `GENERATED … AS IDENTITY`.
+/// The kind of a `GENERATED ... AS IDENTITY` column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Identity {
-    /// Nobody else gives it values, but for `OVERRIDING SYSTEM VALUE`.
+    /// `GENERATED ALWAYS`: explicit values are rejected unless `OVERRIDING SYSTEM VALUE` is
+    /// specified.
     Always,
     ByDefault,
 }
 
-/// What a relation with columns is.
+/// The kind of a relation, like `pg_class.relkind`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RelationKind {
     Table,
-    /// It has one row, which says how far it has come; none before its first value.
+    /// A sequence. Its state is stored in a single row, which does not exist until the first value
+    /// is allocated.
     Sequence(SequenceDef),
-    /// It has no rows: whoever reads it runs its query.
+    /// A view. It stores no rows, and reading it runs its query.
     View(ViewDef),
-    /// It has the rows that its query had when it was last refreshed.
+    /// A materialized view, which stores the result of its query as of the last refresh.
     MaterializedView {
         view: ViewDef,
-        /// False after `WITH NO DATA`: it cannot be read until it is refreshed.
+        /// False after `WITH NO DATA`. The view cannot be read until it is refreshed.
         is_populated: bool,
     },
 }
 
 impl RelationKind {
-    /// The query of a view, materialized or not.
+    /// Returns the definition of a view or materialized view, or `None` for other relations.
     pub fn query_mut(&mut self) -> Option<&mut ViewDef> {
         match self {
             RelationKind::View(view) | RelationKind::MaterializedView { view, .. } => Some(view),
@@ -97,55 +102,61 @@ impl RelationKind {
     }
 }
 
-/// The query of a view.
+/// The definition of a view or materialized view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ViewDef {
-    /// SQL text. Relations are named with their schemas and every `*` is written out, so that it means the same with
-    /// any search path and after columns were added.
+    /// The SQL text of the query. Relation names are schema-qualified and `*` is expanded, so that
+    /// its meaning does not depend on the search path or on columns added later.
     pub query: String,
-    /// The relations it names, and the functions of users, by their oids. They cannot be dropped without it.
+    /// The OIDs of the relations and user-defined functions on which the view depends. They cannot
+    /// be dropped without also dropping the view.
     pub sources: Vec<TableId>,
-    /// How its literals of dates and times are read: as whoever made it did.
+    /// The `TimeZone` of the session that created the view. It is used with `date_order` to parse
+    /// the query's date and time literals.
     pub zone: String,
     pub date_order: DateOrder,
-    /// The one relation whose rows and columns it shows as they are: it can be changed if that can.
+    /// The single base relation of a simple view. The view is automatically updatable if this
+    /// relation is.
     pub base: Option<TableId>,
 }
 
 impl ViewDef {
-    /// The text of a query with other names for its columns.
+    /// Wraps `query`, whose output columns are named `current_names`, so that they are named
+    /// `names`. Returns it unchanged if the names already match.
     pub fn with_names(query: String, found: &[String], names: &[&str]) -> String {
         if found.iter().map(String::as_str).eq(names.iter().copied()) {
             return query;
         }
         let names: Vec<String> = names.iter().map(|name| quote_identifier(name)).collect();
         let columns: Vec<String> = names.iter().map(|name| format!("named.{name}")).collect();
-        // A comment at its end ends with the line.
+        // A trailing `--` comment would otherwise swallow the closing parenthesis.
         let end = if query.contains("--") { "\n" } else { "" };
         format!("SELECT {} FROM ({query}{end}) AS named({})", columns.join(", "), names.join(", "))
     }
 }
 
-/// Where the rows of a table live.
+/// The placement of a table's rows across replica sets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Distribution {
-    /// On every replica set.
+    /// Every replica set has a full copy.
     Global,
-    /// In the bucket of the hash of these columns, in the named tier. The primary key contains them.
+    /// Each row is assigned to a bucket of `tier` by hashing `columns`, which must be part of the
+    /// primary key.
     Sharded { columns: Vec<ColumnIndex>, tier: String },
 }
 
-/// The storage engine.
+/// The storage engine of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
     Memtx,
     Vinyl,
 }
 
-/// A secondary index. Its key is these columns followed by the primary key.
+/// A secondary index. Its key consists of `columns` followed by the primary key.
 ///
-/// Expressions are hidden columns, and so is the condition of a partial index, the first one of its key: only rows where that
-/// is true are in it.
+/// Index expressions are stored as hidden generated columns. So is the predicate of a partial
+/// index, which becomes the first key column. Only rows for which the predicate is true are
+/// indexed.
 ///
 /// ```text
 ///   CREATE UNIQUE INDEX ON account (lower(email)) WHERE closed IS NULL
@@ -157,49 +168,54 @@ pub struct IndexDef {
     pub name: String,
     pub columns: Vec<IndexColumn>,
     pub unique: bool,
-    /// It was made by a `UNIQUE` constraint, whose name it has, and goes with it.
+    /// Whether the index implements a `UNIQUE` constraint. It then shares the constraint's name and
+    /// is dropped with it.
     pub is_constraint: bool,
-    /// It has the rows only for which its first column is true.
+    /// Whether this is a partial index, whose first column is the predicate.
     pub is_partial: bool,
-    /// `INCLUDE`. An index leads to whole rows, so these are for the catalog only.
+    /// The `INCLUDE` columns. They are recorded only for the catalog, because an index lookup
+    /// yields the whole row.
     pub include: Vec<ColumnIndex>,
     pub method: IndexMethod,
 }
 
-/// How an index finds rows.
+/// The access method of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IndexMethod {
-    /// By the order of its columns.
+    /// A B-tree, ordered by the index columns.
     Tree,
-    /// By the parts of `jsonb` and of arrays. It is in the catalog only: it has no entries, and no query uses it.
+    /// A GIN index on `jsonb` or arrays. It exists only in the catalog: it has no entries and is
+    /// never used by queries.
     Gin,
-    /// As `Gin`, with the operator class `jsonb_path_ops` for `jsonb`.
+    /// Like `Gin`, with the `jsonb_path_ops` operator class.
     GinPaths,
 }
 
 impl IndexDef {
-    /// Whether it has entries, by which rows are found.
+    /// Returns whether this is a B-tree index, the only kind that has entries and supports lookups.
     pub fn is_tree(&self) -> bool {
         self.method == IndexMethod::Tree
     }
 
-    /// What it was declared on: without the condition of a partial index.
+    /// Returns the key columns as declared, excluding the predicate column of a partial index.
     pub fn declared_columns(&self) -> &[IndexColumn] {
         &self.columns[usize::from(self.is_partial)..]
     }
 
-    /// The column with the condition of a partial index.
+    /// Returns the hidden column that holds the predicate of a partial index, or `None` for a full
+    /// index.
     pub fn predicate(&self) -> Option<ColumnIndex> {
         self.columns.first().filter(|_| self.is_partial).map(|column| column.column)
     }
 }
 
-/// One column of an index key.
+/// A column of an index key, with its sort order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexColumn {
     pub column: ColumnIndex,
     pub descending: bool,
-    /// PostgreSQL's default: NULLs last when ascending, first when descending.
+    /// Whether NULLs sort first. PostgreSQL's default is last for ascending order and first for
+    /// descending order.
     pub nulls_first: bool,
 }
 
@@ -209,50 +225,52 @@ impl IndexColumn {
     }
 }
 
-/// What the rows of a table must satisfy beside its keys.
+/// A table's constraints, other than its primary key and unique indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Constraints {
-    /// In the order of their names: the first one that a row violates is reported.
+    /// The `CHECK` constraints, sorted by name. The first one that a row violates is reported.
     pub checks: Vec<CheckDef>,
     pub foreign_keys: Vec<ForeignKeyDef>,
-    /// The tables with foreign keys to this one, which may be among them.
+    /// The tables that have foreign keys referencing this table, possibly including itself.
     pub referenced_by: Vec<TableId>,
-    /// The indexes of `DEFERRABLE` keys. They are judged at the end of each statement, as all are.
+    /// The indexes of `DEFERRABLE` key constraints. Like all unique keys, they are checked at the
+    /// end of each statement.
     pub deferrable: Vec<IndexId>,
 }
 
-/// A foreign key.
+/// A foreign key constraint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForeignKeyDef {
     pub id: ConstraintId,
-    /// Unique among the constraints of the table.
+    /// The constraint name, unique within the table.
     pub name: String,
     pub columns: Vec<ColumnIndex>,
     pub references: TableId,
-    /// Columns of that table, one for each of `columns`.
+    /// The columns of the referenced table, parallel to `columns`.
     pub referenced: Vec<ColumnIndex>,
-    /// Its unique index over them.
+    /// The referenced table's unique index on the referenced columns.
     pub index: IndexId,
     pub on_delete: ReferentialAction,
     pub on_update: ReferentialAction,
-    /// `MATCH FULL`: either all of the columns are NULL or none.
+    /// Whether the key is `MATCH FULL`, which requires its columns to be either all NULL or all
+    /// non-NULL.
     pub match_full: bool,
     pub deferral: Deferral,
-    /// `false` for `NOT VALID`: rows that were there before it may violate it.
+    /// False for a `NOT VALID` constraint, which preexisting rows may violate.
     pub is_validated: bool,
 }
 
-/// Whether a constraint may wait for the end of a transaction.
+/// Whether a constraint check can be deferred to the end of the transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Deferral {
     #[default]
     NotDeferrable,
-    /// Only where `SET CONSTRAINTS` says so.
+    /// Deferred only if requested by `SET CONSTRAINTS`.
     InitiallyImmediate,
     InitiallyDeferred,
 }
 
-/// What becomes of the rows that refer to one which is deleted, or gets another key.
+/// The action taken on referencing rows when the referenced row is deleted or its key is updated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReferentialAction {
     #[default]
@@ -264,7 +282,7 @@ pub enum ReferentialAction {
 }
 
 impl ReferentialAction {
-    /// As SQL writes it.
+    /// Returns the SQL keywords for the action.
     pub fn words(self) -> &'static str {
         match self {
             ReferentialAction::NoAction => "NO ACTION",
@@ -280,17 +298,18 @@ impl ReferentialAction {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckDef {
     pub id: ConstraintId,
-    /// Unique among the constraints of the table.
+    /// The constraint name, unique within the table.
     pub name: String,
-    /// An encoded expression over all columns of a row. A row violates it where the value is false.
+    /// The encoded condition, over all columns of the row. A row violates the constraint only if it
+    /// evaluates to false.
     pub condition: Bytes,
-    /// The functions of users that the condition was made from, by their oids.
+    /// The OIDs of the user-defined functions on which the condition depends.
     pub calls: Vec<u32>,
-    /// `false` for `NOT VALID`: rows that were there before it may violate it.
+    /// False for a `NOT VALID` constraint, which preexisting rows may violate.
     pub is_validated: bool,
 }
 
-/// A table, or another relation that has columns.
+/// The definition of a table, view, materialized view or sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableDef {
     pub id: TableId,
@@ -299,9 +318,10 @@ pub struct TableDef {
     pub owner: UserId,
     pub kind: RelationKind,
     pub columns: Vec<ColumnDef>,
-    /// Never empty: a table declared without a primary key gets a hidden one.
+    /// The primary key columns. Never empty, because a table declared without a primary key gets a
+    /// hidden one.
     pub primary_key: Vec<ColumnIndex>,
-    /// Name and oid of the primary key's index, as the catalog shows it.
+    /// The name of the primary key's index in the catalog. `primary_key_id` is its OID.
     pub primary_key_name: String,
     pub primary_key_id: IndexId,
     pub distribution: Distribution,
@@ -309,34 +329,36 @@ pub struct TableDef {
     pub unlogged: bool,
     pub indexes: Vec<IndexDef>,
     pub constraints: Constraints,
-    /// The catalog version that last changed this table.
+    /// The catalog version in which the table was last modified.
     pub version: CatalogVersion,
-    /// False between the ring's decision to create the table and the last shard's acknowledgement.
+    /// Whether the table is ready for use. False from when the ring commits its creation until
+    /// every shard has acknowledged it.
     pub operable: bool,
 }
 
-/// A table shared between catalog, plans and storage.
+/// A table definition shared by the catalog, plans and storage.
 pub type TableRef = Arc<TableDef>;
 
 impl TableDef {
-    /// The position of the column called `name` (already folded to its stored spelling).
+    /// Returns the position of the column with exactly this name. The caller must already have
+    /// case-folded `name`.
     pub fn column(&self, name: &str) -> Option<ColumnIndex> {
         let at = self.columns.iter().position(|c| c.name == name)?;
         ColumnIndex::try_from(at).ok()
     }
 
-    /// Whether it was declared with a primary key: otherwise it has a hidden one.
+    /// Returns whether the table has a declared primary key rather than a hidden one.
     pub fn has_primary_key(&self) -> bool {
         !self.primary_key.iter().any(|column| self.columns[usize::from(*column)].hidden)
     }
 
-    /// Whether a column is generated for an index that is on an expression.
+    /// Returns whether `column` is a hidden column that holds an index expression or predicate.
     pub fn is_expression(&self, column: ColumnIndex) -> bool {
         let column = &self.columns[usize::from(column)];
         column.hidden && column.generated.is_some()
     }
 
-    /// The names of its constraints, a hidden primary key's included.
+    /// Returns the names of all constraints, including that of a hidden primary key.
     pub fn constraint_names(&self) -> impl Iterator<Item = &str> {
         let unique = self.indexes.iter().filter(|index| index.is_constraint);
         let checks = self.constraints.checks.iter().map(|check| &*check.name);
@@ -347,7 +369,7 @@ impl TableDef {
             .chain(checks)
     }
 
-    /// Whether an index is that of the primary key or of a `UNIQUE` constraint.
+    /// Returns whether `index` implements the primary key or a `UNIQUE` constraint.
     pub fn is_constraint(&self, index: IndexId) -> bool {
         self.primary_key_id == index
             || self.indexes.iter().any(|known| known.id == index && known.is_constraint)
@@ -360,7 +382,7 @@ impl TableDef {
         }
     }
 
-    /// What stands for its rows, if it has none.
+    /// Returns the definition of a non-materialized view, or `None` for other relations.
     pub fn view(&self) -> Option<&ViewDef> {
         match &self.kind {
             RelationKind::View(view) => Some(view),
@@ -368,12 +390,12 @@ impl TableDef {
         }
     }
 
-    /// False for a materialized view that is `WITH NO DATA`.
+    /// Returns false for a materialized view that is `WITH NO DATA`, and true otherwise.
     pub fn is_populated(&self) -> bool {
         !matches!(self.kind, RelationKind::MaterializedView { is_populated: false, .. })
     }
 
-    /// The query of a view, materialized or not.
+    /// Returns the definition of a view or materialized view, or `None` for other relations.
     pub fn query(&self) -> Option<&ViewDef> {
         match &self.kind {
             RelationKind::View(view) | RelationKind::MaterializedView { view, .. } => Some(view),
@@ -381,14 +403,17 @@ impl TableDef {
         }
     }
 
-    /// Whether it has rows of its own, and may have indexes.
+    /// Returns whether the relation is a table or materialized view, which stores rows and can be
+    /// indexed.
     pub fn has_rows(&self) -> bool {
         matches!(self.kind, RelationKind::Table | RelationKind::MaterializedView { .. })
     }
 
-    /// Whether a transaction that has used the table under the definition `before` can go on under this one. Compatible are
-    /// other names and defaults, new plain indexes, and new columns that are nullable or have a default. New foreign keys
-    /// that refer to the table are not looked at: they concern only transactions that delete its rows or change their keys.
+    /// Returns whether a transaction that used the table under the definition `before` can continue
+    /// under this one. Compatible changes include renames, changed defaults, new non-unique
+    /// indexes, and new columns that are nullable or have a default. New foreign keys that
+    /// reference the table are not considered, because they affect only transactions that delete
+    /// its rows or update their keys.
     pub fn is_compatible_with(&self, before: &TableDef) -> bool {
         let is_same = |(new, old): (&ColumnDef, &ColumnDef)| {
             (new.ty, new.typmod, &new.domain, &new.generated, &new.missing)
@@ -419,7 +444,7 @@ impl TableDef {
                 .all(|key| old.foreign_keys.iter().any(|old| old.id == key.id))
     }
 
-    /// The columns whose hash picks the bucket; empty for a global table.
+    /// Returns the columns whose hash determines a row's bucket. Empty for a global table.
     pub fn distribution_columns(&self) -> &[ColumnIndex] {
         match &self.distribution {
             Distribution::Global => &[],

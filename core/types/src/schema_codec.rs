@@ -1,6 +1,8 @@
-//! Byte form of [`TableDef`] and its parts, for the catalog's log, snapshots and shards' logs.
+//! The encoding of [`TableDef`] and its components, used in the ring log, in shard logs and in
+//! snapshots.
 //!
-//! Fields in the order of the lists below; counts and ids are varints, `typmod` four bytes.
+//! Fields are encoded in the order listed below. Counts and ids are varints, and `typmod` is four
+//! bytes.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
@@ -15,20 +17,21 @@ use crate::format_settings::DateOrder;
 wire_tags!(Engine { Memtx = 0, Vinyl = 1 });
 wire_tags!(Identity { Always = 0, ByDefault = 1 });
 
-/// The column is hidden.
+/// Column flag: the column is hidden.
 const HIDDEN: u8 = 1;
-/// A domain follows.
+/// Column flag: a domain follows.
 const OF_DOMAIN: u8 = 2;
-/// A comment follows, behind the domain.
+/// Column flag: a comment follows.
 const COMMENTED: u8 = 4;
-/// The expression that generates it follows, behind the comment.
+/// Column flag: a generation expression follows.
 const GENERATED: u8 = 8;
-/// The functions that this was made from follow, behind it.
+/// Column flag: the list of functions that the generation expression calls follows.
 const CALLS: u8 = 16;
-/// The value in rows written before the column was added follows, after those.
+/// Column flag: the value for rows written before the column was added follows.
 const MISSING_VALUE: u8 = 32;
 
-/// The fields in their order; of the last six a byte with the flags above, and what it announces.
+/// Encodes the first six fields in order, then a flags byte, then the optional fields in the order
+/// of their flags.
 impl Wire for ColumnDef {
     fn write(&self, w: &mut Writer) {
         self.name.write(w);

@@ -1,4 +1,5 @@
-//! How a sequence counts: PostgreSQL's options, their defaults and their errors.
+//! Sequence definitions and value generation, with PostgreSQL's options, defaults and error
+//! messages.
 
 use basalt_base::ids::TableId;
 use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
@@ -6,65 +7,70 @@ use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 use super::SqlType;
 use super::schema::ColumnIndex;
 
-/// A sequence.
+/// The definition of a sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SequenceDef {
-    /// `int2`, `int4` or `int8`.
+    /// The data type: `int2`, `int4` or `int8`.
     pub ty: SqlType,
-    /// Where `RESTART` without a value goes.
+    /// The `START WITH` value, also used by `RESTART` without a value.
     pub start: i64,
-    /// Never 0.
+    /// The `INCREMENT BY` value. Never 0.
     pub increment: i64,
     pub min: i64,
     pub max: i64,
-    /// Kept for `pg_sequence`: values are taken from the log in blocks of our own size.
+    /// The `CACHE` value. It is only reported in `pg_sequence`, because values are allocated
+    /// through the log in blocks of an internal size.
     pub cache: i64,
     pub cycle: bool,
-    /// Its first value while it has given none: `START`, or what `RESTART WITH` said since.
+    /// The value that the first `nextval` returns: `start`, or the value of the latest
+    /// `RESTART WITH`.
     pub first: i64,
-    /// The column it belongs to: it is dropped with it.
+    /// The owning column, if any. The sequence is dropped with that column.
     pub owner: Option<SequenceOwner>,
 }
 
-/// The column a sequence was made for, or that `OWNED BY` named.
+/// The column that owns a sequence, either implicitly or through `OWNED BY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SequenceOwner {
     pub table: TableId,
     pub column: ColumnIndex,
-    /// It is a part of `GENERATED … AS IDENTITY` and cannot be had without the column.
+    /// Whether the sequence implements an identity column, in which case it cannot exist
+    /// independently of the column.
     pub identity: bool,
 }
 
-/// How far a sequence has come, as its relation shows it.
+/// The current state of a sequence: the `last_value` and `is_called` columns of its relation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SequenceValue {
     pub last: i64,
-    /// `false`: `last` is still to be given.
+    /// If false, the next `nextval` returns `last` itself.
     pub is_called: bool,
 }
 
-/// What `CREATE SEQUENCE` and `ALTER SEQUENCE` say; `None` where they say nothing.
+/// The options of `CREATE SEQUENCE` or `ALTER SEQUENCE`. `None` means that the option was not
+/// specified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SequenceOptions {
     pub ty: Option<SqlType>,
     pub increment: Option<i64>,
-    /// `Some(None)`: `NO MINVALUE`.
+    /// The `MINVALUE` option. `Some(None)` is `NO MINVALUE`.
     pub min: Option<Option<i64>>,
     pub max: Option<Option<i64>>,
     pub start: Option<i64>,
-    /// `Some(None)`: `RESTART` at the start.
+    /// The `RESTART` option. `Some(None)` is `RESTART` without a value.
     pub restart: Option<Option<i64>>,
     pub cache: Option<i64>,
     pub cycle: Option<bool>,
 }
 
 impl SequenceDef {
-    /// What it says before it has given anything.
+    /// Returns the state of the sequence before its first `nextval`.
     pub fn begin(&self) -> SequenceValue {
         SequenceValue { last: self.first, is_called: false }
     }
 
-    /// The value behind `at`, or where it ends: `2200H`, worded for the sequence `name`.
+    /// Returns the next value after the state `at`, wrapping around if the sequence cycles. Errors:
+    /// 2200H, naming the sequence `name`, if it is exhausted.
     pub fn next(&self, name: &str, at: SequenceValue) -> SqlResult<i64> {
         if !at.is_called {
             return Ok(at.last);
@@ -84,7 +90,8 @@ impl SequenceDef {
         Err(SqlError::new(SqlState::SequenceGeneratorLimitExceeded, message))
     }
 
-    /// How many of the next `wanted` values come without a turn, and the last of them.
+    /// Advances from `from` by up to `requested` values without passing the sequence's bound or
+    /// cycling. Returns the number of values and the last one.
     pub fn ahead(&self, from: i64, wanted: u64) -> (u64, i64) {
         let (from, increment) = (i128::from(from), i128::from(self.increment));
         let bound = i128::from(if self.increment > 0 { self.max } else { self.min });
@@ -93,7 +100,7 @@ impl SequenceDef {
         (left as u64, i64::try_from(last).expect("within the bounds of the sequence"))
     }
 
-    /// `22003` for a value that `setval` may not set.
+    /// Checks that `value` is within bounds for `setval`. Errors: 22003.
     pub fn check_value(&self, name: &str, value: i64) -> SqlResult<()> {
         if (self.min..=self.max).contains(&value) {
             return Ok(());
@@ -107,10 +114,10 @@ impl SequenceDef {
 }
 
 impl SequenceOptions {
-    /// The sequence with these options: a new one, or `known` changed.
+    /// Applies the options to the `existing` definition, or to the defaults for a new sequence.
     ///
     /// # Errors
-    /// `22023` for options that do not fit each other.
+    /// `22023` if the options are invalid or inconsistent.
     pub fn apply(&self, known: Option<&SequenceDef>) -> SqlResult<SequenceDef> {
         let ty = self.ty.or(known.map(|known| known.ty)).unwrap_or(SqlType::Int8);
         let Some((type_min, type_max)) = bounds(ty) else {
@@ -120,7 +127,8 @@ impl SequenceOptions {
         if increment == 0 {
             return Err(invalid("INCREMENT must not be zero".into()));
         }
-        // Bounds that the old type gave are replaced by those of the new one.
+        // When the type changes, bounds that were the old type's limits become the new type's
+        // limits.
         let known_bounds = known.and_then(|known| bounds(known.ty));
         let retyped = self.ty.is_some() && known.is_some_and(|known| known.ty != ty);
         let given =
@@ -171,7 +179,7 @@ impl SequenceOptions {
     }
 }
 
-/// The smallest and the largest value of an integer type.
+/// Returns the minimum and maximum of an integer type, or `None` for other types.
 fn bounds(ty: SqlType) -> Option<(i64, i64)> {
     match ty {
         SqlType::Int2 => Some((i16::MIN.into(), i16::MAX.into())),

@@ -1,7 +1,6 @@
-//! The text form of every type, as PostgreSQL's input and output functions have it.
+//! The text format of each type, as defined by PostgreSQL's input and output functions.
 //!
-//! It is what simple queries return, what literals are written in, and what casts from and to text
-//! go through.
+//! This format is used for simple query results, for literals, and for casts to and from text.
 
 use std::sync::Arc;
 
@@ -14,15 +13,16 @@ use super::{
     typmod,
 };
 
-/// The value of `text`, fitted to `typmod` (-1 for none) as an assignment fits it, read as in a session that has
-/// changed no setting.
+/// Parses `text` as type `ty` under default format settings, and applies `typmod` (-1 for none) as
+/// an assignment cast would.
 ///
-/// Errors: 22P02 `invalid input syntax for type integer: "x"`, 22003, 22007, 22008, 22001.
+/// Errors: 22P02 or 22007 for invalid syntax, 22003 or 22008 for a value out of range, 22001 for a
+/// string that is too long.
 pub fn parse(ty: SqlType, typmod: i32, text: &str) -> SqlResult<Datum> {
     parse_in(ty, typmod, text, &TextContext::new(TextStyle::plain(), 0))
 }
 
-/// As [`parse`], in a session.
+/// Like [`parse`], but uses the session's format settings and transaction time.
 pub fn parse_in(
     ty: SqlType,
     typmod: i32,
@@ -98,13 +98,12 @@ fn parse_plain(
     })
 }
 
-/// Appends the text form of a value as a session that has changed no setting gets it; nothing for NULL, which has
-/// none.
+/// Appends a value as text under default format settings. Appends nothing for NULL.
 pub fn write(ty: SqlType, value: &Datum, out: &mut Vec<u8>) {
     write_in(ty, value, TextStyle::plain(), out);
 }
 
-/// As [`write`], in a session's style.
+/// Like [`write`], but uses the session's format settings.
 pub fn write_in(ty: SqlType, value: &Datum, style: &TextStyle, out: &mut Vec<u8>) {
     match value {
         Datum::Null => {}
@@ -146,19 +145,19 @@ pub fn write_in(ty: SqlType, value: &Datum, style: &TextStyle, out: &mut Vec<u8>
     }
 }
 
-/// The text form as a string, as [`write`] gives it.
+/// Formats a value as a string under default format settings.
 pub fn to_string(ty: SqlType, value: &Datum) -> String {
     to_string_in(ty, value, TextStyle::plain())
 }
 
-/// The text form as a string, in a session's style.
+/// Formats a value as a string using the session's format settings.
 pub fn to_string_in(ty: SqlType, value: &Datum, style: &TextStyle) -> String {
     let mut out = Vec::new();
     write_in(ty, value, style, &mut out);
-    String::from_utf8(out).expect("text forms are made of text")
+    String::from_utf8(out).expect("text output is valid UTF-8")
 }
 
-/// 22P02.
+/// Returns the error (22P02) for text that is not valid input for `type_name`.
 pub fn invalid_syntax(type_name: &str, text: &str) -> SqlError {
     SqlError::new(
         SqlState::InvalidTextRepresentation,
@@ -176,7 +175,7 @@ fn write_integer(mut value: i64, out: &mut Vec<u8>) {
     let negative = value < 0;
     loop {
         at -= 1;
-        // The remainder has the sign of the value, so that i64::MIN needs no special case.
+        // The remainder takes the sign of the value, so `i64::MIN` needs no special case.
         digits[at] = b'0' + (value % 10).unsigned_abs() as u8;
         value /= 10;
         if value == 0 {
@@ -207,7 +206,8 @@ fn parse_integer<T: std::str::FromStr>(text: &str, ty: SqlType) -> SqlResult<T> 
     if is_integer_syntax(body) {
         return body.parse().map_err(|_| value_out_of_range(ty, text));
     }
-    // PostgreSQL reads digit by digit, as of a negative number: too many come before what does not belong.
+    // PostgreSQL accumulates digits as a negative number, so it reports overflow before trailing
+    // garbage.
     let digits = body.strip_prefix(['+', '-']).unwrap_or(body);
     let end = digits.find(|c: char| !c.is_ascii_digit()).unwrap_or(digits.len());
     if end > 0 && format!("-{}", &digits[..end]).parse::<T>().is_err() {
@@ -216,7 +216,7 @@ fn parse_integer<T: std::str::FromStr>(text: &str, ty: SqlType) -> SqlResult<T> 
     Err(invalid_syntax(ty.info().sql_name, text))
 }
 
-/// Negative numbers wrap, as PostgreSQL lets them.
+/// Parses an OID. As in PostgreSQL, negative 32-bit values wrap around.
 fn parse_oid(text: &str) -> SqlResult<u32> {
     let body = trim_blanks(text);
     if !is_integer_syntax(body) {
@@ -232,7 +232,8 @@ fn parse_oid(text: &str) -> SqlResult<u32> {
     }
 }
 
-/// A unique prefix of `true`, `false`, `yes`, `no`, or `on`, `off`, `1`, `0`.
+/// Parses a boolean: `1`, `0`, or an unambiguous prefix of `true`, `false`, `yes`, `no`, `on` or
+/// `off`.
 fn parse_bool(text: &str) -> SqlResult<bool> {
     let word = trim_blanks(text).to_ascii_lowercase();
     let prefix_of = |full: &str| !word.is_empty() && full.starts_with(&word);
@@ -245,7 +246,7 @@ fn parse_bool(text: &str) -> SqlResult<bool> {
     Err(invalid_syntax("boolean", text))
 }
 
-/// Text as it is, without the byte that PostgreSQL's strings cannot hold.
+/// Checks that `text` has no NUL bytes, which PostgreSQL strings cannot contain. Errors: 22021.
 fn checked_text(text: &str) -> SqlResult<Arc<str>> {
     if text.contains('\0') {
         return Err(SqlError::new(
@@ -256,12 +257,12 @@ fn checked_text(text: &str) -> SqlResult<Arc<str>> {
     Ok(text.into())
 }
 
-/// At most 63 bytes, without cutting a character.
+/// Truncates an identifier to 63 bytes at a character boundary.
 pub fn cut_name(name: &str) -> &str {
     cut(name, limits::NAME_BYTES_MAX)
 }
 
-/// The first `bytes` bytes at most, without cutting a character.
+/// Truncates `text` to at most `bytes` bytes at a character boundary.
 pub fn cut(text: &str, bytes: usize) -> &str {
     let mut end = text.len().min(bytes);
     while !text.is_char_boundary(end) {
@@ -270,7 +271,8 @@ pub fn cut(text: &str, bytes: usize) -> &str {
     &text[..end]
 }
 
-/// The first byte, which must be ASCII: the others are not text by themselves.
+/// Parses a `"char"` from the first character. It must be ASCII, because any other single byte is
+/// not valid UTF-8.
 fn parse_char(text: &str) -> SqlResult<Arc<str>> {
     match checked_text(text)?.chars().next() {
         None => Ok("".into()),
@@ -311,7 +313,7 @@ fn parse_hex(digits: &str) -> SqlResult<Vec<u8>> {
     Ok(out)
 }
 
-/// `\\` and `\ooo`; every other byte stands for itself.
+/// Parses the `escape` format of `bytea`, in which `\\` and `\ooo` are the only escape sequences.
 fn parse_escaped(bytes: &[u8]) -> SqlResult<Vec<u8>> {
     let mut out = Vec::with_capacity(bytes.len());
     let mut rest = bytes;
@@ -349,7 +351,8 @@ fn write_hex(bytes: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// `\\` and `\ooo` for what is not printable.
+/// Appends the `escape` format of `bytea`: a backslash is doubled, and non-printable bytes become
+/// `\ooo`.
 fn write_escaped(bytes: &[u8], out: &mut Vec<u8>) {
     for byte in bytes {
         match byte {
@@ -365,7 +368,8 @@ fn write_bytea(bytes: &[u8], out: &mut Vec<u8>) {
     write_hex(bytes, out);
 }
 
-/// Thirty-two digits, with a hyphen allowed after every fourth, in braces or not.
+/// Parses a UUID: 32 hexadecimal digits, with optional hyphens after any group of four and optional
+/// braces.
 fn parse_uuid(text: &str) -> SqlResult<[u8; 16]> {
     let invalid = || invalid_syntax("uuid", text);
     let braced = text.strip_prefix('{').map(|t| t.strip_suffix('}').ok_or_else(invalid));
@@ -403,7 +407,7 @@ fn parse_array(element: SqlType, text: &str, context: &TextContext<'_>) -> SqlRe
     Ok(Datum::Array(Array::new(lengths, values.collect::<SqlResult<Vec<Datum>>>()?)))
 }
 
-/// Elements of a vector, which are numbers, with blanks between.
+/// Appends an `int2vector` or `oidvector` as space-separated numbers.
 fn write_vector(ty: SqlType, elements: &[Datum], style: &TextStyle, out: &mut Vec<u8>) {
     for (at, value) in elements.iter().enumerate() {
         if at > 0 {
@@ -433,7 +437,7 @@ fn write_array(ty: SqlType, array: &Array, style: &TextStyle, out: &mut Vec<u8>)
 mod tests {
     use super::*;
 
-    /// A type as the golden script names it, and its modifier.
+    /// Resolves a type name in the golden script to a type and modifier.
     fn named(name: &str) -> (SqlType, i32) {
         let (base, argument) = match name.split_once('(') {
             Some((base, rest)) => (base, Some(rest.trim_end_matches(')'))),
@@ -465,7 +469,7 @@ mod tests {
             }
             Err(error) => {
                 let mut text = format!("! {} {}", error.state.code(), error.message);
-                // The detail of a JSON error is the parser's own.
+                // The details of JSON errors are tested with the JSON parser.
                 if let Some(detail) = error.fields.detail.filter(|_| ty != SqlType::Json) {
                     text.push_str(&format!(" | {detail}"));
                 }

@@ -1,8 +1,8 @@
-//! SQL types: one row of the table per type, after PostgreSQL's `pg_type`.
+//! SQL types and their `pg_type` properties.
 //!
-//! Everything that asks "what is the oid, the length, the category, the name" of a type reads
-//! [`SqlType::info`]. A new type is a row of the table. Those that users make are [`EnumType`]s
-//! and [`CompositeType`]s.
+//! [`SqlType::info`] is the single source of a type's OID, length, category and name. To add a
+//! built-in type, add a row to the `sql_types!` table. User-defined types are represented by
+//! [`EnumType`] and [`CompositeType`].
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
@@ -10,21 +10,23 @@ use basalt_base::encode::Wire;
 use super::composite::CompositeType;
 use super::enum_type::EnumType;
 
-/// What PostgreSQL's `pg_type` says about a type.
+/// The `pg_type` properties of a type.
 #[derive(Debug, PartialEq, Eq)]
 pub struct TypeInfo {
     pub oid: u32,
-    /// `typname`: the internal name, as `int4`.
+    /// The internal name (`typname`), such as `int4`.
     pub name: &'static str,
-    /// What `format_type` prints, as `integer`.
+    /// The SQL name that `format_type` prints, such as `integer`.
     pub sql_name: &'static str,
-    /// Bytes of the binary form; -1 for variable length, -2 for a C string.
+    /// The size in bytes (`typlen`): -1 for variable length, -2 for a C string.
     pub len: i16,
-    /// `typcategory`: N numeric, S string, D date/time, T interval, B boolean, U user-defined, A array, X unknown.
+    /// The `typcategory`: N numeric, S string, D date/time, T interval, B boolean, U user-defined,
+    /// A array, X unknown, and so on.
     pub category: char,
-    /// `typispreferred`: wins among the candidates of its category.
+    /// Whether this is the preferred type of its category in overload resolution
+    /// (`typispreferred`).
     pub preferred: bool,
-    /// Oid of the array type over this one; 0 where there is none.
+    /// The OID of the corresponding array type (`typarray`), or 0 if there is none.
     pub array_oid: u32,
 }
 
@@ -40,27 +42,28 @@ const fn row(
     TypeInfo { oid, name, sql_name, len, category, preferred, array_oid }
 }
 
-/// Makes the type of types from a table with a line each: name, tag in logs and messages, `pg_type` row.
+/// Declares [`SqlType`] from a table with one line per type: the variant, its encoding tag and its
+/// `pg_type` properties.
 macro_rules! sql_types {
     ($($(#[$doc:meta])* $name:ident = $tag:literal: $info:expr,)*) => {
-        /// A type of a column, parameter or expression.
+        /// The type of a column, parameter or expression.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum SqlType {
             $($(#[$doc])* $name,)*
-            /// An enum type that a user made.
+            /// A user-defined enum type.
             Enum(EnumType),
             EnumArray(EnumType),
-            /// A composite type that a user made.
+            /// A user-defined composite type.
             Composite(CompositeType),
         }
 
         static TYPES: [TypeInfo; [$($tag),*].len()] = [$($info),*];
 
         impl SqlType {
-            /// Every type that is there from the start, in the order of the tags.
+            /// All built-in types, in tag order.
             pub const ALL: [SqlType; TYPES.len()] = [$(SqlType::$name),*];
 
-            /// What it is called in logs and messages.
+            /// Returns the tag that encodes the type in log entries and messages.
             fn tag(self) -> u8 {
                 match self {
                     $(SqlType::$name => $tag,)*
@@ -91,7 +94,7 @@ sql_types! {
     Varchar = 9: row(1043, "varchar", "character varying", -1, 'S', false, 1015),
     /// `char(n)`: blank-padded.
     Bpchar = 10: row(1042, "bpchar", "character", -1, 'S', false, 1014),
-    /// `name`: an identifier of the catalog.
+    /// `name`: an identifier in the system catalogs.
     Name = 11: row(19, "name", "name", 64, 'S', false, 1003),
     Bytea = 12: row(17, "bytea", "bytea", -1, 'U', false, 1001),
     Date = 13: row(1082, "date", "date", 4, 'D', false, 1182),
@@ -100,7 +103,7 @@ sql_types! {
     Uuid = 16: row(2950, "uuid", "uuid", 16, 'U', false, 2951),
     Json = 17: row(114, "json", "json", -1, 'U', false, 199),
     Oid = 18: row(26, "oid", "oid", 4, 'N', true, 1028),
-    /// `"char"`: one byte, used by the catalog.
+    /// `"char"`: a single byte, used in the system catalogs.
     Char = 19: row(18, "char", "\"char\"", 1, 'Z', false, 1002),
     /// `text[]`, used by the catalog and by `= ANY($1)`.
     TextArray = 20: row(1009, "_text", "text[]", -1, 'A', false, 0),
@@ -129,34 +132,35 @@ sql_types! {
     IntervalArray = 43: row(1187, "_interval", "interval[]", -1, 'A', false, 0),
     /// `"char"[]`
     CharArray = 44: row(1002, "_char", "\"char\"[]", -1, 'A', false, 0),
-    /// A relation of the catalog, shown by its name: [`super::Datum::Object`], as the `reg` types below.
+    /// A relation OID that is displayed as a name. Like the other OID alias types, it uses
+    /// [`super::Datum::Object`].
     Regclass = 45: row(2205, "regclass", "regclass", 4, 'N', false, 2210),
     Regtype = 46: row(2206, "regtype", "regtype", 4, 'N', false, 2211),
     Regproc = 47: row(24, "regproc", "regproc", 4, 'N', false, 1008),
-    /// A function with the types of its arguments.
+    /// A function OID that is displayed with its argument types.
     Regprocedure = 48: row(2202, "regprocedure", "regprocedure", 4, 'N', false, 2207),
     Regnamespace = 49: row(4089, "regnamespace", "regnamespace", 4, 'N', false, 4090),
     Regrole = 50: row(4096, "regrole", "regrole", 4, 'N', false, 4097),
-    /// `int2vector`: an array of the catalog that counts from 0 and is shown without braces.
+    /// `int2vector`: a zero-based array used in the system catalogs, displayed without braces.
     Int2Vector = 51: row(22, "int2vector", "int2vector", -1, 'A', false, 1006),
     OidVector = 52: row(30, "oidvector", "oidvector", -1, 'A', false, 1013),
     Jsonb = 53: row(3802, "jsonb", "jsonb", -1, 'U', false, 3807),
     JsonArray = 54: row(199, "_json", "json[]", -1, 'A', false, 0),
     JsonbArray = 55: row(3807, "_jsonb", "jsonb[]", -1, 'A', false, 0),
-    /// An address of the Internet: [`super::inet`].
+    /// An IPv4 or IPv6 address. See [`super::inet`].
     Inet = 56: row(869, "inet", "inet", -1, 'I', true, 1041),
     Cidr = 57: row(650, "cidr", "cidr", -1, 'I', false, 651),
     InetArray = 58: row(1041, "_inet", "inet[]", -1, 'A', false, 0),
     CidrArray = 59: row(651, "_cidr", "cidr[]", -1, 'A', false, 0),
-    /// A row as a value, which is the text that PostgreSQL shows for it.
+    /// An anonymous record, represented by its text output.
     Record = 60: row(2249, "record", "record", -1, 'P', false, 0),
-    /// An operator with the types of its operands.
+    /// An operator OID that is displayed with its operand types.
     Regoperator = 61: row(2204, "regoperator", "regoperator", 4, 'N', false, 2209),
-    /// The transaction that has written a row of the catalog.
+    /// A transaction id, as exposed by the system catalogs.
     Xid = 62: row(28, "xid", "xid", 4, 'U', false, 1011),
-    /// A path of SQL/JSON, as its canonical text: [`super::json::path`].
+    /// An SQL/JSON path, represented by its canonical text. See [`super::json::path`].
     Jsonpath = 63: row(4072, "jsonpath", "jsonpath", -1, 'U', false, 4073),
-    /// Two values and what is between them: [`super::range`].
+    /// A range of `int4` values. See [`super::range`] for all range types.
     Int4Range = 64: row(3904, "int4range", "int4range", -1, 'R', false, 3905),
     Int8Range = 65: row(3926, "int8range", "int8range", -1, 'R', false, 3927),
     NumRange = 66: row(3906, "numrange", "numrange", -1, 'R', false, 3907),
@@ -172,7 +176,7 @@ sql_types! {
 }
 
 impl SqlType {
-    /// The `pg_type` row of this type.
+    /// Returns the type's `pg_type` properties.
     pub fn info(self) -> &'static TypeInfo {
         match self {
             SqlType::Enum(ty) => ty.info(),
@@ -182,12 +186,12 @@ impl SqlType {
         }
     }
 
-    /// The type with this oid, or `None` if it is none of those that are there from the start.
+    /// Returns the built-in type with this OID, or `None` if there is none.
     pub fn from_oid(oid: u32) -> Option<SqlType> {
         Self::ALL.into_iter().find(|t| t.info().oid == oid)
     }
 
-    /// The type of an array type's elements; `None` for a type that is no array.
+    /// Returns the element type of an array or vector type, or `None` for other types.
     pub fn element(self) -> Option<SqlType> {
         match self {
             SqlType::TextArray => Some(SqlType::Text),
@@ -228,7 +232,7 @@ impl SqlType {
         }
     }
 
-    /// The array type over this one, if Basalt has it.
+    /// Returns the array type with this element type, or `None` if it is not supported.
     pub fn array(self) -> Option<SqlType> {
         if let SqlType::Enum(ty) = self {
             return Some(SqlType::EnumArray(ty));
@@ -236,7 +240,7 @@ impl SqlType {
         Self::ALL.into_iter().find(|t| t.element() == Some(self) && !t.is_vector())
     }
 
-    /// The type of the values between which a range is; `None` for a type that is no range.
+    /// Returns the subtype of a range type, or `None` for other types.
     pub fn subtype(self) -> Option<SqlType> {
         match self {
             SqlType::Int4Range => Some(SqlType::Int4),
@@ -249,12 +253,12 @@ impl SqlType {
         }
     }
 
-    /// Whether this is one of the arrays that count from 0.
+    /// Returns whether this is `int2vector` or `oidvector`, whose subscripts start at 0.
     pub fn is_vector(self) -> bool {
         matches!(self, SqlType::Int2Vector | SqlType::OidVector)
     }
 
-    /// Whether its values are names of the catalog.
+    /// Returns whether this is an OID alias type, such as `regclass`.
     pub fn is_object(self) -> bool {
         use SqlType::{
             Regclass, Regnamespace, Regoperator, Regproc, Regprocedure, Regrole, Regtype,
@@ -265,18 +269,18 @@ impl SqlType {
         )
     }
 
-    /// Whether its values are rows.
+    /// Returns whether this is `record` or a composite type.
     pub fn is_row(self) -> bool {
         matches!(self, SqlType::Record | SqlType::Composite(_))
     }
 
-    /// Whether its values, or those in its arrays, are of a type that a user made.
+    /// Returns whether this is an enum type or an array of one.
     pub fn is_enum(self) -> bool {
         matches!(self, SqlType::Enum(_) | SqlType::EnumArray(_))
     }
 }
 
-/// A tag, and the definition of a user's type.
+/// Encodes the type's tag, followed by the definition if the type is user-defined.
 impl Wire for SqlType {
     fn write(&self, w: &mut Writer) {
         w.u8(self.tag());

@@ -1,13 +1,14 @@
-//! Type modifiers: the `(3)` of `varchar(3)`, as a number, and what they do to a value.
+//! Type modifiers, such as the `(3)` in `varchar(3)`: their integer encoding and their effect on
+//! values.
 //!
 //! | type | modifier |
 //! |---|---|
-//! | `varchar(n)`, `char(n)` | n + 4, n in characters |
+//! | `varchar(n)`, `char(n)` | n + 4, with n in characters |
 //! | `numeric(p,s)` | (p << 16 \| s & 0x7ff) + 4 |
 //! | `timestamp(p)`, `timestamptz(p)`, `time(p)`, `timetz(p)` | p |
-//! | `interval` with fields or a precision | [`interval_fields`] |
+//! | `interval` with fields or a precision | see [`interval_fields`] |
 //!
-//! -1 is no modifier. That of an array is for its elements.
+//! -1 means no modifier. The modifier of an array type applies to its elements.
 
 use std::sync::Arc;
 
@@ -16,8 +17,9 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use super::datetime::{self, interval_fields};
 use super::{Datum, SqlType, numeric};
 
-/// The value made to fit. `explicit` is a cast the user wrote, which cuts a string silently; else
-/// only blanks are cut, and more is 22001.
+/// Coerces `value` to `typmod` by rounding, padding or truncating it. An `explicit` cast truncates
+/// strings silently. Otherwise only trailing spaces may be removed, and a longer string fails with
+/// 22001.
 pub fn apply(ty: SqlType, typmod: i32, value: Datum, explicit: bool) -> SqlResult<Datum> {
     match value {
         Datum::Text(text) if ty == SqlType::Varchar || ty == SqlType::Bpchar => {
@@ -66,14 +68,15 @@ fn fit_text(ty: SqlType, typmod: i32, text: Arc<str>, explicit: bool) -> SqlResu
     Ok(kept.into())
 }
 
-/// The type as PostgreSQL's `format_type` prints it, as `character varying(3)`.
+/// Formats a type and its modifier like PostgreSQL's `format_type`, for example
+/// `character varying(3)`.
 pub fn format_type(ty: SqlType, typmod: i32) -> String {
     let name = ty.info().sql_name;
     if let Some(element) = ty.element().filter(|_| typmod >= 0) {
         return format!("{}[]", format_type(element, typmod));
     }
     if typmod < 0 {
-        // `character` alone would mean one character.
+        // Plain `character` would mean `character(1)`.
         return if ty == SqlType::Bpchar { "bpchar".to_owned() } else { name.to_owned() };
     }
     match ty {

@@ -1,4 +1,4 @@
-//! Types that users make, as the catalog keeps them.
+//! Catalog definitions of user-defined types: enums, domains and composite types.
 
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use super::enum_type::{EnumDef, EnumType};
 use super::schema::CheckDef;
 use super::types::SqlType;
 
-/// A type of a user.
+/// A user-defined type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TypeDef {
     pub schema: String,
     pub owner: UserId,
-    /// The catalog version that last changed it.
+    /// The catalog version in which the type was last modified.
     pub version: CatalogVersion,
     pub kind: TypeKind,
 }
@@ -29,7 +29,7 @@ pub enum TypeKind {
     Composite(CompositeDef),
 }
 
-/// A domain: another type, with constraints.
+/// A domain: a base type with optional constraints and a default.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DomainDef {
     pub oid: u32,
@@ -38,9 +38,9 @@ pub struct DomainDef {
     pub ty: SqlType,
     pub typmod: i32,
     pub nullable: bool,
-    /// SQL text, as that of a column.
+    /// The SQL text of the default expression.
     pub default: Option<String>,
-    /// In the order of their names. Their conditions are about column 0, the value.
+    /// The `CHECK` constraints, sorted by name. Their conditions refer to `VALUE` as column 0.
     pub checks: Vec<CheckDef>,
 }
 
@@ -53,7 +53,7 @@ impl TypeDef {
         }
     }
 
-    /// The OID of the type of arrays of this one.
+    /// Returns the OID of the corresponding array type.
     pub fn array_oid(&self) -> u32 {
         match &self.kind {
             TypeKind::Enum(def) => def.array_oid,
@@ -78,7 +78,7 @@ impl TypeDef {
         }
     }
 
-    /// The type of its values.
+    /// Returns the type that represents this type's values. For a domain, this is its base type.
     pub fn ty(&self) -> SqlType {
         match &self.kind {
             TypeKind::Enum(def) => SqlType::Enum(EnumType::of(def.clone())),
@@ -87,7 +87,7 @@ impl TypeDef {
         }
     }
 
-    /// The OID of the relation that has the fields of a composite type in the catalog. `None` for other types.
+    /// Returns the OID of a composite type's `pg_class` entry, or `None` for other types.
     pub fn relation_oid(&self) -> Option<u32> {
         match &self.kind {
             TypeKind::Composite(def) => Some(def.relation_oid),

@@ -1,4 +1,4 @@
-//! One of each kind, as this build writes them.
+//! The seed corpus for the codec target: one value of each kind, in the current encoding.
 
 use basalt_core::base::codec::Writer;
 use basalt_core::base::{
@@ -35,7 +35,7 @@ use super::{REPAIR, encode_expr};
 use crate::Seeds;
 use crate::schema::Schema;
 
-/// See the module.
+/// Returns the seed inputs with their names.
 pub fn seeds() -> Seeds {
     let mut seeds = Seeds::new();
     let mut add = |kind: u8, name: &str, bytes: &[u8]| {
@@ -205,7 +205,7 @@ fn group_report(error: SqlError) -> GroupReport {
     }
 }
 
-/// Raft's own messages are made by Raft only, so these are written field by field.
+/// Encodes Raft messages field by field, because only the Raft module can construct them.
 fn raft_messages() -> Vec<(&'static str, Vec<u8>)> {
     const APPEND: u8 = 3;
     const APPEND_RESPONSE: u8 = 4;
@@ -217,7 +217,7 @@ fn raft_messages() -> Vec<(&'static str, Vec<u8>)> {
         w.u8(1);
         w.u64(3);
         w.u8(1);
-        // One message, of group 1.
+        // A batch with one message for group 1.
         w.varint(1);
         w.varint(1);
         w.raw(&[1, kind, flags]);
@@ -349,7 +349,8 @@ fn schema_changes() -> Vec<(&'static str, SchemaChange)> {
     ]
 }
 
-/// A snapshot of one row, sealed by the target's own repair.
+/// Builds a snapshot with one row. The target's checksum repair fills in the checksum of the row
+/// chunk.
 fn snapshot() -> Vec<u8> {
     let meta = SnapshotMeta {
         group: GroupId(1),

@@ -1,4 +1,5 @@
-//! Rows of the table `accounts`: bigint, text, numeric and timestamp.
+//! Test rows for the `accounts` table, which has `bigint`, `text`, `numeric` and `timestamptz`
+//! columns.
 
 use basalt_core::types::bucket::bucket_of_key;
 use basalt_core::types::schema::TableRef;
@@ -6,10 +7,10 @@ use basalt_core::types::{Datum, KeyOrder, Numeric, RowLayout, RowWrite, SqlType,
 use basalt_fuzz::schema::Schema;
 use bytes::Bytes;
 
-/// Buckets of a tier, unless it is told otherwise.
+/// The default number of buckets in a tier.
 const BUCKETS: u16 = 3_000;
 
-/// The table, and how its rows lie.
+/// The `accounts` table and its row layout.
 pub struct Accounts {
     pub table: TableRef,
     pub layout: RowLayout,
@@ -23,14 +24,14 @@ impl Accounts {
 
     pub fn write(&self, id: i64) -> RowWrite {
         let mut row = Vec::new();
-        self.layout.encode(&values(id), &mut row).expect("values of the columns' types");
+        self.layout.encode(&values(id), &mut row).expect("values match the column types");
         let key = key(id);
         let bucket = bucket_of_key(&key, BUCKETS);
         RowWrite { table: self.table.id, bucket, key, row: Some(row.into()) }
     }
 }
 
-/// A row's values, in the order of the columns.
+/// Returns the column values of the row with primary key `id`.
 pub fn values(id: i64) -> [Datum; 4] {
     [
         Datum::Int8(id),
@@ -40,9 +41,9 @@ pub fn values(id: i64) -> [Datum; 4] {
     ]
 }
 
-/// The primary key.
+/// Returns the encoded primary key for `id`.
 pub fn key(id: i64) -> Bytes {
     let id = Datum::Int8(id);
     let key = memcomparable::encode_key([(SqlType::Int8, &id, KeyOrder::ASCENDING)]);
-    key.expect("a short key").into()
+    key.expect("key is within the size limit").into()
 }

@@ -1,4 +1,4 @@
-//! Bytes for peers, for storage and for keys.
+//! Benchmarks for encoding and decoding messages, rows and keys.
 
 use std::hint::black_box;
 
@@ -14,7 +14,7 @@ use criterion::{BenchmarkGroup, Criterion, Throughput, measurement::WallTime};
 
 use crate::accounts::{Accounts, values};
 
-/// Entries of the message between instances.
+/// The number of log entries in the benchmarked Raft append message.
 const ENTRIES: u64 = 16;
 
 pub fn codec(criterion: &mut Criterion) {
@@ -45,7 +45,7 @@ fn messages(group: &mut BenchmarkGroup<'_, WallTime>) {
     });
 }
 
-/// What a leader sends after 16 inserts of one row.
+/// Builds the Raft append message that a leader sends for 16 single-row inserts.
 fn append() -> Message {
     const VERSION: u8 = 1;
     const APPEND: u8 = 3;
@@ -54,7 +54,8 @@ fn append() -> Message {
     let accounts = Accounts::new();
     let mut w = Writer::new();
     w.raw(&[VERSION, APPEND, 0]);
-    // To, from, term, log term, index, commit; commit term, reject hint, request and priority.
+    // The fields are to, from, term, log term, index, commit, commit term, reject hint, request and
+    // priority.
     for field in [2, 1, term, term, before, before, 0, 0, 0, 0] {
         w.varint(field);
     }
@@ -67,8 +68,8 @@ fn append() -> Message {
         w.bytes(&ShardEntry::encode_write(Timestamp(1 << 62 | k), &[write]));
     }
     let mut r = Reader::new(w.into_bytes(), "raft message");
-    let message = Message::decode(&mut r).expect("a message as instances write it");
-    r.finish().expect("no more than that");
+    let message = Message::decode(&mut r).expect("valid Raft message");
+    r.finish().expect("no trailing bytes");
     message
 }
 
@@ -76,7 +77,7 @@ fn rows(group: &mut BenchmarkGroup<'_, WallTime>) {
     let layout = Accounts::new().layout;
     let values = values(1_234_567);
     let mut row = Vec::new();
-    layout.encode(&values, &mut row).expect("values of the columns' types");
+    layout.encode(&values, &mut row).expect("values match the column types");
     let decode = |row: &[u8]| RowRef::new(&layout, row).and_then(|row| row.datums());
     assert_eq!(decode(&row).as_deref(), Ok(values.as_slice()));
     group.throughput(Throughput::Bytes(row.len() as u64));
@@ -101,14 +102,14 @@ fn keys(group: &mut BenchmarkGroup<'_, WallTime>) {
     for (name, columns) in [("key of bigint", one.as_slice()), ("key of text and timestamp", &two)]
     {
         let encode = || memcomparable::encode_key(black_box(columns).iter().copied());
-        let key = encode().expect("a short key");
+        let key = encode().expect("key is within the size limit");
         let mut rest = key.as_slice();
         for (ty, value, order) in columns {
             assert_eq!(memcomparable::decode(*ty, *order, &mut rest).as_ref(), Ok(*value));
         }
         group.throughput(Throughput::Bytes(key.len() as u64));
         group.bench_function(format!("{name}, encode"), |bencher| {
-            bencher.iter(|| encode().expect("a short key"));
+            bencher.iter(|| encode().expect("key is within the size limit"));
         });
     }
 }

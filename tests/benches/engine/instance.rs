@@ -1,17 +1,18 @@
-//! Statements of one row through a whole instance: one at a time, and pipelined.
+//! Benchmarks for single-row statements through a complete instance, with and without pipelining.
 //!
-//! One at a time is the latency of the core: every request is a turn of its own, with all that ends a
-//! turn. Pipelined, 64 statements share their turn, and inserts one write of the log.
+//! Without pipelining, each request takes its own turn and pays the full end-of-turn cost, which
+//! measures the latency of the core. With pipelining, 64 statements share one turn, and inserts
+//! share one WAL write.
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput};
 
 use crate::statements::{Exchange, Kind, PIPELINE, filled, founded};
 
 const ROWS: i64 = 100_000;
-/// Has no factor in common with [`ROWS`]: a walk by it meets every row, far from the one before.
+/// Coprime with [`ROWS`], so that stepping by it visits every row without locality.
 const STRIDE: i64 = 61_803;
 
-/// Point get, from a table of [`ROWS`].
+/// Benchmarks primary key lookups in a table with [`ROWS`] rows.
 pub fn get(criterion: &mut Criterion) {
     let mut world = filled(ROWS);
     let mut ids = (0..).map(|k: i64| k * STRIDE % ROWS);
@@ -29,7 +30,8 @@ pub fn get(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Insert of one row, into a table that grows from empty to some hundred thousand rows.
+/// Benchmarks single-row inserts into a table that grows from empty to several hundred thousand
+/// rows.
 pub fn insert(criterion: &mut Criterion) {
     let mut world = founded();
     let mut ids = 0..;

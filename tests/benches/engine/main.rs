@@ -1,24 +1,24 @@
-//! What the engine costs on one core: the parts of a statement apart, and whole statements.
+//! Single-core benchmarks of the engine, for both individual components and complete statements.
 //!
-//! | group | measured |
+//! | group | measures |
 //! |---|---|
-//! | `instance` | point get and insert, from the client's bytes to the bytes of the answer |
-//! | `recovery` | from the log of 100,000 inserts to an instance that answers |
-//! | `storage` | a row read from and written to a store of a million |
-//! | `codec` | a message between instances, a row, a key |
-//! | `sql` | parsing a statement, and binding and planning it |
-//! | `work` | work on many rows, beside what the counts of it come to |
+//! | `instance` | point lookups and inserts, from request bytes to response bytes |
+//! | `recovery` | the time to serve queries after replaying a WAL of 100,000 inserts |
+//! | `storage` | reading and writing one row in a store with a million rows |
+//! | `codec` | encoding and decoding messages, rows and keys |
+//! | `sql` | parsing, binding and planning |
+//! | `work` | bulk operations, compared with their estimated cost |
 //!
-//! Nothing here has a network, a real disk or a second thread: these are the costs of the core alone.
-//! Every answer is compared with what it must be, within the time measured.
+//! The benchmarks use no network, real disk or additional thread, so they measure only the core.
+//! Results are verified, and verification is included in the measured time.
 //!
 //! ```text
-//! cargo bench -p basalt-tests                      # all of it, in about a minute and a half
-//! cargo bench -p basalt-tests -- instance/get      # what has this in its name
+//! cargo bench -p basalt-tests                      # all benchmarks, about 90 seconds
+//! cargo bench -p basalt-tests -- instance/get      # benchmarks that match a filter
 //! ```
 //!
-//! With `-p`: in a build of the whole workspace the simulator turns on the planted bugs of `core`, and
-//! they cost time.
+//! Always pass `-p`. In a workspace-wide build the simulator enables the core's canaries (planted
+//! bugs), which add overhead.
 
 mod accounts;
 mod codec;

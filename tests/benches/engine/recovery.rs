@@ -1,8 +1,8 @@
-//! From a log to an instance that serves.
+//! A benchmark of crash recovery from the WAL.
 //!
-//! The clock runs until the row inserted last is read: by then the log was read and checked, the
-//! instance was elected by itself, and everything in the log was applied. That really every row is
-//! back is counted behind the clock.
+//! Timing ends when the last inserted row has been read. This includes reading and verifying the
+//! WAL, the instance electing itself leader, and applying all entries. The row count is verified
+//! outside the timed section.
 
 use std::time::{Duration, Instant};
 
@@ -36,13 +36,13 @@ fn recover(before: &World, last: &Exchange) -> Duration {
     world.exchange(last);
     let took = start.elapsed();
     let reply = world.query(&mut client, "SELECT count(*) FROM item");
-    assert_eq!(reply.single_value(), Some(ROWS.to_string().as_str()), "rows are back");
+    assert_eq!(reply.single_value(), Some(ROWS.to_string().as_str()), "row count after recovery");
     took
 }
 
-/// Bytes the log was given, as the instance counts them.
+/// Returns the number of bytes written to the WAL, from the instance's metrics.
 fn log_bytes(world: &mut World) -> u64 {
     let page = world.inspect(Inspect::Metrics);
     let value = page.lines().find_map(|line| line.strip_prefix("basalt_wal_bytes_total "));
-    value.and_then(|value| value.parse().ok()).expect("the log's bytes are among the metrics")
+    value.and_then(|value| value.parse().ok()).expect("the WAL size metric exists")
 }

@@ -1,4 +1,4 @@
-//! From text to plan: what a client pays that does not prepare its statements.
+//! Benchmarks for parsing and planning, the per-statement cost of not using prepared statements.
 
 use std::hint::black_box;
 
@@ -32,7 +32,7 @@ pub fn sql(criterion: &mut Criterion) {
         let source = Source::new(text);
         let statements = parse(text).expect("correct SQL");
         let [statement] = statements.as_slice() else { panic!("one statement: {text}") };
-        let prepared = plan(&source, statement).expect("names and types that exist");
+        let prepared = plan(&source, statement).expect("statement binds");
         assert!(is_expected(&prepared.plan), "the plan of {text}: {:?}", prepared.plan);
         group.bench_function(format!("{name}, parse"), |bencher| {
             bencher.iter(|| parse(black_box(text)).expect("as above"));

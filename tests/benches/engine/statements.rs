@@ -1,11 +1,11 @@
-//! Requests on the table `item`, in the extended protocol, with the replies they must have.
+//! Extended-protocol requests on the `item` table, with their expected responses.
 //!
 //! ```text
-//!   once:   Parse "get" · Parse "insert" · Sync
-//!   then:   Bind Execute Sync               → BindComplete DataRow CommandComplete ReadyForQuery
-//!   or 64:  Bind Execute Sync Bind Execute Sync …       in one piece, and all replies to it
+//!   setup:      Parse "get" · Parse "insert" · Sync
+//!   single:     Bind Execute Sync           → BindComplete DataRow CommandComplete ReadyForQuery
+//!   pipelined:  Bind Execute Sync × 64      sent in one write
 //! ```
-//! Parameters and results are in binary form.
+//! Parameters and results use the binary format.
 
 use basalt_core::pgwire::Format;
 use basalt_core::pgwire::client::{self, BindRequest, Client};
@@ -14,17 +14,17 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 
 use crate::world::World;
 
-/// Statements a client sends at once when it sends several.
+/// The number of statements in a pipelined request.
 pub const PIPELINE: i64 = 64;
 
-/// Bytes a client sends, and what it must get.
+/// A client request and the exact response bytes that are expected.
 #[derive(Debug)]
 pub struct Exchange {
     pub request: Bytes,
     pub reply: Vec<u8>,
 }
 
-/// Which statement, of one row.
+/// The single-row statement to execute.
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
     Get,
@@ -32,7 +32,7 @@ pub enum Kind {
 }
 
 impl Exchange {
-    /// One statement after another, each with its own `Sync`.
+    /// Builds a pipeline that executes the statement once per id, each followed by `Sync`.
     pub fn new(kind: Kind, ids: impl IntoIterator<Item = i64>) -> Exchange {
         let (mut request, mut reply) = (BytesMut::new(), Vec::new());
         for id in ids {
@@ -64,7 +64,8 @@ impl Kind {
     }
 }
 
-/// An instance with the table `item`, empty, and a client that may ask.
+/// Starts an instance with an empty `item` table and a connected client that has prepared its
+/// statements.
 pub fn founded() -> World {
     let mut world = World::start(MemoryDisk::default(), 0);
     let mut client = world.connect();
@@ -73,7 +74,7 @@ pub fn founded() -> World {
     world
 }
 
-/// As [`founded`], with rows 0 to `rows` − 1 inserted one a statement.
+/// Like [`empty_world`], then inserts the rows with ids `0..rows`, one per statement.
 pub fn filled(rows: i64) -> World {
     let mut world = founded();
     for first in (0..rows).step_by(PIPELINE as usize) {
@@ -83,7 +84,8 @@ pub fn filled(rows: i64) -> World {
     world
 }
 
-/// Connects to an instance that has the table, ready for any [`Exchange`].
+/// Connects to an instance that already has the table, and prepares the statements that an
+/// [`Exchange`] uses.
 pub fn reconnected(world: &mut World) -> Client {
     let client = world.connect();
     prepare(world);
@@ -119,7 +121,7 @@ fn ask(request: &mut BytesMut, kind: Kind, id: i64) {
     client::sync(request);
 }
 
-/// 40 bytes that belong to the row.
+/// Returns the 40-byte `content` value of the row `id`.
 fn content(id: i64) -> String {
     format!("the content of row {id:021}")
 }

@@ -1,4 +1,4 @@
-//! The store alone: no log, no transaction, no SQL.
+//! Benchmarks for the storage engine alone, without the WAL, transactions or SQL.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use criterion::{BatchSize, BenchmarkGroup, Criterion};
 use crate::accounts::Accounts;
 
 const ROWS: i64 = 1_000_000;
-/// Has no factor in common with [`ROWS`].
+/// Coprime with [`ROWS`], so that stepping by it visits every row.
 const STRIDE: i64 = 618_033;
 
 pub fn storage(criterion: &mut Criterion) {
@@ -24,7 +24,7 @@ pub fn storage(criterion: &mut Criterion) {
     let mut ids = (0..).map(|k: i64| k * STRIDE % ROWS);
     group.bench_function("get", |bencher| {
         bencher.iter_batched_ref(
-            || plain.write(ids.next().expect("endless")),
+            || plain.write(ids.next().expect("the iterator is infinite")),
             |written| check(&store, written),
             BatchSize::LargeInput,
         );
@@ -35,7 +35,7 @@ pub fn storage(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Rows that are new, one a log entry.
+/// Benchmarks inserting new rows, one per log entry.
 fn apply_each(
     group: &mut BenchmarkGroup<'_, WallTime>,
     name: &str,
@@ -45,7 +45,7 @@ fn apply_each(
     let mut ids = ROWS..;
     group.bench_function(name, |bencher| {
         bencher.iter_batched_ref(
-            || accounts.write(ids.next().expect("endless")),
+            || accounts.write(ids.next().expect("the iterator is infinite")),
             |write| apply(store, write),
             BatchSize::LargeInput,
         );

@@ -1,7 +1,8 @@
-//! Whether the costs in `core/src/seam/work.rs` are right: real work, beside what its counts come to.
+//! Calibrates the runtime's cost meter by comparing the estimated cost of bulk operations with
+//! their measured time.
 //!
-//! The throughput is what matters here: counted nanoseconds a second. At 1 Gelem/s a count takes as long as the
-//! table there says, at 2 Gelem/s half as long.
+//! The reported throughput is estimated nanoseconds per second. At 1 Gelem/s the estimate is exact,
+//! and at 2 Gelem/s the operation takes half the estimated time.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,7 @@ use crate::statements::filled;
 
 const ROWS: i64 = 50_000;
 
-/// Work on a store of [`ROWS`] rows with two indexes.
+/// An operation on a store with [`ROWS`] rows and two indexes.
 type OnStore = fn(&mut Store, &[RowWrite]);
 
 pub fn work(criterion: &mut Criterion) {
@@ -72,7 +73,7 @@ fn on_store(
     });
 }
 
-/// A statement about all rows, from the client's bytes to the bytes of its answer.
+/// Benchmarks a statement over all rows, from request bytes to response bytes.
 fn statement(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, sql: &str) {
     let once = || {
         let mut world = filled(ROWS);
@@ -113,6 +114,6 @@ fn scan(store: &mut Store, _: &[RowWrite]) {
 fn encode_and_decode(store: &mut Store, writes: &[RowWrite]) {
     let entry = ShardEntry::encode_write(Timestamp(1), writes);
     store.work().add(WorkKind::Code, 2 * entry.len());
-    let decoded = ShardEntry::decode(entry).expect("what was just encoded");
+    let decoded = ShardEntry::decode(entry).expect("an encoded entry must decode");
     assert!(matches!(decoded, ShardEntry::Write { writes: all, .. } if all.len() == writes.len()));
 }

@@ -1,8 +1,8 @@
-//! One instance, the only one of its cluster, with a disk in memory and one client.
+//! A benchmark host for a single-instance cluster with an in-memory disk and one client.
 //!
-//! Time is counted, not read: a turn takes [`TURN_NS`], and an instance that waits is at once where
-//! its wait ends. What a turn asked of the disk is done before the next one. So an insert takes two
-//! turns, one until its log entry is written and one that answers, a read takes one.
+//! Time is simulated: each turn takes [`TURN_NS`], and the clock jumps to the next timer when the
+//! instance is idle. Disk operations complete before the next turn. A read therefore takes one
+//! turn, and an insert takes two: one to write the log entry and one to respond.
 
 use std::collections::BTreeMap;
 
@@ -16,27 +16,28 @@ use bytes::{Bytes, BytesMut};
 use crate::statements::Exchange;
 
 const TURN_NS: u64 = 10_000;
-/// More than any one thing here takes.
+/// The maximum number of turns for one operation before the benchmark fails.
 const TURNS_MAX: usize = 100_000;
 const WALL_AT_ZERO: u64 = 1_700_000_000_000_000;
 const CONN: ConnId = ConnId(1);
 
-/// See the module.
+/// An instance with its simulated clock, disk and client connection.
 pub struct World {
     instance: Instance,
     disk: MemoryDisk,
     now_ns: u64,
-    /// When the instance wants to be called again.
+    /// The time of the instance's next requested tick.
     wake: Mono,
-    /// For the next turn.
+    /// The events to deliver in the next turn.
     events: Vec<Event<Msg>>,
     effects: Effects<Msg>,
-    /// What the client was sent since it last sent something.
+    /// The bytes sent to the client since its last request.
     output: Vec<u8>,
 }
 
 impl World {
-    /// Starts an instance on a disk, empty or of an earlier life, and runs it until it is ready.
+    /// Starts an instance on `disk`, which is empty or from a previous incarnation, and runs it
+    /// until it is ready.
     pub fn start(disk: MemoryDisk, now_ns: u64) -> World {
         let mut world = World {
             instance: Instance::new(config(), [7; 32]),
@@ -56,7 +57,7 @@ impl World {
         panic!("not ready after {TURNS_MAX} turns");
     }
 
-    /// Connects the client, as the superuser. The connection is what is needed later to ask anything.
+    /// Connects as the superuser and returns the protocol client for use with [`World::query`].
     pub fn connect(&mut self) -> Client {
         let kind = ConnKind::Admin;
         self.events.push(Event::Accepted { conn: CONN, kind, remote: "bench".into() });
@@ -69,7 +70,7 @@ impl World {
         client
     }
 
-    /// Asks one query in the simple protocol, which must succeed.
+    /// Runs one query with the simple protocol. Panics if it fails.
     pub fn query(&mut self, client: &mut Client, sql: &str) -> Reply {
         let mut request = BytesMut::new();
         client::query(&mut request, sql);
@@ -84,15 +85,15 @@ impl World {
         for _ in 0..TURNS_MAX {
             self.turn();
             let output = Bytes::from(std::mem::take(&mut self.output));
-            client.receive(output, &mut BytesMut::new()).expect("the protocol is kept");
+            client.receive(output, &mut BytesMut::new()).expect("valid protocol messages");
             if let Some(event) = client.event() {
                 return event;
             }
         }
-        panic!("no answer after {TURNS_MAX} turns");
+        panic!("no response after {TURNS_MAX} turns");
     }
 
-    /// Sends a request and runs until all of its reply is there, which is compared byte for byte.
+    /// Sends a request, runs until the full response has arrived, and checks it byte for byte.
     pub fn exchange(&mut self, exchange: &Exchange) {
         self.send(exchange.request.clone());
         for _ in 0..TURNS_MAX {
@@ -105,22 +106,22 @@ impl World {
         assert!(output == reply, "{}\nis not\n{}", output.escape_ascii(), reply.escape_ascii());
     }
 
-    /// What the instance answers to a question of its shell.
+    /// Sends an inspection request to the instance and returns the response body.
     pub fn inspect(&mut self, what: Inspect) -> String {
         let mut effects = Effects::new();
         self.instance.step(self.now(), Event::Inspect { request: 1, what }, &mut effects);
         match effects.pop() {
             Some(Effect::Inspected { body, .. }) => body,
-            other => panic!("{other:?} in answer to {what:?}"),
+            other => panic!("unexpected response {other:?} to {what:?}"),
         }
     }
 
-    /// What the instance counted of its work since the last call.
+    /// Returns the work that the instance has metered since the last call.
     pub fn take_work(&mut self) -> TurnWork {
         self.instance.take_work()
     }
 
-    /// A copy of all files, as a next life finds them.
+    /// Returns a copy of the disk, from which a new incarnation can recover.
     pub fn copy_disk(&self) -> MemoryDisk {
         let mut copy = MemoryDisk::default();
         for (path, content) in self.disk.files() {
@@ -145,7 +146,7 @@ impl World {
     fn turn(&mut self) {
         self.now_ns += TURN_NS;
         if self.events.is_empty() {
-            assert!(self.wake < Mono::NEVER, "nothing will ever happen again");
+            assert!(self.wake < Mono::NEVER, "instance is idle with no timer pending");
             self.now_ns = self.now_ns.max(self.wake.0);
         }
         let now = self.now();
@@ -173,14 +174,14 @@ impl World {
                 self.events.push(Event::DiskDone { op, result });
             }
             Effect::Wake { at } => self.wake = at,
-            // The client waits for its answers anyway.
+            // The client waits for each response, so it needs no backpressure.
             Effect::Throttle { .. } => {}
-            effect => panic!("an instance alone and in good health wants {effect:?}"),
+            effect => panic!("unexpected effect from a single healthy instance: {effect:?}"),
         }
     }
 }
 
-/// As `basalt run` with no option.
+/// Returns the configuration of `basalt run` without options.
 fn config() -> Config {
     Config {
         address: "i1:3301".into(),

@@ -1,4 +1,5 @@
-//! Transactions that change rows: INSERT, UPDATE, DELETE and MERGE, with savepoints, and what the tables have afterwards.
+//! Generation of DML transactions: `INSERT`, `UPDATE`, `DELETE` and `MERGE` with savepoints,
+//! followed by queries that read back all tables.
 
 use crate::expression::{Level, Source, Writer};
 use crate::schema::{Table, TableColumn};
@@ -7,7 +8,7 @@ use crate::tree::{Role, Tree};
 use crate::types;
 
 impl Writer<'_> {
-    /// The statements of a transaction, without its beginning and end.
+    /// Generates the statements of a transaction, without `BEGIN` and `ROLLBACK`.
     pub fn transaction(&mut self) -> Tree {
         let mut statements = Vec::new();
         let has_savepoint = self.dice.percent(40);
@@ -136,7 +137,7 @@ impl Writer<'_> {
         let (set, condition) =
             self.in_sight(sources, |writer| (writer.assignments(table), writer.value("bool", 2)));
         let from = other.map_or(Tree::empty(), |other| format!(" from {} as y", other.name).into());
-        // Each row meets at most one other row.
+        // Join on the primary key, so that each target row matches at most one source row.
         let join = if other.is_some() { "x.id = y.id and " } else { "" };
         let returning = self.returning(table, "x");
         tree![

@@ -1,12 +1,13 @@
-//! What differs between two answers, and which differences have a reason.
+//! Comparison of PostgreSQL's and Basalt's responses, and the list of known, acceptable
+//! differences.
 
 use std::fmt::{self, Display, Formatter};
 
 use crate::connection::{Answer, Column, Failure};
 
-/// Oids from here on are given to what users make; they are not the same on two servers.
+/// The first OID for user-defined objects. OIDs from this value upward differ between servers.
 const FIRST_USER_OID: u32 = 16384;
-/// The server was told to stop: it took longer than it may.
+/// The SQLSTATE for a canceled statement, which indicates a statement timeout.
 const CANCELED: &str = "57014";
 const UNSUPPORTED: &str = "0A000";
 const UNTYPED_INPUT: &str = "could not determine polymorphic type because input has type unknown";
@@ -16,16 +17,17 @@ const INT4_ARRAY: u32 = 1007;
 const ENDS: [&str; 3] =
     ["interval out of range", "timestamp out of range", "date out of range for timestamp"];
 
+/// The aspect in which two responses differ.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Difference {
-    /// SQLSTATEs, of which at least one is there.
+    /// The SQLSTATEs differ. `None` means that the statement succeeded on that server.
     Failure {
         postgres: Option<String>,
         basalt: Option<String>,
     },
     Names,
     Types,
-    /// As the 3 of `varchar(3)`.
+    /// The columns' type modifiers differ, such as the 3 in `varchar(3)`.
     Modifiers,
     Rows,
     Order,
@@ -40,17 +42,18 @@ impl Display for Difference {
                     |state: &Option<String>| state.clone().unwrap_or_else(|| "no error".into());
                 write!(f, "PostgreSQL: {}, Basalt: {}", shown(postgres), shown(basalt))
             }
-            Difference::Names => f.write_str("names of columns"),
-            Difference::Types => f.write_str("types of columns"),
-            Difference::Modifiers => f.write_str("type modifiers of columns"),
+            Difference::Names => f.write_str("column names"),
+            Difference::Types => f.write_str("column types"),
+            Difference::Modifiers => f.write_str("column type modifiers"),
             Difference::Rows => f.write_str("rows"),
-            Difference::Order => f.write_str("order of rows"),
-            Difference::Tag => f.write_str("number of rows"),
+            Difference::Order => f.write_str("row order"),
+            Difference::Tag => f.write_str("row count"),
         }
     }
 }
 
-/// The first thing that differs.
+/// Returns the first difference between two responses, if any. Row order matters only if
+/// `is_ordered` is set.
 pub fn difference(postgres: &Answer, basalt: &Answer, is_ordered: bool) -> Option<Difference> {
     if postgres.sqlstate() != basalt.sqlstate() {
         let state = |answer: &Answer| answer.sqlstate().map(String::from);
@@ -95,13 +98,14 @@ fn modifiers(answer: &Answer) -> Vec<i32> {
     answer.columns.iter().map(|column| column.type_modifier).collect()
 }
 
-/// A difference that is as it should be.
+/// A rule that recognizes an acceptable difference from the two responses.
 struct Explained {
     reason: &'static str,
     applies: fn(&Answer, &Answer, &Difference) -> bool,
 }
 
-/// One that depends on what the statement says, in lower case.
+/// A rule that recognizes an acceptable difference from the lowercase statement text and the two
+/// SQLSTATEs.
 struct ExplainedByText {
     reason: &'static str,
     is_such: fn(&str) -> bool,
@@ -111,7 +115,7 @@ struct ExplainedByText {
 
 static EXPLAINED_BY_TEXT: &[ExplainedByText] = &[
     ExplainedByText {
-        reason: "PostgreSQL looks min(), max() and their Boolean forms up by a query that takes over WITH TIES, and finds several",
+        reason: "PostgreSQL rewrites min(), max() and boolean aggregates into a subquery that inherits WITH TIES and returns several rows",
         is_such: |text| {
             let extremes = ["min(", "max(", "bool_and(", "bool_or(", "every("];
             text.contains("with ties") && extremes.iter().any(|call| text.contains(call))
@@ -120,7 +124,7 @@ static EXPLAINED_BY_TEXT: &[ExplainedByText] = &[
         basalt: None,
     },
     ExplainedByText {
-        reason: "PostgreSQL looks for equal keys row by row, Basalt when all rows are changed",
+        reason: "PostgreSQL checks uniqueness after each row, Basalt at the end of the statement",
         is_such: |text| text.contains("update ") && !text.contains("insert into "),
         postgres: Some("23505"),
         basalt: None,
@@ -138,14 +142,15 @@ static EXPLAINED_BY_TEXT: &[ExplainedByText] = &[
         basalt: Some("23505"),
     },
     ExplainedByText {
-        reason: "PostgreSQL's avg() of floats also adds up squares, which overflow where the average does not",
+        reason: "PostgreSQL's avg() of floats also sums squares, which can overflow even if the average does not",
         is_such: |text| text.contains("avg(") && text.contains("'1e308'::float8"),
         postgres: Some("22003"),
         basalt: None,
     },
 ];
 
-const MERGE_ORDER: &str = "whether MERGE frees a unique value before it inserts it depends on the order of its rows, which is open";
+const MERGE_ORDER: &str =
+    "whether MERGE frees a unique value before inserting it depends on the unspecified row order";
 
 fn frees_and_inserts(text: &str) -> bool {
     text.contains("then insert") && (text.contains("then delete") || text.contains("then update"))
@@ -153,22 +158,22 @@ fn frees_and_inserts(text: &str) -> bool {
 
 static EXPLAINED: &[Explained] = &[
     Explained {
-        reason: "Basalt refuses a feature by its name (0A000)",
+        reason: "Basalt reports an unsupported feature (0A000)",
         applies: |_, basalt, _| refuses_feature(basalt),
     },
     Explained {
-        reason: "PostgreSQL takes longer than a statement may",
+        reason: "PostgreSQL exceeds the statement timeout",
         applies: |postgres, _, _| postgres.sqlstate() == Some(CANCELED),
     },
     Explained {
-        reason: "PostgreSQL tells the type modifier of what its planner leaves: CASE WHEN true THEN c ELSE d END is c",
+        reason: "PostgreSQL reports the type modifier after constant folding: CASE WHEN true THEN c ELSE d END becomes c",
         applies: |postgres, basalt, difference| {
             let pairs = modifiers(postgres).into_iter().zip(modifiers(basalt));
             *difference == Difference::Modifiers && pairs.clone().all(|(a, b)| a == b || b == -1)
         },
     },
     Explained {
-        reason: "an array of a domain is one of its base type in Basalt, and can be compared with others",
+        reason: "Basalt treats an array of a domain as an array of its base type, so the two are comparable",
         applies: |postgres, basalt, difference| match difference {
             Difference::Types => postgres.columns.iter().zip(&basalt.columns).all(|(a, b)| {
                 a.type_oid.min(FIRST_USER_OID) == b.type_oid.min(FIRST_USER_OID)
@@ -182,7 +187,7 @@ static EXPLAINED: &[Explained] = &[
         },
     },
     Explained {
-        reason: "which of several mistakes is reported is open, where one is a misplaced aggregate",
+        reason: "the statement has a misplaced aggregate and another error, and either may be reported",
         applies: |postgres, basalt, _| {
             let is_misplaced = |answer: &Answer| answer.sqlstate() == Some("42803");
             let is_untyped = |answer: &Answer| says(answer, |message| message == UNTYPED_INPUT);
@@ -192,7 +197,7 @@ static EXPLAINED: &[Explained] = &[
         },
     },
     Explained {
-        reason: "which of several rows is refused first is open",
+        reason: "several rows violate constraints, and any of them may be reported",
         applies: |postgres, basalt, _| {
             let is_refusal = |answer: &Answer| {
                 answer
@@ -203,24 +208,24 @@ static EXPLAINED: &[Explained] = &[
         },
     },
     Explained {
-        reason: "PostgreSQL goes on behind the last timestamp: differences run over, it is rounded up, and later dates compare",
+        reason: "PostgreSQL allows values past the maximum timestamp in subtraction, rounding and comparison with dates",
         applies: |postgres, basalt, _| {
             let is_end = |failure: &Failure| {
                 failure.sqlstate == "22008" && ENDS.contains(&&*failure.message)
             };
-            // It may fail for another reason, further on.
+            // PostgreSQL may still fail later for another reason.
             !postgres.failure.as_ref().is_some_and(is_end)
                 && basalt.failure.as_ref().is_some_and(is_end)
         },
     },
     Explained {
-        reason: "PostgreSQL takes nearly any text for a time zone as POSIX has them",
+        reason: "PostgreSQL accepts almost any string as a POSIX time zone",
         applies: |postgres, basalt, _| {
             postgres.sqlstate() != basalt.sqlstate() && refuses_time_zone(basalt)
         },
     },
     Explained {
-        reason: "which of several equal values stands for them is open: 1.5 or 1.50, 0 or -0, 'a' or 'a '; and the last digit of a float is the mathematical library's",
+        reason: "the values are equal (1.5 and 1.50, 0 and -0, 'a' and 'a ') or are floats that differ only in their last digits",
         applies: |postgres, basalt, difference| {
             matches!(difference, Difference::Rows | Difference::Order)
                 && normal_rows(postgres) == normal_rows(basalt)
@@ -232,8 +237,8 @@ fn says(answer: &Answer, is_such: impl Fn(&str) -> bool) -> bool {
     answer.failure.as_ref().is_some_and(|failure| is_such(&failure.message))
 }
 
-/// Whether Basalt lacks a feature. Other errors with this SQLSTATE are PostgreSQL's own, about values: `cannot convert NaN
-/// to bigint`.
+/// Returns whether Basalt reported a missing feature. Other 0A000 errors, such as
+/// `cannot convert NaN to bigint`, concern values and also occur in PostgreSQL.
 fn refuses_feature(basalt: &Answer) -> bool {
     basalt.sqlstate() == Some(UNSUPPORTED)
         && says(basalt, |message| message.ends_with(" is not supported"))
@@ -243,7 +248,8 @@ fn refuses_time_zone(basalt: &Answer) -> bool {
     says(basalt, |message| message.starts_with("time zone \""))
 }
 
-/// Whether PostgreSQL refuses a statement with this SQLSTATE, and Basalt does so too, or refuses a feature or a time zone.
+/// Returns whether PostgreSQL failed with `state`, and Basalt either failed with the same state or
+/// rejected a feature or time zone.
 pub fn both_refuse([postgres, basalt]: &[Answer; 2], state: &str) -> bool {
     postgres.sqlstate() == Some(state)
         && (basalt.sqlstate() == Some(state)
@@ -251,9 +257,11 @@ pub fn both_refuse([postgres, basalt]: &[Answer; 2], state: &str) -> bool {
             || refuses_time_zone(basalt))
 }
 
-/// The errors about values (SQLSTATE 22xxx, too large, a bad template, outside a domain, or of a kind that a function does
-/// not take), if both refuse some or one does: PostgreSQL computes constants while it plans, also those that are not
-/// reached, and leaves out what NULL makes of no account.
+/// Returns the SQLSTATEs of a difference that evaluation order could explain, or an empty list.
+/// This requires all errors to be value-dependent: data exceptions (class 22), size limits, invalid
+/// format templates, domain violations or unsupported argument values. PostgreSQL folds constants
+/// during planning, even in unreachable branches, and skips subexpressions that a NULL makes
+/// irrelevant.
 pub fn may_be_order_of_errors(difference: &Difference) -> Vec<&str> {
     let Difference::Failure { postgres, basalt } = difference else { return Vec::new() };
     let states: Vec<&str> = postgres.iter().chain(basalt).map(String::as_str).collect();
@@ -266,14 +274,16 @@ pub fn may_be_order_of_errors(difference: &Difference) -> Vec<&str> {
     if states.iter().all(is_about_value) { states } else { Vec::new() }
 }
 
-/// Whether a statement calls the mathematical library, whose last digits differ between implementations.
+/// Returns whether a statement calls math library functions, whose last digits differ between
+/// implementations.
 pub fn calls_math_library(statement: &str) -> bool {
     const CALLS: [&str; 11] =
         ["cot", "cbrt", "||/", "exp(", "ln(", "log", "pow", "^", "sin", "cos", "tan"];
     CALLS.iter().any(|call| statement.contains(call))
 }
 
-/// PostgreSQL's answer as a literal, where both answer with one float and these differ in their last digits only.
+/// Returns PostgreSQL's result as an SQL literal if both servers returned a single float and the
+/// two differ only in their last digits.
 pub fn nearby_float([postgres, basalt]: &[Answer; 2]) -> Option<String> {
     let ([column], [row]) = (postgres.columns.as_slice(), postgres.rows.as_slice()) else {
         return None;
@@ -281,11 +291,11 @@ pub fn nearby_float([postgres, basalt]: &[Answer; 2]) -> Option<String> {
     let ty = ["float4", "float8"][FLOATS.iter().position(|oid| *oid == column.type_oid)?];
     let is_near = postgres.rows != basalt.rows && normal_rows(postgres) == normal_rows(basalt);
     let value = Answer::values(row).pop().flatten().filter(|_| is_near)?;
-    // The sign of a zero is no last digit.
+    // A difference in the sign of zero is not a rounding difference.
     (value.trim_start_matches('-') != "0").then(|| format!("'{value}'::{ty}"))
 }
 
-/// Why a difference is none, if there is a reason.
+/// Returns the reason why `difference` is acceptable, or `None` if it is unexplained.
 pub fn explanation(
     statement: &str,
     [postgres, basalt]: [&Answer; 2],
@@ -300,14 +310,14 @@ pub fn explanation(
         && without_last_digits(postgres) == without_last_digits(basalt);
     if in_last_digits {
         return Some(
-            "the last digit of a cube root is the mathematical library's, also within a text",
+            "the last digit of a cube root depends on the math library, even when cast to text",
         );
     }
     if overflows_last_bucket(statement, postgres)
         && basalt.sqlstate().is_none_or(|state| state.starts_with("22"))
     {
         return Some(
-            "PostgreSQL 15's width_bucket() rounds a numeric in the last bucket up to the one behind it, which is no integer",
+            "PostgreSQL 15's width_bucket() rounds a numeric in the last bucket up to the next bucket, which overflows integer",
         );
     }
     by_text.map(|row| row.reason).or_else(|| {
@@ -316,15 +326,15 @@ pub fn explanation(
     })
 }
 
-/// Whether PostgreSQL finds no integer for a bucket among as many as there are integers, with a bound that has more digits
-/// than its division.
+/// Returns whether PostgreSQL's `width_bucket` overflowed because the bucket count is the maximum
+/// integer and a bound has more digits than its division preserves.
 fn overflows_last_bucket(statement: &str, postgres: &Answer) -> bool {
     let parts = ["width_bucket(", "'99999999999999999999999999'::numeric", "2147483647"];
     says(postgres, |message| message == "integer out of range")
         && parts.iter().all(|part| statement.contains(part))
 }
 
-/// All values as one text, in which no number has more than twelve digits in a row.
+/// Formats all values as one string, truncating each run of digits to twelve.
 fn without_last_digits(answer: &Answer) -> String {
     let rows: Vec<Vec<Option<String>>> =
         answer.rows.iter().map(|row| Answer::values(row)).collect();
@@ -337,11 +347,11 @@ fn without_last_digits(answer: &Answer) -> String {
     text.chars().filter(is_kept).collect()
 }
 
-/// The rows, sorted, with one form for equal numbers.
+/// Returns the rows sorted, with equal numbers normalized to the same text.
 fn normal_rows(answer: &Answer) -> Vec<Vec<Option<String>>> {
     let normal = |(value, column): (Option<String>, &Column)| {
         let value = value?;
-        // Values of several lengths come together only where the column has none.
+        // Values can differ in padding only if the `char` column has no declared length.
         if (column.type_oid, column.type_modifier) == (BPCHAR, -1) {
             return Some(value.trim_end_matches(' ').into());
         }

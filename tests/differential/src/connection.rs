@@ -1,4 +1,5 @@
-//! A connection that sends many statements at once and gives the answers as the server wrote them.
+//! A minimal PostgreSQL client that pipelines simple queries and returns the responses
+//! uninterpreted.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -13,7 +14,7 @@ use tokio_postgres::Config;
 use tokio_postgres::config::Host;
 use tokio_postgres::fallible_iterator::FallibleIterator;
 
-/// Longer than any statement may take.
+/// The socket read timeout, which is longer than any statement timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, PartialEq, Debug)]
@@ -23,17 +24,18 @@ pub struct Column {
     pub type_modifier: i32,
 }
 
+/// The SQLSTATE and message of an `ErrorResponse`.
 #[derive(Clone, Debug)]
 pub struct Failure {
     pub sqlstate: String,
     pub message: String,
 }
 
-/// What a server says to one statement.
+/// A server's response to one statement.
 #[derive(Clone, Debug, Default)]
 pub struct Answer {
     pub columns: Vec<Column>,
-    /// Each row as it came: the length of a value and its text, column after column.
+    /// The raw `DataRow` contents: the length and text of each column value.
     pub rows: Vec<Bytes>,
     pub tag: String,
     pub failure: Option<Failure>,
@@ -44,7 +46,7 @@ impl Answer {
         self.failure.as_ref().map(|failure| failure.sqlstate.as_str())
     }
 
-    /// The values of a row.
+    /// Splits a raw row into its values, with `None` for NULL.
     pub fn values(row: &[u8]) -> Vec<Option<String>> {
         let mut values = Vec::new();
         let mut rest = row;
@@ -64,20 +66,20 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Logs in at a `postgresql://` address.
+    /// Connects and authenticates using a `postgresql://` URL.
     pub fn open(url: &str) -> Result<Connection> {
         let config: Config = url.parse()?;
         let host = match config.get_hosts().first() {
             Some(Host::Tcp(host)) => host.clone(),
-            _ => bail!("{url} names no host"),
+            _ => bail!("no TCP host in {url}"),
         };
         let port = config.get_ports().first().copied().unwrap_or(5432);
         let socket = TcpStream::connect((host.as_str(), port))
-            .with_context(|| format!("cannot reach {url}"))?;
+            .with_context(|| format!("could not connect to {url}"))?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(SILENCE_MAX))?;
         let mut connection = Connection { socket, received: BytesMut::new() };
-        connection.log_in(&config).with_context(|| format!("cannot log in at {url}"))?;
+        connection.log_in(&config).with_context(|| format!("could not log in to {url}"))?;
         Ok(connection)
     }
 
@@ -126,12 +128,12 @@ impl Connection {
         }
     }
 
-    /// Sends statements, each as a query of its own, without waiting for answers.
+    /// Sends each statement as a separate simple query, without waiting for responses.
     pub fn ask(&mut self, statements: &[String]) -> Result<()> {
         self.send(|buffer| statements.iter().try_for_each(|text| frontend::query(text, buffer)))
     }
 
-    /// The next answer to what was asked.
+    /// Reads the response to the oldest outstanding query.
     pub fn answer(&mut self) -> Result<Answer> {
         let mut answer = Answer::default();
         loop {
@@ -146,13 +148,13 @@ impl Connection {
         }
     }
 
-    /// The answer to one statement.
+    /// Runs one statement and returns its response.
     pub fn run(&mut self, statement: &str) -> Result<Answer> {
         self.ask(&[statement.to_string()])?;
         self.answer()
     }
 
-    /// The rows of a statement that has to succeed; NULL is empty.
+    /// Runs a statement that must succeed and returns its rows. NULL becomes an empty string.
     pub fn rows(&mut self, statement: &str) -> Result<Vec<Vec<String>>> {
         let answer = self.run(statement)?;
         if let Some(failure) = answer.failure {

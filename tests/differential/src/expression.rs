@@ -1,4 +1,4 @@
-//! Expressions of a wanted type, out of the rules of a [`Grammar`], columns in sight and constants.
+//! Generation of typed expressions from [`Grammar`] rules, the columns in scope and constants.
 
 use crate::grammar::{Grammar, Piece, Rule};
 use crate::rng::Dice;
@@ -7,41 +7,44 @@ use crate::tree;
 use crate::tree::{Role, Tree};
 use crate::types::{self, Type};
 
-/// The rules of all parts of a statement.
+/// The grammars for each kind of expression.
 pub struct Grammars {
-    /// Never fail: for queries, whose plans may compute them in any order.
+    /// Expressions that never fail. Queries use them because a plan may evaluate expressions in any
+    /// order.
     pub total: Grammar,
     pub aggregates: Grammar,
     pub window: Grammar,
-    /// All that PostgreSQL has: for values that are computed once.
+    /// Every function, operator and cast from PostgreSQL's catalog. Used only for expressions that
+    /// are evaluated once.
     pub catalog: Grammar,
 }
 
-/// A column that expressions can name.
+/// A column that expressions can reference.
 #[derive(Clone, Debug)]
 pub struct Column {
     pub text: String,
     pub ty: Type,
 }
 
-/// What is in FROM.
+/// An item in a `FROM` clause.
 #[derive(Clone, Debug)]
 pub struct Source {
     pub alias: String,
     pub columns: Vec<Column>,
-    /// Whether the first column alone tells rows apart.
+    /// Whether the first column is a unique key.
     pub has_key: bool,
 }
 
-/// One SELECT around the place that is written.
+/// The scope of one `SELECT` that encloses the expression being generated.
 #[derive(Default)]
 pub struct Level {
     pub sources: Vec<Source>,
-    /// With GROUP BY: what it names.
+    /// The grouping columns, or `None` if the query is not grouped.
     pub grouped: Option<Vec<Column>>,
-    /// There are several grouping sets, so that two groups may have the same keys.
+    /// Whether there are multiple grouping sets, in which case two groups can have the same keys.
     pub has_sets: bool,
-    /// Within the arguments of an aggregate, where all columns are in sight again.
+    /// Whether an aggregate's arguments are being generated, where ungrouped columns are in scope
+    /// too.
     pub is_aggregating: bool,
 }
 
@@ -50,7 +53,7 @@ impl Level {
         self.grouped.is_some() && !self.is_aggregating
     }
 
-    /// What expressions can name here.
+    /// Returns the columns that expressions can currently reference.
     pub fn columns(&self) -> Vec<&Column> {
         match &self.grouped {
             Some(grouped) if !self.is_aggregating => grouped.iter().collect(),
@@ -58,7 +61,7 @@ impl Level {
         }
     }
 
-    /// Columns after which rows that are still equal are equal in everything.
+    /// Returns an `ORDER BY` list under which tied rows are indistinguishable.
     pub fn total_order(&self) -> String {
         let of_sources = |source: &Source| {
             let columns = source.columns.iter().filter(|column| types::is_ordered(column.ty));
@@ -81,20 +84,20 @@ impl Level {
     }
 }
 
-/// Writes one case: a statement or some that belong together.
+/// The generator for one test case, which is a statement or a transaction.
 pub struct Writer<'a> {
     pub dice: Dice,
     pub grammars: &'a Grammars,
     pub tables: &'a [Table],
-    /// The SELECTs around, the innermost last.
+    /// The scopes of the enclosing `SELECT`s, innermost last.
     pub levels: Vec<Level>,
-    /// Queries of WITH that are in sight.
+    /// The common table expressions in scope.
     pub named: Vec<Source>,
-    /// Whether a window function may stand here.
+    /// Whether a window function is allowed at the current position.
     pub allows_window: bool,
-    /// Whether values come from the borders of their types, and functions from the whole catalog.
+    /// Whether to use boundary values and functions from the full catalog grammar.
     pub is_edge: bool,
-    /// Whether the next SELECT is the whole statement.
+    /// Whether the next `SELECT` is the top-level statement.
     pub is_outermost: bool,
     aliases: usize,
 }
@@ -115,13 +118,13 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// A name that the case has not used.
+    /// Returns an alias that is unique within the test case.
     pub fn alias(&mut self, prefix: &str) -> String {
         self.aliases += 1;
         format!("{prefix}{}", self.aliases)
     }
 
-    /// An expression of a type with at most `depth` rules within each other.
+    /// Generates an expression of type `ty`, nested at most `depth` rules deep.
     pub fn value(&mut self, ty: Type, depth: usize) -> Tree {
         let inner = match self.dice.below(100) {
             _ if depth == 0 => self.leaf(ty),
@@ -145,11 +148,11 @@ impl<'a> Writer<'a> {
         }
         let rule = self.dice.pick(rules);
         let parts = self.fill(rule, depth);
-        // Without parentheses the two servers have to agree on what binds more tightly.
+        // Occasionally omit the parentheses, to test that the servers agree on operator precedence.
         if self.is_edge && self.dice.percent(10) { parts } else { tree!["(", parts, ")"] }
     }
 
-    /// The text of a rule with values in its places.
+    /// Expands `rule` by generating an expression for each placeholder.
     pub fn fill(&mut self, rule: &Rule, depth: usize) -> Tree {
         let part = |piece: &Piece| match piece {
             Piece::Text(text) => text.clone().into(),
@@ -159,7 +162,8 @@ impl<'a> Writer<'a> {
         Tree::Node(Role::Plain, rule.iter().map(part).collect())
     }
 
-    /// A column or a constant; over groups an aggregate, too.
+    /// Generates a column reference or constant. In a grouped query, it may generate an aggregate
+    /// instead.
     fn leaf(&mut self, ty: Type) -> Tree {
         let is_grouped = self.levels.last().is_some_and(Level::is_grouped);
         if is_grouped
@@ -168,9 +172,9 @@ impl<'a> Writer<'a> {
         {
             return call;
         }
-        // Mostly the nearest columns, sometimes those of a query around this one.
+        // Prefer columns of the innermost query, but sometimes generate a correlated reference.
         let nearest = self.levels.len().saturating_sub(1);
-        // An aggregate over columns of an outer query alone would be one of that query.
+        // An aggregate over only outer columns would belong to the outer query.
         let is_aggregating = self.levels.last().is_some_and(|level| level.is_aggregating);
         let from = if is_aggregating || self.dice.percent(75) { nearest } else { 0 };
         let fits =
@@ -182,7 +186,7 @@ impl<'a> Writer<'a> {
         types::constant(ty, self.is_edge, &mut self.dice).into()
     }
 
-    /// An aggregate over the rows of a group, if there is one of this type.
+    /// Generates an aggregate call of type `ty`, or returns `None` if no aggregate has that type.
     pub fn aggregate_call(&mut self, ty: Type, depth: usize) -> Option<Tree> {
         let grammars = self.grammars;
         let rules = grammars.aggregates.rules(ty);
@@ -216,12 +220,12 @@ impl<'a> Writer<'a> {
         written
     }
 
-    /// `f(…) OVER (…)`: a window function, or an aggregate in its place.
+    /// Generates a window function or aggregate call with an `OVER` clause.
     fn window_call(&mut self, ty: Type, depth: usize) -> Tree {
         let grammars = self.grammars;
         let is_aggregate = self.dice.percent(50);
         let rules = if is_aggregate { &grammars.aggregates } else { &grammars.window }.rules(ty);
-        // What is sorted or counted by distinct values has no OVER.
+        // Aggregates with `ORDER BY` or `DISTINCT`, and wrapped calls, cannot take `OVER`.
         let fits = |rule: &&Rule| {
             let text = format!("{rule:?}");
             !["order", "Order", "distinct", "[1]", "::int4", "round"]
@@ -270,7 +274,7 @@ impl<'a> Writer<'a> {
         tree![format!(" {mode} between {start} and {end}"), tree![excluded].optional()]
     }
 
-    /// What follows a column of ORDER BY.
+    /// Generates an optional sort direction and NULL placement for an `ORDER BY` key.
     pub fn direction(&mut self) -> &'static str {
         const DIRECTIONS: [&str; 7] =
             ["", "", " desc", " asc", " nulls first", " desc nulls last", " desc nulls first"];

@@ -1,8 +1,9 @@
-//! What expressions are made of: rules such as `int4: abs({int4})`, by the type of their value.
+//! Expression grammars: rules such as `int4: abs({int4})`, indexed by result type.
 //!
-//! [`TOTAL`] has those that give a value for every [plain](crate::types::TypeInfo::plain) argument, so that it does not
-//! matter whether and in which order a plan computes them. [`Grammar::of_catalog`] has every function, operator, cast and
-//! aggregate over known types that PostgreSQL's catalog lists.
+//! [`TOTAL`] contains rules that succeed for all [plain](crate::types::TypeInfo::plain) arguments,
+//! so results do not depend on whether or in which order a plan evaluates them.
+//! [`Grammar::from_catalog`] contains every function, operator, cast and aggregate in PostgreSQL's
+//! catalog whose types the generator supports.
 
 use std::collections::BTreeMap;
 
@@ -11,24 +12,24 @@ use anyhow::Result;
 use crate::connection::Connection;
 use crate::types::{self, TYPES, Type, TypeInfo};
 
-/// A part of a rule's text.
+/// A fragment of a rule: literal text or a placeholder.
 #[derive(Clone, Debug)]
 pub enum Piece {
     Text(String),
-    /// `{int4}`: an expression of the type.
+    /// A placeholder such as `{int4}`, for an expression of that type.
     Value(Type),
-    /// `{order}`: columns that give the rows a total order.
+    /// The `{order}` placeholder, for a list of columns that totally orders the rows.
     Order,
 }
 
 pub type Rule = Vec<Piece>;
 
-/// Rules by the type of their value.
+/// A set of rules, indexed by result type.
 #[derive(Default)]
 pub struct Grammar(BTreeMap<Type, Vec<Rule>>);
 
-/// `{t}` stands for every type that can be sorted, `{e}` for those among them that are no arrays,
-/// `{m}` for those that have a largest value.
+/// Rules that never fail. `{t}` stands for any sortable type, `{e}` for any sortable non-array
+/// type, and `{m}` for any type that `max` accepts.
 #[rustfmt::skip]
 const TOTAL: &[(&str, &[&str])] = &[
     ("t", &["coalesce({t}, {t})", "case when {bool} then {t} else {t} end", "case when {bool} then {t} end", "nullif({t}, {t})",
@@ -68,10 +69,10 @@ const TOTAL: &[(&str, &[&str])] = &[
     ("text[]", &["array[{text}, {text}]", "string_to_array({text}, 'b')", "array_append({text[]}, {text})"]),
 ];
 
-/// Types that can be sorted, and that `max` does not take.
+/// The sortable types that `max` does not accept.
 const WITHOUT_MAXIMUM: [Type; 4] = ["bool", "bytea", "uuid", "jsonb"];
 
-/// Aggregates, in any order of the rows where none is given.
+/// Aggregate calls. Each is either insensitive to row order or specifies an order.
 #[rustfmt::skip]
 const AGGREGATES: &[(&str, &[&str])] = &[
     ("t", &["max({m})", "min({m})", "(array_agg({e} order by {order}))[1]"]),
@@ -88,7 +89,7 @@ const AGGREGATES: &[(&str, &[&str])] = &[
     ("json", &["json_agg({t} order by {order})"]),
 ];
 
-/// Functions that are called with OVER and nothing else.
+/// Window functions that can be called only with `OVER`.
 #[rustfmt::skip]
 const WINDOW: &[(&str, &[&str])] = &[
     ("int8", &["row_number()", "rank()", "dense_rank()"]),
@@ -97,7 +98,8 @@ const WINDOW: &[(&str, &[&str])] = &[
     ("t", &["lag({t})", "lead({t}, 2)", "lag({t}, 1, {t})", "first_value({t})", "last_value({t})", "nth_value({t}, 2)"]),
 ];
 
-/// What depends on the server, its clock or its catalog, or waits.
+/// Name prefixes of functions to exclude, because they block or depend on the server, its clock or
+/// its catalog.
 #[rustfmt::skip]
 const NOT_COMPARED: &[&str] = &[
     "pg_", "has_", "current_", "inet_", "txid_", "now", "statement_timestamp", "transaction_timestamp", "version", "col_description",
@@ -129,7 +131,7 @@ impl Grammar {
         grammar
     }
 
-    /// Adds a rule; one with `{t}` for every type it may stand for.
+    /// Adds a rule, instantiating a generic placeholder such as `{t}` for each matching type.
     fn add_for_each_type(&mut self, result: &str, text: &str) {
         let placeholder = ["{t}", "{e}", "{m}"].into_iter().find(|name| text.contains(name));
         if result != "t" && placeholder.is_none() {
@@ -153,12 +155,13 @@ impl Grammar {
         }
     }
 
-    /// The rules whose value has this type.
+    /// Returns the rules with result type `ty`.
     pub fn rules(&self, ty: Type) -> &[Rule] {
         self.0.get(ty).map_or(&[], Vec::as_slice)
     }
 
-    /// Everything that PostgreSQL can call over known types; of its functions, those that `basalt` lists, too.
+    /// Builds rules from PostgreSQL's functions, aggregates, operators and casts over the supported
+    /// types. Functions are included only if Basalt's `pg_proc` also lists them.
     pub fn of_catalog(postgres: &mut Connection, basalt: &mut Connection) -> Result<Grammar> {
         let known: Vec<String> =
             basalt.rows("select oid from pg_proc")?.into_iter().flatten().collect();
@@ -179,7 +182,7 @@ impl Grammar {
         Ok(grammar)
     }
 
-    /// Adds a rule if all its types are known.
+    /// Adds a rule if the generator supports all of its types.
     fn add_known(&mut self, result: &str, text: &str) {
         let is_unknown = |piece: &Piece| matches!(piece, Piece::Text(text) if text.contains('{'));
         if !parse(text).iter().any(is_unknown) {
@@ -187,7 +190,8 @@ impl Grammar {
         }
     }
 
-    /// Adds a rule of the catalog; one over `anyelement` and its like for some types.
+    /// Adds a catalog rule, instantiating polymorphic types such as `anyelement` with a few
+    /// concrete types.
     fn add_polymorphic(&mut self, result: &str, text: &str) {
         const ELEMENTS: [&str; 4] = ["int4", "text", "numeric", "timestamp"];
         const NAMES: [&str; 4] = ["anycompatible", "anyelement", "anynonarray", "any"];
@@ -208,7 +212,8 @@ impl Grammar {
     }
 }
 
-/// Name, type of the value and text of each rule. A rule with an argument of an unknown type is dropped when it is read.
+/// A catalog query that returns the name, result type and text of each rule. Rules with unsupported
+/// argument types are dropped afterward.
 const CATALOG: &str = r"
 with t as (
   select t.oid, case when e.oid is not null and t.typcategory = 'A' then e.typname || '[]' else t.typname end as name
@@ -236,7 +241,7 @@ select 'cast', b.name, '{' || a.name || '}::' || b.name from pg_cast join t a on
 where a.name <> b.name
 order by 1, 2, 3";
 
-/// Cuts a rule at its placeholders; braces around anything else are text.
+/// Splits a rule's text at its placeholders. Other text in braces is kept as a literal.
 fn parse(text: &str) -> Rule {
     let mut pieces = Vec::new();
     let mut rest = text;

@@ -1,13 +1,15 @@
-//! Runs random statements on PostgreSQL and on Basalt, and shows where rows, names, types or SQLSTATEs differ.
+//! Differential testing: runs random statements on PostgreSQL and Basalt and reports differences in
+//! rows, column names, types or SQLSTATEs.
 //!
 //! ```text
 //! tests/differential/run.py --queries 1000000 --seed 1
 //! ```
 //!
-//! A round makes [tables](schema) on both servers and asks some thousand cases about them: [queries](query),
-//! [expressions](expression) over values at the borders of their types, and [transactions that change rows](change). A
-//! case that differs is made [smaller](tree) as long as it differs in the same way; those that end up alike are one group.
-//! Everything follows from the seed.
+//! Each round creates random [tables](schema) on both servers and runs a few thousand test cases
+//! against them: [queries](query), [expressions](expression) over boundary values, and DML
+//! transactions. A case with a difference is [shrunk](tree) for as long as it shows the same
+//! difference, and cases that shrink to the same shape are grouped. All cases are determined by the
+//! seed.
 
 mod change;
 mod compare;
@@ -34,24 +36,24 @@ use round::{Kind, Servers};
 
 #[derive(Parser)]
 struct Options {
-    /// The address of a PostgreSQL 15 as postgresql://user:password@host:port/database
+    /// URL of a PostgreSQL 15 server, as postgresql://user:password@host:port/database
     #[arg(long)]
     postgres: String,
-    /// The address of a Basalt
+    /// URL of a Basalt instance
     #[arg(long)]
     basalt: String,
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Ends after so many statements
+    /// Stop after this many statements
     #[arg(long, default_value_t = 100_000)]
     queries: u64,
-    /// Ends after so many seconds
+    /// Stop after this many seconds
     #[arg(long, default_value_t = u64::MAX)]
     seconds: u64,
-    /// Cases of one kind only
+    /// Generate only this kind of test case
     #[arg(long)]
     only: Option<Kind>,
-    /// Cases about the same tables
+    /// Number of test cases per round, which share one set of tables
     #[arg(long, default_value_t = 2000)]
     round: u64,
 }
@@ -75,7 +77,7 @@ fn main() -> Result<ExitCode> {
         seed += 1;
     }
     print!("{report}");
-    // A server that does not answer any more.
+    // If a server stopped responding, fail only after printing the report.
     outcome?;
     Ok(if report.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

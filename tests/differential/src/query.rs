@@ -1,18 +1,19 @@
-//! Queries: WITH, joins, groups, set operations and subqueries, each with its columns.
+//! Generation of queries with CTEs, joins, grouping, set operations and subqueries.
 //!
-//! A query gives the same rows whatever the plan: LIMIT comes after an order over all columns, subqueries that stand for a
-//! value have one row, window functions and aggregates that depend on an order get a total one.
+//! Results do not depend on the plan: `LIMIT` always follows an `ORDER BY` on all columns, scalar
+//! subqueries return at most one row, and window functions and order-sensitive aggregates use a
+//! total order.
 
 use crate::expression::{Column, Level, Source, Writer};
 use crate::tree;
 use crate::tree::{Role, Tree};
 use crate::types::{self, Type};
 
-/// How many SELECTs may be within each other in FROM.
+/// The distribution of the subquery nesting depth in `FROM`.
 const DEPTHS: [usize; 8] = [0, 0, 1, 1, 1, 1, 2, 2];
 
 impl Writer<'_> {
-    /// A whole statement.
+    /// Generates a top-level query.
     pub fn statement(&mut self) -> Tree {
         let count = self.dice.between(1, 4);
         let wanted: Vec<Type> = (0..count).map(|_| types::any_ordered(&mut self.dice)).collect();
@@ -27,7 +28,8 @@ impl Writer<'_> {
         tree![query, order]
     }
 
-    /// ORDER BY over all columns, mostly in their order, and perhaps LIMIT.
+    /// Generates an `ORDER BY` on all columns, starting at a random one, with an optional `LIMIT`
+    /// or `OFFSET`.
     fn order(&mut self, columns: usize) -> Tree {
         let first = self.dice.below(columns);
         let places = (first..columns).chain(0..first);
@@ -43,7 +45,7 @@ impl Writer<'_> {
         tree![format!(" order by {}", keys.join(", ")), tree![limit].optional()]
     }
 
-    /// A query with columns `c1`, `c2`, … of these types.
+    /// Generates a query whose columns `c1`, `c2` and so on have the types in `column_types`.
     fn query(&mut self, wanted: &[Type], depth: usize) -> Tree {
         let visible = self.named.len();
         let with =
@@ -104,7 +106,8 @@ impl Writer<'_> {
             .with_role(Role::Query)
     }
 
-    /// DISTINCT, or DISTINCT ON with the order that it needs. The outermost SELECT gets its order later.
+    /// Generates an optional `DISTINCT` or `DISTINCT ON` clause and an `ORDER BY` to go with it.
+    /// The outermost `SELECT` gets its `ORDER BY` from the caller.
     fn distinct(&mut self, columns: usize, is_outermost: bool) -> (Tree, Tree) {
         match self.dice.below(20) {
             0 | 1 => (tree!["distinct "].optional(), Tree::empty()),
@@ -119,7 +122,7 @@ impl Writer<'_> {
         }
     }
 
-    /// `keyword condition`, in so many of a hundred cases.
+    /// Generates `keyword condition` with a probability of `chance` percent.
     fn clause(&mut self, keyword: &'static str, chance: usize) -> Tree {
         if !self.dice.percent(chance) {
             return Tree::empty();
@@ -127,7 +130,8 @@ impl Writer<'_> {
         tree![keyword, self.value("bool", 2)].optional()
     }
 
-    /// GROUP BY and HAVING; from here on, only what it names is in sight.
+    /// Generates `GROUP BY` and `HAVING` clauses. Afterward, only the grouping columns are in
+    /// scope.
     fn group(&mut self) -> (Tree, Tree) {
         let mut columns: Vec<Column> = Vec::new();
         for _ in 0..self.dice.below(4) {
@@ -135,7 +139,8 @@ impl Writer<'_> {
             let depth = usize::from(self.dice.percent(20));
             let text = self.value(ty, depth).to_string();
             let in_sight = self.levels.last().map_or(Vec::new(), Level::columns);
-            // A constant would be the number of a column, and a subquery is not the same when it is written again.
+            // Skip constants, which would be read as column positions, and subqueries, which do not
+            // match when repeated.
             if in_sight.iter().any(|column| text.contains(&column.text)) && !text.contains("select")
             {
                 columns.push(Column { text, ty });
@@ -181,7 +186,7 @@ impl Writer<'_> {
             ",",
         ];
         let kind = match *self.dice.pick(&KINDS) {
-            // The condition of a JOIN behind it would not see what is before it.
+            // The `ON` clause of a later join could not reference tables before the comma.
             "," if !is_last => "cross join",
             kind => kind,
         };
@@ -195,7 +200,8 @@ impl Writer<'_> {
         tree![if kind == "," { "" } else { " " }, kind, " ", source, condition]
     }
 
-    /// Mostly an equality between a column of the last source and one before it.
+    /// Generates a join condition, usually an equality between a column of the last `FROM` item and
+    /// a column of an earlier one.
     fn join_condition(&mut self, before: usize, only_equality: bool) -> Tree {
         let Some(level) = self.levels.last() else { return "true".into() };
         let (earlier, last) = level.sources.split_at(before);
@@ -217,7 +223,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes a source and brings its columns in sight; a lateral one sees those before it.
+    /// Generates a `FROM` item and adds its columns to the scope. A lateral item can reference the
+    /// preceding items.
     fn add_source(&mut self, depth: usize, may_be_lateral: bool) -> Tree {
         let is_lateral = may_be_lateral && self.dice.percent(30);
         let siblings = match self.levels.last_mut() {
@@ -315,7 +322,7 @@ impl Writer<'_> {
         }
     }
 
-    /// A value that a query about the columns in sight gives.
+    /// Generates a subquery expression of type `ty`, which may be correlated.
     pub fn subquery_value(&mut self, ty: Type, depth: usize) -> Tree {
         let allows_window = std::mem::replace(&mut self.allows_window, false);
         let written = if ty == "bool" {
@@ -343,7 +350,8 @@ impl Writer<'_> {
         }
     }
 
-    /// The only row of an aggregate, or the first one of an order.
+    /// Generates a scalar subquery: either an ungrouped aggregate or the first row of an ordered
+    /// query.
     fn subquery_scalar(&mut self, ty: Type, depth: usize) -> Tree {
         if self.dice.percent(30) && types::is_ordered(ty) {
             return tree![
@@ -367,7 +375,7 @@ impl Writer<'_> {
     }
 }
 
-/// A source with columns `c1`, `c2`, … of these types.
+/// Returns a `FROM` item whose columns `c1`, `c2` and so on have the given types.
 pub fn source(alias: &str, types: &[Type], has_key: bool) -> Source {
     let column = |(at, ty): (usize, &Type)| Column { text: format!("{alias}.c{}", at + 1), ty };
     Source { alias: alias.into(), columns: types.iter().enumerate().map(column).collect(), has_key }

@@ -1,4 +1,4 @@
-//! What was found, in groups of like differences.
+//! The test report, which groups similar differences.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
@@ -7,30 +7,31 @@ use std::time::Instant;
 use crate::compare::Difference;
 use crate::connection::{Answer, Failure};
 
-/// Errors of PostgreSQL that are shown, the most frequent ones: what is refused compares little.
+/// The number of most frequent PostgreSQL errors to list. Statements that fail provide little
+/// coverage.
 const REFUSED_SHOWN: usize = 25;
-/// Rows of an answer that are shown.
+/// The number of result rows to print per response.
 const ROWS_SHOWN: usize = 3;
 
-/// A difference with the smallest script that shows it.
+/// An unexplained difference, with the smallest script that reproduces it.
 pub struct Found {
     pub difference: Difference,
-    /// PostgreSQL's and Basalt's.
+    /// The responses of PostgreSQL and Basalt, in that order.
     pub answers: [Answer; 2],
     pub statement: String,
-    /// With the tables it needs.
+    /// A standalone script, including the definitions and rows of the tables that it uses.
     pub script: String,
 }
 
 pub struct Report {
     pub statements: u64,
-    /// Cases in which PostgreSQL gives an error, by what it says.
+    /// The number of cases that failed in PostgreSQL, by SQLSTATE and normalized message.
     refused: BTreeMap<String, u64>,
     statements_max: u64,
     seconds_max: u64,
     begun: Instant,
     groups: BTreeMap<String, (u64, Found)>,
-    /// How often each reason applied, and each message with it.
+    /// The number of explained differences, by reason and normalized Basalt error message.
     explained: BTreeMap<(&'static str, String), u64>,
 }
 
@@ -58,7 +59,8 @@ impl Report {
         *self.explained.entry((reason, message)).or_default() += 1;
     }
 
-    /// Counts a difference whose error was seen before.
+    /// If an error difference with the same message was already reported, counts this one in its
+    /// group and returns true.
     pub fn is_known(&mut self, difference: &Difference, answers: &[Answer; 2]) -> bool {
         let group = error_key(difference, answers).and_then(|key| self.groups.get_mut(&key));
         group.map(|(count, _)| *count += 1).is_some()
@@ -71,7 +73,7 @@ impl Report {
         self.groups.entry(key).or_insert((0, found)).0 += 1;
     }
 
-    /// Whether there were enough statements, or they took long enough.
+    /// Returns whether the statement limit or the time limit has been reached.
     pub fn is_over(&self) -> bool {
         self.statements >= self.statements_max || self.begun.elapsed().as_secs() >= self.seconds_max
     }
@@ -83,7 +85,7 @@ impl Report {
     pub fn progress(&self, seed: u64) {
         let different: u64 = self.groups.values().map(|(count, _)| count).sum();
         eprintln!(
-            "seed {seed}: {} statements in {:.0} s, {} cases that PostgreSQL refuses, {different} differences in {} groups",
+            "seed {seed}: {} statements in {:.0} s, {} cases rejected by PostgreSQL, {different} differences in {} groups",
             self.statements,
             self.begun.elapsed().as_secs_f64(),
             self.refused.values().sum::<u64>(),
@@ -92,10 +94,12 @@ impl Report {
     }
 }
 
-/// What tells differences of errors apart: the message, without its constants and numbers.
+/// Returns the grouping key for a difference in errors, which is the normalized message. Returns
+/// `None` for other differences.
 fn error_key(difference: &Difference, [postgres, basalt]: &[Answer; 2]) -> Option<String> {
     let Difference::Failure { .. } = difference else { return None };
-    // What Basalt lacks is lacking whatever else is wrong with the statement.
+    // Prefer Basalt's error, because a missing feature is the same finding whatever else is wrong
+    // with the statement.
     let (name, failure) = match (&basalt.failure, &postgres.failure) {
         (Some(basalt), _) => ("Basalt", basalt),
         (None, postgres) => ("PostgreSQL", postgres.as_ref()?),
@@ -103,7 +107,7 @@ fn error_key(difference: &Difference, [postgres, basalt]: &[Answer; 2]) -> Optio
     Some(format!("{name}: {}", shape(&failure.message)))
 }
 
-/// A text without its numbers and constants.
+/// Normalizes text by removing the contents of string literals and replacing numbers with 0.
 fn shape(text: &str) -> String {
     let mut shape = String::new();
     let mut is_quoted = false;
@@ -143,7 +147,7 @@ impl Display for Report {
         let mut refused: Vec<_> = self.refused.iter().collect();
         refused.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
         for (message, count) in refused.into_iter().take(REFUSED_SHOWN) {
-            writeln!(f, "refused by both: {count} x {message}")?;
+            writeln!(f, "rejected by PostgreSQL: {count} x {message}")?;
         }
         let different: u64 = groups.iter().map(|(count, _)| count).sum();
         writeln!(

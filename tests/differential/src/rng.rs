@@ -1,9 +1,9 @@
-//! Choices from a seed.
+//! Seeded random choices.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
-/// A stream of choices; the same for the same seed and stream number.
+/// A deterministic random number generator, defined by a seed and a stream number.
 pub struct Dice(ChaCha8Rng);
 
 impl Dice {
@@ -13,21 +13,22 @@ impl Dice {
         Dice(random)
     }
 
-    /// A number under `end`, which is not 0.
+    /// Returns a number in `0..end`. Panics if `end` is 0.
     pub fn below(&mut self, end: usize) -> usize {
         self.0.next_u32() as usize % end
     }
 
-    /// A number from `first` to `last`.
+    /// Returns a number in `first..=last`.
     pub fn between(&mut self, first: usize, last: usize) -> usize {
         first + self.below(last - first + 1)
     }
 
+    /// Returns true with a probability of `chance` percent.
     pub fn percent(&mut self, chance: usize) -> bool {
         self.below(100) < chance
     }
 
-    /// One of `items`, of which there is at least one.
+    /// Returns a random element. Panics if `items` is empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len())]
     }

@@ -1,4 +1,5 @@
-//! A round: tables on both servers, and cases about them.
+//! A test round: creates tables on both servers, runs test cases against them, and shrinks
+//! differences.
 
 use std::fmt::Write;
 
@@ -15,14 +16,14 @@ use crate::tree;
 use crate::tree::Tree;
 use crate::types::TYPES;
 
-/// Cases that are sent before the first answer is read.
+/// The number of test cases that are pipelined before reading responses.
 const BATCH: u64 = 32;
-/// Smaller texts that are tried for one difference.
+/// The maximum number of shrink candidates to try per difference.
 const ATTEMPTS_MAX: usize = 160;
 const SMALLER_BATCH: usize = 16;
-/// PostgreSQL would compile what looks expensive, for longer than it takes.
+/// Disables JIT, because PostgreSQL would spend longer compiling these queries than running them.
 const SETTINGS: [&str; 1] = ["set jit = off"];
-/// PostgreSQL's statements are given up after a second; Basalt has to be done before long, too.
+/// The statement timeouts for PostgreSQL and Basalt, in that order.
 const TIMEOUTS: [&str; 2] = ["set statement_timeout = '1s'", "set statement_timeout = '10s'"];
 
 #[derive(Clone, Copy, PartialEq, Debug, ValueEnum)]
@@ -33,7 +34,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// How often each kind comes.
+    /// The kinds of test case, repeated according to their relative frequency.
     pub const MIX: [Kind; 6] =
         [Kind::Query, Kind::Query, Kind::Query, Kind::Expression, Kind::Expression, Kind::Change];
 }
@@ -70,7 +71,7 @@ impl Servers {
         Ok(servers)
     }
 
-    /// The answers of PostgreSQL and Basalt to each statement.
+    /// Runs the statements on both servers and returns `[PostgreSQL, Basalt]` responses for each.
     fn run(&mut self, statements: &[String]) -> Result<Vec<[Answer; 2]>> {
         self.postgres.ask(statements)?;
         self.basalt.ask(statements).context("Basalt")?;
@@ -84,7 +85,7 @@ impl Servers {
     }
 }
 
-/// Statements that belong together: all but a single query run in a transaction that is undone.
+/// A test case: either a single query, or statements that run in a transaction that is rolled back.
 struct Case(Tree);
 
 impl Case {
@@ -103,7 +104,7 @@ impl Case {
         ["begin".to_string()].into_iter().chain(texts).chain(["rollback".to_string()]).collect()
     }
 
-    /// The first unexplained difference, and what the servers answered there.
+    /// Compares the responses statement by statement and classifies the first difference.
     fn judge(&self, answers: &[[Answer; 2]], is_transaction: bool) -> Judgement {
         let answers = if is_transaction { &answers[1..] } else { answers };
         for (statement, [postgres, basalt]) in self.statements().iter().zip(answers) {
@@ -129,7 +130,7 @@ enum Judgement {
     Different(Difference, Box<[Answer; 2]>),
 }
 
-/// Makes the tables that `seed` gives and compares `cases` cases about them.
+/// Creates the tables for `seed`, then runs and compares `cases` test cases.
 pub fn run(
     servers: &mut Servers,
     grammars: &Grammars,
@@ -187,7 +188,7 @@ fn write(kind: Kind, mut writer: Writer<'_>) -> Case {
     Case(Tree::list(";\n", vec![statement]))
 }
 
-/// One value of a constant row, or of a row of the table `edge`.
+/// Generates a `SELECT` of one expression, over constants or over one row of the `edge` table.
 fn expression(writer: &mut Writer<'_>) -> Tree {
     writer.is_edge = true;
     let (ty, depth) = (writer.dice.pick(TYPES).name, writer.dice.between(1, 3));
@@ -211,7 +212,8 @@ fn check(
     note(servers, case, is_transaction, judgement, tables, report)
 }
 
-/// Counts a case; one that differs is made smaller first, unless its like is known.
+/// Records the verdict for a case. An unexplained difference is shrunk first, unless it duplicates
+/// a known one.
 fn note(
     servers: &mut Servers,
     case: &Case,
@@ -237,11 +239,14 @@ fn note(
         smallest(servers, case, is_transaction, &difference, answers)?
     };
     if is_order_of_errors(servers, &case, &difference)? {
-        report.explain("which of several errors comes first is open", &answers[1]);
+        report.explain(
+            "the statement has several errors, and evaluation order is unspecified",
+            &answers[1],
+        );
         return Ok(());
     }
     if is_by_last_digit(servers, &case, &difference)? {
-        report.explain("the last digit of a float is the mathematical library's, and with PostgreSQL's the rest is the same", &answers[1]);
+        report.explain("the last digit of a float depends on the math library, and the results match given PostgreSQL's value", &answers[1]);
         return Ok(());
     }
     let text = case.texts(is_transaction).join(";\n");
@@ -256,7 +261,7 @@ fn note(
     Ok(())
 }
 
-/// A statement that selects one value.
+/// A `SELECT` of a single expression, split into the expression and the text around it.
 struct Selection<'a> {
     select: &'a str,
     value: &'a Tree,
@@ -270,12 +275,12 @@ impl<'a> Selection<'a> {
         Some(Selection { select, value, behind: behind.iter().map(Tree::to_string).collect() })
     }
 
-    /// The statement with another value.
+    /// Returns the statement text with `value` as the selected expression.
     fn with(&self, value: &Tree) -> String {
         format!("{}{value}{}", self.select, self.behind)
     }
 
-    /// The answers for each value within the selected one.
+    /// Evaluates each subexpression on both servers and returns it with the responses.
     fn ask_parts(&self, servers: &mut Servers) -> Result<Vec<(&'a Tree, [Answer; 2])>> {
         let parts: Vec<&Tree> = self.value.values().into_iter().skip(1).collect();
         let texts: Vec<String> = parts.iter().map(|part| self.with(part)).collect();
@@ -283,8 +288,9 @@ impl<'a> Selection<'a> {
     }
 }
 
-/// Whether each error is that of a part of the statement on which both servers agree. Where both fail, one of the errors may
-/// be that of the whole, once the parts that fail otherwise are taken out of it.
+/// Returns whether a difference in errors is explained by evaluation order, because each error is
+/// raised by a subexpression on which the servers agree. If both servers fail, one error may
+/// instead come from the whole expression once the other failing subexpressions are removed.
 fn is_order_of_errors(servers: &mut Servers, case: &Case, difference: &Difference) -> Result<bool> {
     let states = compare::may_be_order_of_errors(difference);
     let Some(selection) = Selection::of(case).filter(|_| !states.is_empty()) else {
@@ -309,7 +315,8 @@ fn is_order_of_errors(servers: &mut Servers, case: &Case, difference: &Differenc
     Ok(missing.is_empty())
 }
 
-/// Whether the servers agree once the floats within a value that differ in their last digits are given as PostgreSQL has them.
+/// Returns whether the servers agree after each float subexpression that differs only in its last
+/// digits is replaced by PostgreSQL's value.
 fn is_by_last_digit(servers: &mut Servers, case: &Case, difference: &Difference) -> Result<bool> {
     let Some(selection) = Selection::of(case).filter(|_| *difference == Difference::Rows) else {
         return Ok(false);
@@ -329,12 +336,13 @@ fn is_by_last_digit(servers: &mut Servers, case: &Case, difference: &Difference)
     }))
 }
 
-/// Whether a text has this word, or a table that refers to it.
+/// Returns whether `text` contains `word` as a whole identifier.
 fn names(text: &str, word: &str) -> bool {
     text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|part| part == word)
 }
 
-/// The smallest case found that differs in the same way.
+/// Greedily shrinks `case` while it shows the same difference, and returns the result with its
+/// responses.
 fn smallest(
     servers: &mut Servers,
     case: &Case,
@@ -348,7 +356,7 @@ fn smallest(
         found = false;
         let mut at = 0;
         while attempts < ATTEMPTS_MAX {
-            // Some at once: most of the time goes into waiting for answers.
+            // Try candidates in batches, because round trips dominate the cost.
             let smaller = (at..at + SMALLER_BATCH).map_while(|at| best.0.smaller(&mut at.clone()));
             let smaller: Vec<Case> = smaller.map(Case).collect();
             if smaller.is_empty() {

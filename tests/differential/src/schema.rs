@@ -1,4 +1,4 @@
-//! Random tables with keys, constraints and indexes, and some rows.
+//! Generation of random tables with keys, constraints, indexes and rows.
 
 use crate::expression::{Column, Grammars, Level, Source, Writer};
 use crate::rng::Dice;
@@ -8,33 +8,33 @@ use crate::types::{self, TYPES, Type, TypeInfo};
 pub struct TableColumn {
     pub name: String,
     pub ty: Type,
-    /// As CREATE TABLE writes it, as `numeric(8,2)`.
+    /// The type as declared in `CREATE TABLE`, such as `numeric(8,2)`.
     pub declared: &'static str,
 }
 
 pub struct Table {
     pub name: &'static str,
-    /// The first one is the primary key, an `int4`.
+    /// The columns. The first is the `int4` primary key.
     pub columns: Vec<TableColumn>,
-    /// What makes the table and its indexes.
+    /// The DDL statements that create the table and its indexes.
     pub definition: Vec<String>,
-    /// An INSERT for each row.
+    /// One `INSERT` statement per row.
     pub rows: Vec<String>,
 }
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const ROWS_MAX: usize = 14;
-/// Rows of the table `edge`.
+/// The number of rows in the `edge` table.
 pub const EDGE_ROWS: usize = 36;
 
-/// What all tables rely on; made once.
+/// Statements that create the types that the tables use. They run once at startup.
 pub const PRELUDE: [&str; 2] = [
     "create type mood as enum ('sad', 'ok', 'happy')",
     "create domain small_number as int4 check (value < 1000000)",
 ];
 
 impl Table {
-    /// The table in FROM under another name.
+    /// Returns the table as a `FROM` item with the given alias.
     pub fn source(&self, alias: &str) -> Source {
         let column = |column: &TableColumn| Column {
             text: format!("{alias}.{}", column.name),
@@ -47,7 +47,7 @@ impl Table {
         }
     }
 
-    /// A row as VALUES writes it, for `columns`.
+    /// Generates a `VALUES` row for `columns`.
     pub fn row(&self, columns: &[TableColumn], writer: &mut Writer<'_>) -> String {
         let value = |column: &TableColumn| match writer.dice.below(20) {
             0 if column.name != "id" => "default".into(),
@@ -59,13 +59,13 @@ impl Table {
     }
 }
 
-/// The tables of a round.
+/// Generates the tables for the round with this `seed`.
 pub fn tables(grammars: &Grammars, seed: u64) -> Vec<Table> {
     let writer = |at: usize| Writer::new(Dice::new(seed, at as u64), grammars, &[]);
     NAMES.iter().enumerate().map(|(at, name)| table(name, &NAMES[..at], &mut writer(at))).collect()
 }
 
-/// A table `edge` with a column for every type, whose rows have the values at the borders.
+/// Returns the `edge` table, which has a column of each type and is filled with boundary values.
 pub fn edge() -> Table {
     let mut columns = vec![TableColumn { name: "id".into(), ty: "int4", declared: "int4" }];
     columns.extend(TYPES.iter().enumerate().map(|(at, row)| TableColumn {
@@ -89,7 +89,8 @@ pub fn edge() -> Table {
 fn table(name: &'static str, earlier: &[&str], writer: &mut Writer<'_>) -> Table {
     let mut columns = vec![TableColumn { name: "id".into(), ty: "int4", declared: "int4" }];
     for at in 2..=writer.dice.between(3, 8) {
-        // Every third column is a number or a text, so that tables have something to join on.
+        // Make about a third of the columns `int4` or `text`, so that tables have columns to join
+        // on.
         let row = if writer.dice.percent(35) {
             let common = ["int4", "text"];
             types::find(common[writer.dice.below(common.len())]).unwrap_or(&TYPES[0])
@@ -141,7 +142,7 @@ fn column_definition(column: &TableColumn, earlier: &[&str], writer: &mut Writer
     text
 }
 
-/// A condition over the columns of one row.
+/// Generates a `CHECK` constraint over the table's columns.
 fn check(table: &Table, writer: &mut Writer<'_>) -> String {
     let columns = table
         .columns

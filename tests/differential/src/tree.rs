@@ -1,27 +1,29 @@
-//! The text of a statement as a tree, so that a statement that shows a difference can be made smaller.
+//! Statement text as a tree, which allows a failing statement to be shrunk.
 //!
-//! `SELECT a + 1 FROM t WHERE b` is smaller without its `WHERE b`, with `a` in place of `a + 1`, and so on. Whether the
-//! smaller text still means anything does not matter here: it is tried.
+//! `SELECT a + 1 FROM t WHERE b` can be shrunk by dropping `WHERE b`, by replacing `a + 1` with
+//! `a`, and so on. Candidates need not be valid SQL, because each is run to see whether it still
+//! shows the difference.
 
 use std::borrow::Cow;
 use std::fmt::{self, Display, Formatter};
 
 use crate::types::Type;
 
-/// What may become of a part of a statement when it is made smaller.
+/// The ways in which a node can be shrunk.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Role {
-    /// It stays.
+    /// The node itself cannot be removed or replaced.
     Plain,
-    /// It may be left out.
+    /// The node can be removed.
     Optional,
-    /// The ORDER BY of a whole statement, to be left out as well. While it is there, rows are compared in their order.
+    /// The top-level `ORDER BY`, which can be removed. While it is present, row order is compared.
     Order,
-    /// Each part but the last one may be left out; between them stands the separator.
+    /// A list with the given separator. Items can be removed as long as one remains.
     List(&'static str),
-    /// A value of a type: NULL, or a value of the same type within it, may take its place.
+    /// An expression of the given type. It can be replaced by NULL or by a subexpression of the
+    /// same type.
     Value(Type),
-    /// A query: another one within it may take its place.
+    /// A query, which can be replaced by one of its subqueries.
     Query,
 }
 
@@ -31,7 +33,7 @@ pub enum Tree {
     Node(Role, Vec<Tree>),
 }
 
-/// A plain row of parts: texts and trees.
+/// Concatenates strings and trees into a [`Role::Plain`] node.
 #[macro_export]
 macro_rules! tree {
     ($($part:expr),* $(,)?) => { $crate::tree::Tree::Node($crate::tree::Role::Plain, vec![$($part.into()),*]) };
@@ -75,7 +77,7 @@ impl Tree {
         Tree::Node(Role::List(separator), parts)
     }
 
-    /// The same parts in another role.
+    /// Returns the same text as a node with the given role.
     pub fn with_role(self, role: Role) -> Tree {
         match self {
             Tree::Node(Role::Plain, parts) => Tree::Node(role, parts),
@@ -87,7 +89,7 @@ impl Tree {
         self.with_role(Role::Optional)
     }
 
-    /// Whether the rows of the statement have an order.
+    /// Returns whether the statement has a top-level `ORDER BY`.
     pub fn is_ordered(&self) -> bool {
         match self {
             Tree::Text(_) => false,
@@ -96,20 +98,20 @@ impl Tree {
         }
     }
 
-    /// The values within this part, itself among them, the largest first.
+    /// Returns all expression nodes in pre-order, including this node if it is one.
     pub fn values(&self) -> Vec<&Tree> {
         let Tree::Node(role, parts) = self else { return Vec::new() };
         let own = matches!(role, Role::Value(_)).then_some(self);
         own.into_iter().chain(parts.iter().flat_map(Tree::values)).collect()
     }
 
-    /// The NULL of its type, if it is a value.
+    /// Returns a NULL literal of the node's type, or `None` if the node is not an expression.
     pub fn null(&self) -> Option<String> {
         let Tree::Node(Role::Value(ty), _) = self else { return None };
         Some(format!("null::{ty}"))
     }
 
-    /// This tree with texts in the places of some of its own parts.
+    /// Returns a copy in which the given nodes, identified by address, are replaced by text.
     pub fn replaced(&self, texts: &[(&Tree, String)]) -> Tree {
         if let Some((_, text)) = texts.iter().find(|(part, _)| std::ptr::eq(*part, self)) {
             return text.clone().into();
@@ -118,8 +120,9 @@ impl Tree {
         Tree::Node(*role, parts.iter().map(|part| part.replaced(texts)).collect())
     }
 
-    /// Picks one of the trees that are smaller than this one in one place, by its number; the largest steps come first.
-    /// Where there are not so many, the number is less by as many as there are.
+    /// Returns the shrink candidate with index `number`. Each candidate changes one node, and outer
+    /// nodes come first. If there are too few candidates, subtracts their count from `number` and
+    /// returns `None`.
     pub fn smaller(&self, number: &mut usize) -> Option<Tree> {
         let Tree::Node(role, parts) = self else { return None };
         let count = self.replacement_count();
@@ -134,7 +137,7 @@ impl Tree {
         Some(Tree::Node(*role, parts))
     }
 
-    /// How many trees may take the place of this part as a whole.
+    /// Returns the number of candidates that replace this node as a whole.
     fn replacement_count(&self) -> usize {
         let Tree::Node(role, parts) = self else { return 0 };
         match role {
@@ -163,7 +166,7 @@ impl Tree {
         }
     }
 
-    /// The next parts under this one that have this role.
+    /// Returns the nearest descendants that have the given role.
     fn within(&self, role: Role) -> Vec<&Tree> {
         let Tree::Node(_, parts) = self else { return Vec::new() };
         let mut found = Vec::new();

@@ -1,19 +1,19 @@
-//! The types of generated columns and expressions, with values worth trying.
+//! The SQL types that the generator supports, with sample values for each.
 
 use crate::rng::Dice;
 
-/// The name of a row of [`TYPES`].
+/// The name of a type in [`TYPES`].
 pub type Type = &'static str;
 
 pub struct TypeInfo {
     pub name: Type,
-    /// Whether values can be sorted and compared.
+    /// Whether values of the type can be compared and sorted.
     pub is_ordered: bool,
-    /// How tables declare columns of the type.
+    /// The ways to declare a column of the type.
     pub columns: &'static [&'static str],
-    /// Values that functions take without an error, few enough to meet in joins.
+    /// Ordinary values that do not cause errors. There are few of them, so that joins find matches.
     pub plain: &'static [&'static str],
-    /// Values at the borders of what there is.
+    /// Boundary and special values.
     pub edge: &'static [&'static str],
 }
 
@@ -79,7 +79,7 @@ pub static TYPES: &[TypeInfo] = &[
         edge: &["{}", "{2024-02-29 12:30:00,infinity}"] },
 ];
 
-/// The row of a type by its name.
+/// Looks up a type by name.
 pub fn find(name: &str) -> Option<&'static TypeInfo> {
     TYPES.iter().find(|row| row.name == name)
 }
@@ -88,7 +88,7 @@ pub fn is_ordered(ty: Type) -> bool {
     find(ty).is_some_and(|row| row.is_ordered)
 }
 
-/// A type that can be sorted.
+/// Returns a random sortable type.
 pub fn any_ordered(dice: &mut Dice) -> Type {
     loop {
         let row = dice.pick(TYPES);
@@ -98,7 +98,7 @@ pub fn any_ordered(dice: &mut Dice) -> Type {
     }
 }
 
-/// A constant as SQL writes it, from the values at the borders if `edge`.
+/// Generates an SQL constant of type `ty`, from the boundary values if `edge` is set.
 pub fn constant(ty: Type, edge: bool, dice: &mut Dice) -> String {
     let Some(row) = find(ty) else { return format!("null::{ty}") };
     if dice.percent(5) {

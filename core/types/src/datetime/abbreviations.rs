@@ -1,22 +1,23 @@
-//! Abbreviations of time zones, as PostgreSQL's default set has them: one row each, sorted by name.
+//! Time zone abbreviations, matching PostgreSQL's `Default` abbreviation set.
 //!
-//! Most stand for an offset, whatever the date. Those whose meaning has changed over the years stand for what
-//! a zone of the tz database called so at that time.
+//! Most abbreviations denote a fixed UTC offset. An abbreviation whose offset has changed over time
+//! refers to an IANA zone instead, and is resolved for the date in question.
 
-/// What an abbreviation stands for.
+/// The definition of a time zone abbreviation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Meaning {
-    /// Seconds east of UTC, in standard time.
+    /// A standard-time offset, in seconds east of UTC.
     Standard(i32),
-    /// Seconds east of UTC, in daylight-saving time.
+    /// A daylight-saving offset, in seconds east of UTC.
     Daylight(i32),
-    /// The offset that this zone had when it used the abbreviation.
+    /// The name of an IANA zone. The offset is the one in effect when that zone used the
+    /// abbreviation.
     Of(&'static str),
 }
 
 use Meaning::{Daylight, Of, Standard};
 
-/// Every abbreviation, in upper case, sorted.
+/// All abbreviations, in upper case and sorted by name.
 #[rustfmt::skip]
 pub static ABBREVIATIONS: &[(&str, Meaning)] = &[
     ("ACDT", Daylight(37_800)), ("ACSST", Daylight(37_800)), ("ACST", Standard(34_200)),

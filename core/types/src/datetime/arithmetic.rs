@@ -1,7 +1,10 @@
-//! Sums and differences of dates, times and intervals.
+//! Date, time and interval arithmetic.
 //!
-//! Months are added first, and a day that the new month has not becomes its last; then days, then the time. With
-//! a time zone, months and days are counted on the zone's clocks and the time in UTC: a day may have 23 hours.
+//! An interval is added in three steps: months (clamping the day to the end of the resulting
+//! month), then days, then the time. For `timestamptz`, months and days are added in local time and
+//! the time is added in UTC, so adding one day can advance by 23 or 25 hours.
+//!
+//! Timestamps are in microseconds since 2000-01-01. Results that are out of range fail with 22008.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
@@ -17,17 +20,18 @@ fn checked(micros: Option<i64>) -> SqlResult<i64> {
     valid.ok_or_else(|| out_of_range("timestamp"))
 }
 
-/// The time on a zone's clocks of a moment in UTC; infinities stay.
+/// Converts a UTC timestamp to local time in `zone`. Infinities are unchanged.
 pub fn to_local(micros: i64, zone: &TimeZone) -> SqlResult<i64> {
     shift(micros, i64::from(zone.seconds_at(micros)))
 }
 
-/// The moment in UTC when a zone's clocks show a time; infinities stay.
+/// Converts a local timestamp in `zone` to UTC. Infinities are unchanged.
 pub fn from_local(micros: i64, zone: &TimeZone) -> SqlResult<i64> {
     shift(micros, -i64::from(zone.seconds_of_local(micros)))
 }
 
-/// A timestamp moved by seconds; infinities stay. 22008 where it leaves the range, as all errors here.
+/// Adds `seconds` to a timestamp. Infinities are unchanged. Errors: 22008 if the result is out of
+/// range.
 pub fn shift(micros: i64, seconds: i64) -> SqlResult<i64> {
     if is_infinite(micros) {
         return Ok(micros);
@@ -35,7 +39,7 @@ pub fn shift(micros: i64, seconds: i64) -> SqlResult<i64> {
     checked(micros.checked_add(seconds * SECOND_MICROS))
 }
 
-/// `timestamp + interval`.
+/// Implements `timestamp + interval`.
 pub fn add(micros: i64, interval: Interval) -> SqlResult<i64> {
     if is_infinite(micros) {
         return Ok(micros);
@@ -44,13 +48,13 @@ pub fn add(micros: i64, interval: Interval) -> SqlResult<i64> {
     checked(moved.checked_add(interval.micros))
 }
 
-/// `timestamptz + interval` in a zone.
+/// Implements `timestamptz + interval`, adding months and days in the local time of `zone`.
 pub fn add_in_zone(micros: i64, interval: Interval, zone: &TimeZone) -> SqlResult<i64> {
     if is_infinite(micros) {
         return Ok(micros);
     }
     let mut moved = micros;
-    // One after the other, since either may land where the clocks change.
+    // Add months and days separately, because either step may land on a daylight-saving transition.
     for step in [Interval::new(interval.months, 0, 0), Interval::new(0, interval.days, 0)] {
         if step != Interval::default() {
             let local = add_months_and_days(to_local(moved, zone)?, step)?;
@@ -73,7 +77,7 @@ fn add_months_and_days(micros: i64, interval: Interval) -> SqlResult<i64> {
     checked(days.checked_mul(DAY_MICROS).and_then(|days| days.checked_add(time)))
 }
 
-/// `timestamp - timestamp`: days and a time, without months.
+/// Implements `timestamp - timestamp`. The result has days and a time, but no months.
 pub fn difference(left: i64, right: i64) -> SqlResult<Interval> {
     if is_infinite(left) || is_infinite(right) {
         let message = "cannot subtract infinite timestamps";
@@ -83,9 +87,9 @@ pub fn difference(left: i64, right: i64) -> SqlResult<Interval> {
     Interval::new(0, 0, micros).justify_hours()
 }
 
-/// `age(left, right)`: years, months and days as people count them.
+/// Implements `age(left, right)`: the difference in calendar years, months, days and time.
 pub fn age(left: i64, right: i64) -> SqlResult<Interval> {
-    // PostgreSQL reads infinity as the last moment that has a date.
+    // PostgreSQL treats `infinity` as the latest representable timestamp, but rejects `-infinity`.
     if left.min(right) == TIMESTAMP_NEG_INFINITY {
         return Err(out_of_range("timestamp"));
     }
@@ -101,7 +105,7 @@ pub fn age(left: i64, right: i64) -> SqlResult<Interval> {
         micros += DAY_MICROS;
         days -= 1;
     }
-    // The days of a month that is not whole are those of the month that begins it.
+    // Borrow days using the length of the earlier timestamp's month.
     while days < 0 {
         days += month_days(from.year, from.month);
         months -= 1;
@@ -111,7 +115,8 @@ pub fn age(left: i64, right: i64) -> SqlResult<Interval> {
     Ok(Interval::new(months, (sign * days) as i32, sign * micros))
 }
 
-/// `date_bin(stride, micros, origin)`: the last moment not after `micros` that is whole strides from `origin`.
+/// Implements `date_bin(stride, micros, origin)`: returns the latest timestamp at or before
+/// `micros` that is a whole number of strides from `origin`.
 pub fn bin(stride: Interval, micros: i64, origin: i64) -> SqlResult<i64> {
     let error = |state, message: &str| Err(SqlError::new(state, message));
     if is_infinite(micros) {
@@ -135,14 +140,14 @@ pub fn bin(stride: Interval, micros: i64, origin: i64) -> SqlResult<i64> {
     checked(origin.checked_add(distance.div_euclid(length).saturating_mul(length)))
 }
 
-/// A time of day moved by an interval, of which months and days do not count.
+/// Implements `time + interval`, wrapping at midnight. The interval's months and days are ignored.
 pub fn add_to_time(micros: i64, interval: Interval) -> i64 {
     (micros + interval.micros % DAY_MICROS).rem_euclid(DAY_MICROS)
 }
 
-/// The timestamp of calendar and clock fields. A year below zero is one BC.
+/// Builds a timestamp from `[year, month, day]` and a time of day. A negative year is BC.
 ///
-/// Errors: 22008 for fields that no calendar or clock has.
+/// Errors: 22008 if a field is out of range.
 pub fn from_fields(date: [i64; 3], hour: i64, minute: i64, second: f64) -> SqlResult<i64> {
     let [year, month, day] = date;
     let days = date_from_fields(year, month, day)?;
@@ -150,7 +155,8 @@ pub fn from_fields(date: [i64; 3], hour: i64, minute: i64, second: f64) -> SqlRe
     checked(days.checked_mul(DAY_MICROS).and_then(|days| days.checked_add(time)))
 }
 
-/// Days since 2000-01-01 of a date in numbers.
+/// Returns the days since 2000-01-01 for a year, month and day. A negative year is BC. Errors:
+/// 22008.
 pub fn date_from_fields(year: i64, month: i64, day: i64) -> SqlResult<i64> {
     let overflow = || {
         let message = format!("date field value out of range: {year}-{month:02}-{day:02}");
@@ -170,7 +176,7 @@ pub fn date_from_fields(year: i64, month: i64, day: i64) -> SqlResult<i64> {
     Err(SqlError::new(SqlState::DatetimeFieldOverflow, message))
 }
 
-/// Microseconds since midnight of a time in numbers.
+/// Returns the microseconds since midnight for an hour, minute and second. Errors: 22008.
 pub fn time_from_fields(hour: i64, minute: i64, second: f64) -> SqlResult<i64> {
     let micros = (second * SECOND_MICROS as f64).round_ties_even();
     let is_time = (0..=24).contains(&hour)

@@ -1,4 +1,4 @@
-//! `extract` and `date_trunc`: single fields of dates, times and intervals.
+//! `extract` and `date_trunc` for dates, times, timestamps and intervals.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
@@ -15,19 +15,19 @@ use crate::Numeric;
 const SPECIAL_VALUES: [&str; 7] =
     ["infinity", "-infinity", "now", "today", "tomorrow", "yesterday", "allballs"];
 
-/// What `extract` looks at.
+/// The source value of `extract`.
 #[derive(Clone, Copy, Debug)]
 pub enum Moment<'z> {
     Date(i32),
     Timestamp(i64),
-    /// As the clocks of a zone show it.
+    /// A UTC timestamp and the zone in which its fields are evaluated.
     TimestampTz(i64, &'z TimeZone),
     Time(i64),
     TimeTz(TimeTz),
     Interval(Interval),
 }
 
-/// A field that `extract` knows.
+/// A field name accepted by `extract`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Field {
     Unit(Unit),
@@ -68,7 +68,8 @@ impl Field {
         matches!(self, Field::Zone | Field::ZoneHour | Field::ZoneMinute)
     }
 
-    /// Whether it grows with time, so that it is infinite where the moment is.
+    /// Returns whether the field increases monotonically with time. Such fields are infinite for an
+    /// infinite input.
     fn grows(self) -> bool {
         use Unit::{Century, Decade, Millennium, Year};
         let is_unit = matches!(self, Field::Unit(Year | Decade | Century | Millennium));
@@ -101,7 +102,7 @@ impl Moment<'_> {
         }
     }
 
-    /// -1 or 1 for infinities.
+    /// Returns 1 for `infinity`, -1 for `-infinity`, and `None` for a finite value.
     fn infinite_sign(self) -> Option<i64> {
         match self {
             Moment::Date(DATE_INFINITY) => Some(1),
@@ -126,12 +127,16 @@ fn unit_error(name: &str, known: bool, type_name: &str) -> SqlError {
     }
 }
 
-/// `extract(field FROM moment)`. `None` is SQL's NULL: a part of an infinite moment that does not grow with it.
+/// Implements `extract(name FROM source)`. Returns `None` (SQL NULL) for a non-monotonic field of
+/// an infinite value.
+///
+/// Errors: 22023 for an unknown field, 0A000 for a field that the type does not support.
 pub fn extract(name: &str, moment: Moment<'_>) -> SqlResult<Option<Numeric>> {
     let field = Field::named(name);
     let Some(field) = field.filter(|field| moment.has(*field)) else {
         let name = name.to_ascii_lowercase();
-        // PostgreSQL looks the units of dates up among their special values.
+        // For types with a date, PostgreSQL also recognizes special values such as `now` as unit
+        // names.
         let has_date =
             matches!(moment, Moment::Date(_) | Moment::Timestamp(_) | Moment::TimestampTz(..));
         let is_known = field.is_some() || has_date && SPECIAL_VALUES.contains(&name.as_str());
@@ -165,7 +170,7 @@ pub fn extract(name: &str, moment: Moment<'_>) -> SqlResult<Option<Numeric>> {
     }))
 }
 
-/// A field of the time on the clocks; the epoch is that of the moment in UTC.
+/// Extracts a field from the `local` timestamp, except for `epoch`, which uses `utc`.
 fn of_timestamp(field: Field, local: i64, utc: i64) -> Numeric {
     let (days, time) = (local.div_euclid(DAY_MICROS), local.rem_euclid(DAY_MICROS));
     match field {
@@ -183,7 +188,7 @@ fn of_timestamp(field: Field, local: i64, utc: i64) -> Numeric {
     }
 }
 
-/// A field of a time of day, or of the time in an interval.
+/// Extracts a field from a time of day or from the time part of an interval.
 fn of_clock(field: Field, micros: i64) -> Numeric {
     match field {
         Field::Unit(Unit::Microsecond) => Numeric::from(micros % MINUTE_MICROS),
@@ -226,7 +231,7 @@ fn of_interval(field: Field, interval: Interval) -> Numeric {
     let (months, years) = (i64::from(interval.months % 12), i64::from(interval.months / 12));
     let number = match field {
         Field::Epoch => {
-            // A year has 365.25 days here.
+            // As in PostgreSQL, a year counts as 365.25 days.
             let quarter_days = years * 1_461 + 4 * (months * MONTH_DAYS + i64::from(interval.days));
             let micros =
                 i128::from(quarter_days) * i128::from(DAY_MICROS / 4) + i128::from(interval.micros);
@@ -244,38 +249,38 @@ fn of_interval(field: Field, interval: Interval) -> Numeric {
     Numeric::from(number)
 }
 
-/// The day of the year, from 1.
+/// Returns the one-based day of the year for `days` since 2000-01-01.
 pub fn day_of_year(days: i64) -> i64 {
     let year = civil_from_days(days).year;
     days - days_from_civil(Civil { year, month: 1, day: 1 }) + 1
 }
 
-/// From Monday, which is 1.
+/// Returns the ISO day of the week (Monday is 1, Sunday is 7) for `days` since 2000-01-01.
 pub fn iso_weekday(days: i64) -> i64 {
     (days + 5).rem_euclid(7) + 1
 }
 
-/// ISO week and its year.
+/// Returns the ISO week number and ISO year for `days` since 2000-01-01.
 pub fn iso_week(days: i64) -> (i64, i64) {
-    // The week belongs to the year of its Thursday. 2000-01-01 was a Saturday.
+    // An ISO week belongs to the year that contains its Thursday.
     let thursday = days - iso_weekday(days) + 4;
     let year = civil_from_days(thursday).year;
     let first = days_from_civil(Civil { year, month: 1, day: 1 });
     ((thursday - first) / 7 + 1, year)
 }
 
-/// Monday of an ISO week.
+/// Returns the Monday of an ISO week, in days since 2000-01-01.
 pub fn iso_week_start(year: i64, week: i64) -> i64 {
     let fourth = days_from_civil(Civil { year, month: 1, day: 4 });
     fourth - iso_weekday(fourth) + 1 + (week - 1) * 7
 }
 
-/// Years as shown: there is no year 0.
+/// Converts an astronomical year to SQL's numbering, which has no year 0: 1 BC is -1.
 pub fn shown_year(year: i64) -> i64 {
     if year > 0 { year } else { year - 1 }
 }
 
-/// The century of a year, where 0 is 1 BC.
+/// Returns the century of an astronomical year (year 0 is 1 BC). Centuries BC are negative.
 pub fn century(year: i64) -> i64 {
     if year > 0 { (year + 99) / 100 } else { -((99 - (year - 1)) / 100) }
 }
@@ -284,16 +289,16 @@ fn millennium(year: i64) -> i64 {
     if year > 0 { (year + 999) / 1000 } else { -((999 - (year - 1)) / 1000) }
 }
 
-/// `date_trunc(field, timestamp)`.
+/// Implements `date_trunc(field, timestamp)`.
 pub fn truncate(name: &str, micros: i64) -> SqlResult<i64> {
-    // PostgreSQL does not look at the unit then.
+    // PostgreSQL does not validate the unit for infinite timestamps.
     if is_infinite(micros) {
         return Ok(micros);
     }
     truncate_local(unit_of(name, Moment::Timestamp(micros))?, micros)
 }
 
-/// `date_trunc(field, timestamptz)` on the clocks of a zone.
+/// Implements `date_trunc(field, timestamptz)`, truncating in the local time of `zone`.
 pub fn truncate_in_zone(name: &str, micros: i64, zone: &TimeZone) -> SqlResult<i64> {
     if is_infinite(micros) {
         return Ok(micros);
@@ -301,7 +306,8 @@ pub fn truncate_in_zone(name: &str, micros: i64, zone: &TimeZone) -> SqlResult<i
     let unit = unit_of(name, Moment::TimestampTz(micros, zone))?;
     let east = i64::from(zone.seconds_at(micros));
     let local = truncate_local(unit, arithmetic::shift(micros, east)?)?;
-    // Within a day the offset stays as it is: an hour that comes twice is not mixed up.
+    // Units smaller than a day keep the original UTC offset, because the local time is ambiguous in
+    // the hour that repeats when daylight-saving time ends.
     if Field::Unit(unit).is_of_clock() {
         return arithmetic::shift(local, -east);
     }
@@ -345,7 +351,7 @@ fn truncate_local(unit: Unit, micros: i64) -> SqlResult<i64> {
     }
 }
 
-/// `date_trunc(field, interval)`.
+/// Implements `date_trunc(field, interval)`.
 pub fn truncate_interval(name: &str, interval: Interval) -> SqlResult<Interval> {
     let unit = unit_of(name, Moment::Interval(interval))?;
     let months = |unit: i32| Interval::new(interval.months / unit * unit, 0, 0);

@@ -1,15 +1,17 @@
-//! Text input of dates, times and timestamps.
+//! Text input for dates, times and timestamps.
 //!
-//! [`scan`](super::scan) cuts the text into tokens; here each token, left to right, fills in fields that no
-//! token before it has filled in:
+//! The lexer splits the input into tokens. The decoder processes them from left to right, and each
+//! token must set only fields that are still unset:
 //!
 //! ```text
-//!   Jan 5 2020 1:30 pm CET      month  day  year  time  afternoon  zone
+//!   Jan 5 2020 1:30 pm CET      month  day  year  time  meridiem  zone
 //! ```
 //!
-//! What a number stands for follows from the fields that are there and from the session's order of dates. The
-//! fields are then checked against the calendar; the errors tell a bad format (22007) from a bad value (22008).
-//! Source: manual, appendix B.
+//! The meaning of a bare number depends on the fields already set and on the field order in
+//! `DateStyle`. The fields are validated at the end. Errors distinguish invalid syntax (22007) from
+//! out-of-range values (22008).
+//!
+//! Source: PostgreSQL manual, appendix B.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
@@ -24,12 +26,13 @@ use super::{
 };
 use crate::format_settings::{DateOrder, TextContext};
 
-/// Why a text is not a date, time or interval; the caller adds text and type.
+/// A date, time or interval parse error, without the input text and type name.
+/// [`DateTimeParseError::into_sql_error`] adds both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Problem {
     BadFormat,
     FieldOverflow,
-    /// Month or day out of range: perhaps they are exchanged.
+    /// The month or day is out of range, possibly because the two are swapped.
     MonthDayOverflow,
     IntervalOverflow,
     ZoneOverflow,
@@ -59,13 +62,13 @@ impl Problem {
     }
 }
 
-/// `22023`.
+/// Returns the error (22023) for an unrecognized time zone name.
 pub fn unknown_zone(name: &str) -> SqlError {
     let message = format!("time zone \"{name}\" not recognized");
     SqlError::new(SqlState::InvalidParameterValue, message)
 }
 
-/// Fields that a text has filled in, as a set of bits.
+/// A set of date and time fields, like `fmask` in PostgreSQL's `DecodeDateTime`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Mask(u32);
 
@@ -105,7 +108,7 @@ impl Mask {
     }
 }
 
-/// What a text stands for.
+/// The kind of value that the input denotes: ordinary fields or a special value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Meaning {
     Fields,
@@ -114,16 +117,17 @@ enum Meaning {
     NegInfinity,
 }
 
-/// Reads tokens into fields.
+/// The state for decoding tokens into date and time fields.
 struct Decoder<'c, 'a> {
     context: &'c TextContext<'a>,
-    /// A time is read: dates are there for the zone only, and a date alone is nothing.
+    /// True when parsing `time` or `timetz`. A date is then used only to resolve the zone offset,
+    /// and a time is required.
     only_time: bool,
     filled: Mask,
-    /// What the word before said of the next number.
+    /// The field that the preceding keyword assigns to the next number, as `y` does in `y2001`.
     label: Option<Label>,
     meaning: Meaning,
-    /// As written, until the date is checked; then 0 is 1 BC.
+    /// The year as written. `check_date` converts it to an astronomical year, where 0 is 1 BC.
     year: i64,
     month: i64,
     day: i64,
@@ -132,7 +136,7 @@ struct Decoder<'c, 'a> {
     minute: i64,
     second: i64,
     micros: i64,
-    /// Seconds east of UTC.
+    /// The explicit UTC offset, in seconds east.
     offset: i64,
     zone: Option<NamedOffset>,
     afternoon: Option<bool>,
@@ -144,7 +148,8 @@ struct Decoder<'c, 'a> {
 
 type Decoded<T> = Result<T, Problem>;
 
-/// The number that a text begins with, at most 2^31 - 1 as in PostgreSQL, and what is behind it.
+/// Parses the leading digits of `text` and returns their value (0 if there are none) and the
+/// remaining text. As in PostgreSQL, values above 2^31 - 1 overflow.
 fn leading_number(text: &str) -> Decoded<(i64, &str)> {
     let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (digits, rest) = text.split_at(end);
@@ -155,12 +160,12 @@ fn leading_number(text: &str) -> Decoded<(i64, &str)> {
     Ok((i64::from(number), rest))
 }
 
-/// Microseconds of `.ffffff`: the nearest to a double, half to even.
+/// Parses fractional seconds (`.ffffff`) into microseconds, rounding half to even.
 pub(super) fn fraction_micros(text: &str) -> Decoded<i64> {
     Ok((fraction(text)? * SECOND_MICROS as f64).round_ties_even() as i64)
 }
 
-/// The value of `.ffffff`.
+/// Parses a fraction of the form `.ffffff`.
 pub(super) fn fraction(text: &str) -> Decoded<f64> {
     let digits = text.strip_prefix('.').ok_or(Problem::BadFormat)?;
     if !digits.bytes().all(|b| b.is_ascii_digit()) {
@@ -169,9 +174,10 @@ pub(super) fn fraction(text: &str) -> Decoded<f64> {
     format!("0.{digits}0").parse().map_err(|_| Problem::BadFormat)
 }
 
-/// Seconds east of UTC of `+hh[:mm[:ss]]` or `+hhmm`; `None` for a name.
+/// Parses `+hh[:mm[:ss]]` or `+hhmm` into seconds east of UTC. Returns `None` if `text` is not a
+/// numeric offset, in which case it may be a zone name.
 ///
-/// Errors: 22023 for an offset without a sign, or beyond 15 hours.
+/// Errors: 22023 if the sign is missing or the hour is greater than 15.
 pub fn parse_offset(text: &str) -> SqlResult<Option<i32>> {
     let error = |message| Err(SqlError::new(SqlState::InvalidParameterValue, message));
     if text.starts_with(|c: char| c.is_ascii_digit()) {
@@ -186,7 +192,7 @@ pub fn parse_offset(text: &str) -> SqlResult<Option<i32>> {
     }
 }
 
-/// Seconds east of UTC of `+hh[:mm[:ss]]` or `+hhmm`.
+/// Parses `+hh[:mm[:ss]]` or `+hhmm` into seconds east of UTC.
 fn numeric_offset(text: &str) -> Decoded<i64> {
     let overflow = |_| Problem::ZoneOverflow;
     let (sign, digits) = match text.split_at_checked(1) {
@@ -262,11 +268,12 @@ impl<'c, 'a> Decoder<'c, 'a> {
         Ok(self)
     }
 
-    /// `2024-02-29`, but also `America/New_York` and `131415-08`.
+    /// Decodes a token with embedded punctuation: a date (`2024-02-29`), a zone name
+    /// (`America/New_York`) or a time with an offset (`131415-08`). Returns the fields that it set.
     fn date_token(&mut self, tokens: &[Token], at: usize) -> Decoded<Mask> {
         let text = tokens[at].text.as_str();
         if self.label == Some(Label::Julian) {
-            // `J2451545-08`.
+            // A Julian day with a zone offset, such as `J2451545-08`.
             let (day, rest) = leading_number(text)?;
             self.set_julian(day);
             self.offset = numeric_offset(rest)?;
@@ -299,9 +306,9 @@ impl<'c, 'a> Decoder<'c, 'a> {
         Ok(self.run_together(time, known)?.and(Mask::ZONE))
     }
 
-    /// Numbers and a month's name with something between them.
+    /// Decodes a date made of delimited numbers and an optional month name, such as `2024-Feb-29`.
     fn delimited_date(&mut self, text: &str) -> Decoded<Mask> {
-        // One delimiter may be too many.
+        // At most one trailing delimiter is allowed.
         let is_delimiter = |byte: &u8| !byte.is_ascii_alphanumeric();
         if text.bytes().rev().take(2).filter(is_delimiter).count() == 2 {
             return Err(Problem::BadFormat);
@@ -310,7 +317,8 @@ impl<'c, 'a> Decoder<'c, 'a> {
         for part in text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|p| !p.is_empty()) {
             let is_digit = part.starts_with(|c: char| c.is_ascii_digit());
             let end = part.find(|c: char| c.is_ascii_digit() != is_digit).unwrap_or(part.len());
-            // The character between digits and letters counts as a delimiter.
+            // As in PostgreSQL, the first character after a run of digits or letters is consumed as
+            // a delimiter.
             parts.push(&part[..end]);
             if let Some(rest) = part.get(end + 1..).filter(|rest| !rest.is_empty()) {
                 parts.push(rest);
@@ -345,7 +353,7 @@ impl<'c, 'a> Decoder<'c, 'a> {
         Ok(filled)
     }
 
-    /// `hh:mm[:ss[.ffffff]]`.
+    /// Decodes a time of the form `hh:mm[:ss[.ffffff]]`.
     fn time_token(&mut self, text: &str) -> Decoded<Mask> {
         if self.label.take().is_some_and(|label| label != Label::Time) {
             return Err(Problem::BadFormat);
@@ -394,7 +402,7 @@ impl<'c, 'a> Decoder<'c, 'a> {
         }
     }
 
-    /// A number behind a word that says what it is: `y2001m02d04`.
+    /// Decodes a number whose field is given by the preceding keyword, as in `y2001m02d04`.
     fn labelled_number(&mut self, text: &str, label: Label) -> Decoded<Mask> {
         let (value, rest) = leading_number(text)?;
         let may_have_fraction = matches!(label, Label::Julian | Label::Time | Label::Second);
@@ -403,7 +411,7 @@ impl<'c, 'a> Decoder<'c, 'a> {
         }
         match label {
             Label::Year => self.year = value,
-            // After month and hour these are minutes.
+            // Once the month and hour are set, `m` means minutes.
             Label::Month if self.filled.has(Mask::MONTH.and(Mask::HOUR)) => {
                 self.minute = value;
                 return Ok(Mask::MINUTE);
@@ -443,7 +451,8 @@ impl<'c, 'a> Decoder<'c, 'a> {
         })
     }
 
-    /// `20240229`, `240229`, and behind a date `131415` and `1314`.
+    /// Decodes concatenated fields: a date (`20240229`, `240229`), or a time (`131415`, `1314`) if
+    /// `known` already contains the date.
     fn run_together(&mut self, text: &str, known: Mask) -> Decoded<Mask> {
         let (digits, behind) = text.split_at(text.find('.').unwrap_or(text.len()));
         let part = |from: usize, to: usize| -> Decoded<i64> {
@@ -471,7 +480,8 @@ impl<'c, 'a> Decoder<'c, 'a> {
         Err(Problem::BadFormat)
     }
 
-    /// A number that is a field of a date by what is known of it, or a time where all is known.
+    /// Decodes a bare number as the next date field, inferred from the `known` fields and the date
+    /// order. If the date is already complete, decodes it as a time.
     fn date_number(&mut self, text: &str, known: Mask) -> Decoded<Mask> {
         let (value, rest) = leading_number(text)?;
         let width = text.len();
@@ -499,7 +509,7 @@ impl<'c, 'a> Decoder<'c, 'a> {
             Mask::MONTH => Mask::DAY,
             known if known == month_and_year => {
                 if self.has_month_name && width >= 3 && self.year_is_short {
-                    // The first number was the day.
+                    // The two-digit number that was taken for the year was actually the day.
                     (self.day, self.year, self.year_is_short) = (self.year, value, false);
                     return Ok(Mask::DAY);
                 }
@@ -586,7 +596,8 @@ impl<'c, 'a> Decoder<'c, 'a> {
         Mask::SPECIAL
     }
 
-    /// A number that was taken for the month was the day: `5 Jan`.
+    /// Sets the month from its name. If an earlier number was assumed to be the month, as in
+    /// `5 Jan`, it becomes the day.
     fn month_name(&mut self, month: i64) -> Mask {
         let had_number = self.filled.has(Mask::MONTH)
             && !self.has_month_name
@@ -602,7 +613,7 @@ impl<'c, 'a> Decoder<'c, 'a> {
         filled
     }
 
-    /// The start of the transaction on the session's clocks.
+    /// Returns the transaction start time in the session's time zone.
     fn local_now(&self) -> i64 {
         let now = self.context.now();
         now + i64::from(self.context.style.zone.seconds_at(now)) * SECOND_MICROS
@@ -624,7 +635,7 @@ impl<'c, 'a> Decoder<'c, 'a> {
         self.set_day(day - JULIAN_DAY);
     }
 
-    /// The year is as the calendar counts it: not to be checked any more.
+    /// Sets the date from `days` since 2000-01-01. The resulting year is astronomical (0 is 1 BC).
     fn set_day(&mut self, days: i64) {
         let civil = civil_from_days(days);
         (self.year, self.month, self.day) = (civil.year, civil.month, civil.day);
@@ -637,7 +648,7 @@ impl<'c, 'a> Decoder<'c, 'a> {
         self.micros = micros % SECOND_MICROS;
     }
 
-    /// Settles the year and checks the day against the calendar.
+    /// Resolves BC and two-digit years, then validates the month and day.
     fn check_date(&mut self) -> Decoded<()> {
         if self.filled.has(Mask::YEAR) && !self.is_julian {
             if self.before_christ {
@@ -679,7 +690,8 @@ impl<'c, 'a> Decoder<'c, 'a> {
     }
 
     fn days(&self) -> i64 {
-        // Beyond every date; kept small so that the arithmetic stays in range.
+        // The bounds are outside the valid date range, so clamping only prevents arithmetic
+        // overflow.
         let year = self.year.clamp(-6_000_000, 6_000_000);
         days_from_civil(Civil { year, month: self.month, day: self.day })
     }
@@ -688,7 +700,7 @@ impl<'c, 'a> Decoder<'c, 'a> {
         time_micros(self.hour, self.minute, self.second, self.micros).ok_or(Problem::FieldOverflow)
     }
 
-    /// A text about a date has all of it.
+    /// Checks that the year, month and day are all set and that any `DST` modifier is valid.
     fn check_whole_date(&self) -> Decoded<()> {
         if !self.filled.has(Mask::DATE) || (self.zone.is_some() && self.filled.has(Mask::DAYLIGHT))
         {
@@ -697,7 +709,7 @@ impl<'c, 'a> Decoder<'c, 'a> {
         self.check_daylight()
     }
 
-    /// `DST` is about a zone that was named.
+    /// Checks that a `DST` modifier is accompanied by a time zone.
     fn check_daylight(&self) -> Decoded<()> {
         if self.filled.has(Mask::DAYLIGHT) && !self.filled.has(Mask::ZONE) {
             return Err(Problem::BadFormat);
@@ -705,7 +717,8 @@ impl<'c, 'a> Decoder<'c, 'a> {
         Ok(())
     }
 
-    /// Seconds east of UTC of a local time.
+    /// Returns the UTC offset, in seconds east, of a local timestamp. Uses the zone in the input,
+    /// or else the session's zone.
     fn offset_of(&self, local_micros: i64) -> i64 {
         match &self.zone {
             Some(zone) => i64::from(zone.seconds_of_local(local_micros)),
@@ -715,8 +728,8 @@ impl<'c, 'a> Decoder<'c, 'a> {
     }
 }
 
-/// Hour, minute, second and microseconds of `hh:mm[:ss[.ffffff]]`. Two fields with a fraction are minutes and
-/// seconds; so they are without one if `of_minutes`.
+/// Parses `hh:mm[:ss[.ffffff]]` into `[hour, minute, second, microsecond]`. Two fields are read as
+/// minutes and seconds if they have a fraction or if `minutes_first` is set.
 pub(super) fn clock_time(text: &str, of_minutes: bool) -> Decoded<[i64; 4]> {
     let (first, rest) = text.split_once(':').ok_or(Problem::BadFormat)?;
     if !first.bytes().all(|b| b.is_ascii_digit()) {
@@ -739,7 +752,8 @@ pub(super) fn clock_time(text: &str, of_minutes: bool) -> Decoded<[i64; 4]> {
     Ok(fields)
 }
 
-/// Microseconds since midnight, at most a whole day; `None` for what no clock shows.
+/// Returns the microseconds since midnight, or `None` if a field is out of range or the time is
+/// later than 24:00:00.
 pub fn time_micros(hour: i64, minute: i64, second: i64, micros: i64) -> Option<i64> {
     let are_fields = (0..=24).contains(&hour)
         && (0..60).contains(&minute)
@@ -749,7 +763,7 @@ pub fn time_micros(hour: i64, minute: i64, second: i64, micros: i64) -> Option<i
     are_fields.then(total).filter(|total| *total <= DAY_MICROS)
 }
 
-/// Text input of `date`. A time in the text is checked and dropped.
+/// Parses a `date` into days since 2000-01-01. A time in the input is validated and ignored.
 pub fn parse_date(text: &str, context: &TextContext<'_>) -> SqlResult<i32> {
     let problem = |p: Problem| p.error(text, "date");
     let read = Decoder::new(context, false).read(text).map_err(problem)?;
@@ -769,8 +783,9 @@ pub fn parse_date(text: &str, context: &TextContext<'_>) -> SqlResult<i32> {
     })
 }
 
-/// Text input of `timestamp` and `timestamptz`. The zone of a text is ignored by the first and taken off by the
-/// second; a text without one is in the session's zone.
+/// Parses a `timestamp`, or a `timestamptz` if `with_zone` is set, into microseconds since
+/// 2000-01-01. A `timestamp` ignores any zone in the input. A `timestamptz` is converted to UTC
+/// from the zone in the input, or else from the session's zone.
 pub fn parse_timestamp(text: &str, with_zone: bool, context: &TextContext<'_>) -> SqlResult<i64> {
     let type_name = if with_zone { "timestamp with time zone" } else { "timestamp" };
     let problem = |p: Problem| p.error(text, type_name);
@@ -796,12 +811,13 @@ pub fn parse_timestamp(text: &str, with_zone: bool, context: &TextContext<'_>) -
     moment.filter(|micros| timestamp_is_valid(*micros)).ok_or_else(overflow)
 }
 
-/// Text input of `time`: microseconds since midnight, at most a whole day.
+/// Parses a `time` into microseconds since midnight, up to and including 24:00:00.
 pub fn parse_time(text: &str, context: &TextContext<'_>) -> SqlResult<i64> {
     read_time(text, context).map(|(_, time)| time).map_err(|p| p.error(text, "time"))
 }
 
-/// Text input of `timetz`. Where no zone is named it is the session's, as on the day of the text or else today.
+/// Parses a `timetz`. If the input has no zone, uses the offset of the session's zone on the date
+/// in the input, or else on the current date.
 pub fn parse_timetz(text: &str, context: &TextContext<'_>) -> SqlResult<TimeTz> {
     let problem = |p: Problem| p.error(text, "time with time zone");
     let (read, time) = read_time(text, context).map_err(problem)?;
@@ -816,7 +832,7 @@ fn read_time<'c, 'a>(text: &str, context: &'c TextContext<'a>) -> Decoded<(Decod
         return Err(Problem::BadFormat);
     }
     read.check_daylight()?;
-    // A zone whose offset changes says nothing without a date.
+    // A zone with a varying offset cannot be resolved without a date.
     if let Some(NamedOffset::Zone(zone)) = &read.zone
         && (read.filled.has(Mask::DAYLIGHT)
             || (zone.fixed_seconds().is_none() && !read.filled.has(Mask::DATE)))
@@ -827,7 +843,7 @@ fn read_time<'c, 'a>(text: &str, context: &'c TextContext<'a>) -> Decoded<(Decod
 }
 
 impl Decoder<'_, '_> {
-    /// Seconds east of UTC of a time of day.
+    /// Returns the UTC offset, in seconds east, for a `timetz` input with the time of day `time`.
     fn time_offset(&self, time: i64) -> Decoded<i64> {
         if self.zone.is_none() && self.filled.has(Mask::ZONE) {
             return Ok(self.offset);

@@ -1,8 +1,11 @@
-//! Intervals: months, days and microseconds, each with its own sign.
+//! The `interval` type: months, days and microseconds, each with its own sign.
 //!
-//! The three are kept apart since a month has no fixed number of days, and a day none of hours. Where one number
-//! is needed (comparison, sums of fractions) a month has 30 days and a day 24 hours. Fractions of a larger unit
-//! go down to smaller ones, never the other way, unless `justify_days` and its like are asked.
+//! The three fields are stored separately because the length of a month or a day varies. When a
+//! conversion is unavoidable (comparison and fractional results), a month counts as 30 days and a
+//! day as 24 hours. Fractions cascade from larger units to smaller ones. Only the `justify`
+//! functions convert smaller units to larger ones.
+//!
+//! Arithmetic fails with 22008 if a field overflows.
 
 use std::cmp::Ordering;
 
@@ -12,7 +15,7 @@ use super::{DAY_MICROS, SECOND_MICROS};
 
 pub const MONTH_DAYS: i64 = 30;
 
-/// A length of time.
+/// An SQL `interval` value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Interval {
     pub months: i32,
@@ -20,12 +23,12 @@ pub struct Interval {
     pub micros: i64,
 }
 
-/// `22008`.
+/// Returns the error (22008) for interval overflow.
 pub fn interval_out_of_range() -> SqlError {
     SqlError::new(SqlState::DatetimeFieldOverflow, "interval out of range")
 }
 
-/// A double that is a whole number up to a millionth, made whole.
+/// Rounds to six decimal places to remove floating-point error, like PostgreSQL's `TSROUND`.
 fn near_whole(value: f64) -> f64 {
     (value * 1e6).round_ties_even() / 1e6
 }
@@ -36,7 +39,7 @@ fn to_i32(value: f64) -> SqlResult<i32> {
 }
 
 fn to_i64(value: f64) -> SqlResult<i64> {
-    // 2^63 is the first double out of range.
+    // 2^63 is the smallest double that does not fit in an `i64`.
     let limit = 9_223_372_036_854_775_808.0;
     if (-limit..limit).contains(&value) { Ok(value as i64) } else { Err(interval_out_of_range()) }
 }
@@ -46,13 +49,14 @@ impl Interval {
         Interval { months, days, micros }
     }
 
-    /// Microseconds, by which intervals are compared.
+    /// Returns the total length in microseconds, assuming 30-day months and 24-hour days. SQL
+    /// compares intervals by this value.
     pub fn span(self) -> i128 {
         let days = i128::from(self.months) * i128::from(MONTH_DAYS) + i128::from(self.days);
         days * i128::from(DAY_MICROS) + i128::from(self.micros)
     }
 
-    /// An interval of this span: the one with most months.
+    /// Returns the interval with the given [`Interval::span`], using the largest possible units.
     pub fn from_span(span: i128) -> Interval {
         let part = |span: i128, unit: i128, least: i64, most: i64| {
             (span / unit).clamp(i128::from(least), i128::from(most))
@@ -66,7 +70,7 @@ impl Interval {
         Interval::new(months as i32, days as i32, micros as i64)
     }
 
-    /// Errors: 22008 where a part overflows; so do all operations below.
+    /// Adds two intervals field by field. Errors: 22008 on overflow.
     pub fn plus(self, other: Interval) -> SqlResult<Interval> {
         let sum = || {
             Some(Interval {
@@ -103,7 +107,7 @@ impl Interval {
         Interval::with_rest(months, days, self.micros as f64 * factor, lost)
     }
 
-    /// Error: 22012 for zero.
+    /// Implements `interval / float8`. Errors: 22012 for a zero divisor, 22008 on overflow.
     pub fn divide(self, divisor: f64) -> SqlResult<Interval> {
         if divisor == 0.0 {
             return Err(SqlError::new(SqlState::DivisionByZero, "division by zero"));
@@ -114,7 +118,8 @@ impl Interval {
         Interval::with_rest(whole.0, whole.1, self.micros as f64 / divisor, lost)
     }
 
-    /// The interval with the lost fractions of a month and of a day in its smaller units.
+    /// Builds an interval, cascading `remainders` (the fractional month and the fractional day)
+    /// into smaller units.
     fn with_rest(months: i32, days: i32, micros: f64, lost: (f64, f64)) -> SqlResult<Interval> {
         let day_seconds = 86_400.0;
         let more_days = near_whole(lost.0 * MONTH_DAYS as f64);
@@ -130,7 +135,8 @@ impl Interval {
         Ok(Interval::new(months, days, to_i64(micros)?))
     }
 
-    /// Whole days out of the hours, with one sign for both.
+    /// Implements `justify_hours`: converts 24-hour periods to days, and gives the days and the
+    /// time the same sign.
     pub fn justify_hours(self) -> SqlResult<Interval> {
         let moved = i64::from(self.days) + self.micros / DAY_MICROS;
         let (days, micros) = one_sign(moved, self.micros % DAY_MICROS, DAY_MICROS);
@@ -138,7 +144,8 @@ impl Interval {
         Ok(Interval { days, micros, ..self })
     }
 
-    /// Whole months out of the days, with one sign for both.
+    /// Implements `justify_days`: converts 30-day periods to months, and gives the months and the
+    /// days the same sign.
     pub fn justify_days(self) -> SqlResult<Interval> {
         let days = i64::from(self.days);
         let moved = i64::from(self.months) + days / MONTH_DAYS;
@@ -147,7 +154,8 @@ impl Interval {
         Ok(Interval { months, days: days as i32, ..self })
     }
 
-    /// Both at once, with one sign for all.
+    /// Implements `justify_interval`: combines `justify_hours` and `justify_days`, and gives all
+    /// fields the same sign.
     pub fn justify(self) -> SqlResult<Interval> {
         let (mut months, mut days, mut micros) =
             (i64::from(self.months), i64::from(self.days), self.micros);
@@ -166,7 +174,8 @@ impl Interval {
     }
 }
 
-/// Two parts of a sum with the same sign; `unit` of the small one make one of the large one.
+/// Adjusts two fields to have the same sign without changing their total. One `large` equals `unit`
+/// times one `small`.
 fn one_sign(large: i64, small: i64, unit: i64) -> (i64, i64) {
     if large > 0 && small < 0 {
         (large - 1, small + unit)
@@ -184,7 +193,8 @@ impl PartialOrd for Interval {
 }
 
 impl Ord for Interval {
-    /// Compares by span, then by parts. SQL's comparisons look at [`Interval::span`] alone.
+    /// Compares by span, then by fields, to be consistent with `Eq`. SQL comparisons use only
+    /// [`Interval::span`].
     fn cmp(&self, other: &Interval) -> Ordering {
         let parts = |i: &Interval| (i.span(), i.months, i.days);
         parts(self).cmp(&parts(other))

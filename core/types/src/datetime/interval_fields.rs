@@ -1,13 +1,14 @@
-//! The fields and the precision that an interval is limited to: `INTERVAL DAY TO SECOND(3)`.
+//! Interval type modifiers: the field restriction and precision in `INTERVAL DAY TO SECOND(3)`.
 //!
-//! As a type modifier they are `fields << 16 | precision`, where `fields` has a bit for each field and 7FFF stands
-//! for all, and a precision of FFFF for none. -1 is neither.
+//! The type modifier is `fields << 16 | precision`, where `fields` has one bit per field. A
+//! `fields` value of 7FFF means all fields, and a precision of FFFF means unspecified. The modifier
+//! is -1 if neither is restricted.
 
 use super::interval::Interval;
 use super::keywords::Unit;
 use super::{HOUR_MICROS, MINUTE_MICROS, round_half_away};
 
-/// Which fields an interval has.
+/// The set of fields to which an interval type is restricted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fields(u16);
 
@@ -19,7 +20,7 @@ const MINUTE: u16 = 1 << 11;
 const SECOND: u16 = 1 << 12;
 const NO_PRECISION: i32 = 0xFFFF;
 
-/// Every choice of fields that SQL has, and how a type is called with it.
+/// The field restrictions that SQL allows, with their spelling in a type name.
 const NAMES: &[(u16, &str)] = &[
     (YEAR, "year"),
     (MONTH, "month"),
@@ -40,7 +41,7 @@ impl Fields {
     pub const ALL: Fields = Fields(0x7FFF);
     pub(super) const MINUTE_TO_SECOND: Fields = Fields(MINUTE | SECOND);
 
-    /// `day to second` and its like, in lower case.
+    /// Looks up a lowercase field restriction such as `day to second`.
     pub fn named(name: &str) -> Option<Fields> {
         NAMES.iter().find(|(_, known)| *known == name).map(|(bits, _)| Fields(*bits))
     }
@@ -49,7 +50,7 @@ impl Fields {
         if typmod < 0 { Fields::ALL } else { Fields((typmod >> 16) as u16 & 0x7FFF) }
     }
 
-    /// The type modifier; -1 where nothing is limited.
+    /// Encodes the fields and `precision` as a type modifier. Returns -1 if neither is restricted.
     pub fn typmod(self, precision: Option<i32>) -> i32 {
         if self == Fields::ALL && precision.is_none() {
             return -1;
@@ -57,7 +58,8 @@ impl Fields {
         i32::from(self.0) << 16 | precision.unwrap_or(NO_PRECISION)
     }
 
-    /// The smallest unit, which a number without a unit has.
+    /// Returns the least significant field, which is the unit of a number without a unit in
+    /// interval input.
     pub(super) fn last_unit(self) -> Unit {
         match self.0 {
             YEAR => Unit::Year,
@@ -70,12 +72,12 @@ impl Fields {
     }
 }
 
-/// Digits behind the point of seconds; `None` for all six.
+/// Returns the number of fractional second digits, or `None` if unspecified.
 fn precision(typmod: i32) -> Option<i32> {
     Some(typmod & 0xFFFF).filter(|precision| typmod >= 0 && *precision != NO_PRECISION)
 }
 
-/// What a type is called beside `interval`, as ` day to second(3)`.
+/// Formats a type modifier as the suffix of the type name `interval`, such as ` day to second(3)`.
 pub fn suffix(typmod: i32) -> String {
     let fields = Fields::of_typmod(typmod);
     let name = NAMES.iter().find(|(bits, _)| *bits == fields.0);
@@ -83,7 +85,8 @@ pub fn suffix(typmod: i32) -> String {
     precision(typmod).map_or(name.clone(), |digits| format!("{name}({digits})"))
 }
 
-/// The interval without what is smaller than its fields, and rounded.
+/// Applies a type modifier: discards fields below the least significant allowed field and rounds
+/// the seconds to the precision.
 pub fn limit(interval: Interval, typmod: i32) -> Interval {
     let Interval { mut months, mut days, mut micros } = interval;
     match Fields::of_typmod(typmod).last_unit() {
@@ -104,7 +107,7 @@ pub fn limit(interval: Interval, typmod: i32) -> Interval {
 mod tests {
     use super::*;
 
-    /// As PostgreSQL 15 stores them in `atttypmod`.
+    /// The expected values are PostgreSQL 15's `atttypmod`.
     #[test]
     fn type_modifiers() {
         for (name, precision, typmod, shown) in [

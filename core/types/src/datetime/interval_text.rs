@@ -1,13 +1,13 @@
-//! Text input and output of intervals.
+//! Text input and output for intervals.
 //!
 //! ```text
-//!   1 year 2 months -3 days 04:05:06.7     units in any order, a time
-//!   1-2 3 4:05:06                          SQL: years-months days time
+//!   1 year 2 months -3 days 04:05:06.7     PostgreSQL: units in any order, and a time
+//!   1-2 3 4:05:06                          SQL standard: years-months days time
 //!   P1Y2M3DT4H5M6.7S                       ISO 8601
-//!   @ 1 week ago
+//!   @ 1 week ago                           PostgreSQL verbose
 //! ```
 //!
-//! Source: manual, 8.5.4.
+//! Source: PostgreSQL manual, section 8.5.4.
 
 use basalt_base::SqlResult;
 
@@ -19,7 +19,8 @@ use super::lexer::{Kind, Token, scan};
 use super::{DAY_MICROS, HOUR_MICROS, MINUTE_MICROS, SECOND_MICROS};
 use crate::format_settings::IntervalStyle;
 
-/// The parts as they are gathered; years apart from months, as errors tell them apart.
+/// The fields of an interval being parsed. Years and months are separate because overflow of a
+/// single field and overflow of their sum are different errors.
 #[derive(Default)]
 struct Sum {
     years: i32,
@@ -39,7 +40,7 @@ impl Sum {
         self.add_fraction(fraction, scale)
     }
 
-    /// A fraction of a unit of so many microseconds.
+    /// Adds `fraction` of a unit that is `scale` microseconds long.
     fn add_fraction(&mut self, fraction: f64, scale: i64) -> Decoded<()> {
         let exact = fraction * scale as f64;
         let mut micros = exact as i64;
@@ -55,7 +56,7 @@ impl Sum {
         add(&mut self.days, whole, scale)
     }
 
-    /// A fraction of a unit of so many days.
+    /// Adds `fraction` of a unit that is `scale` days long.
     fn add_fraction_of_days(&mut self, fraction: f64, scale: i32) -> Decoded<()> {
         let exact = fraction * f64::from(scale);
         self.add_days(exact as i64, 1)?;
@@ -118,7 +119,7 @@ fn add(sum: &mut i32, value: i64, scale: i32) -> Decoded<()> {
     Ok(())
 }
 
-/// Text input of `interval` with a type modifier, which says what a number without a unit is.
+/// Parses an `interval`. The type modifier determines the unit of a number that has none.
 pub fn parse_interval(text: &str, modifier: i32, style: IntervalStyle) -> SqlResult<Interval> {
     let fields = Fields::of_typmod(modifier);
     let read = match by_units(text, fields, style) {
@@ -132,10 +133,12 @@ pub fn parse_interval(text: &str, modifier: i32, style: IntervalStyle) -> SqlRes
     sum.interval()
 }
 
-/// Reads from the right, so that units come before their numbers.
+/// Parses the PostgreSQL and SQL-standard formats. Tokens are processed from right to left so that
+/// each unit is seen before its number.
 fn by_units(text: &str, fields: Fields, style: IntervalStyle) -> Decoded<Sum> {
     let tokens = scan(text, |letters| word(letters).is_some())?;
-    // In SQL's style a sign in front counts for all, if it is the only one.
+    // In the `sql_standard` style, a leading minus applies to all fields unless another field has a
+    // sign.
     let is_signed = |token: &Token| token.text.starts_with(['-', '+']);
     let all_negative = style == IntervalStyle::SqlStandard
         && tokens.first().is_some_and(|first| first.text.starts_with('-'))
@@ -173,7 +176,7 @@ fn by_units(text: &str, fields: Fields, style: IntervalStyle) -> Decoded<Sum> {
                 if own == Unit::Second && part != 0.0 {
                     mark(&mut seen, &[Unit::Millisecond, Unit::Microsecond])?;
                 }
-                // `3 4 hours` are days and hours.
+                // In `3 4 hours`, the number before the hours is days.
                 unit = Some(if own == Unit::Hour { Unit::Day } else { own });
             }
         }
@@ -187,7 +190,7 @@ fn by_units(text: &str, fields: Fields, style: IntervalStyle) -> Decoded<Sum> {
     Ok(sum)
 }
 
-/// Each unit comes once.
+/// Records `units` as seen. Fails if one of them has already occurred.
 fn mark(seen: &mut Vec<Unit>, units: &[Unit]) -> Decoded<()> {
     if units.iter().any(|unit| seen.contains(unit)) {
         return Err(Problem::BadFormat);
@@ -196,7 +199,7 @@ fn mark(seen: &mut Vec<Unit>, units: &[Unit]) -> Decoded<()> {
     Ok(())
 }
 
-/// `[-]hh:mm[:ss[.ffffff]]` in microseconds.
+/// Parses `[-]hh:mm[:ss[.ffffff]]` into microseconds.
 fn time(text: &str, fields: Fields) -> Decoded<i64> {
     let unsigned = text.trim_start_matches(['-', '+']);
     let [hour, minute, second, micros] = clock_time(unsigned, fields == Fields::MINUTE_TO_SECOND)?;
@@ -206,7 +209,8 @@ fn time(text: &str, fields: Fields) -> Decoded<i64> {
     Ok(if text.starts_with('-') { -total } else { total })
 }
 
-/// A number of a unit, `1.5` or SQL's `years-months`: unit, whole part, fraction.
+/// Parses a quantity of `unit`, such as `1.5`, and returns the unit, integer part and fraction. The
+/// SQL-standard form `years-months` is returned in months.
 fn number(text: &str, unit: Unit) -> Decoded<(Unit, i64, f64)> {
     let is_negative = text.starts_with('-');
     let sign = if is_negative { "-" } else { "" };
@@ -231,7 +235,8 @@ fn number(text: &str, unit: Unit) -> Decoded<(Unit, i64, f64)> {
     Ok((unit, whole, if is_negative { -part } else { part }))
 }
 
-/// `PnYnMnDTnHnMnS`, `PnW`, `Pyyyy-mm-ddThh:mm:ss`, `PyyyymmddThhmmss`.
+/// Parses the ISO 8601 formats `PnYnMnDTnHnMnS`, `PnW`, `Pyyyy-mm-ddThh:mm:ss` and
+/// `PyyyymmddThhmmss`.
 fn iso8601(text: &str) -> Decoded<Sum> {
     let mut rest = text.strip_prefix('P').filter(|r| !r.is_empty()).ok_or(Problem::BadFormat)?;
     let mut sum = Sum::default();
@@ -295,7 +300,8 @@ fn iso8601(text: &str) -> Decoded<Sum> {
     Ok(sum)
 }
 
-/// Takes a number off the front: its whole part and its fraction, with the same sign.
+/// Consumes a number from `rest` and returns its integer part and fraction, which have the same
+/// sign.
 fn iso_number(rest: &mut &str) -> Decoded<(i64, f64)> {
     let unsigned = rest.strip_prefix('-').unwrap_or(rest);
     let end = unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len());
@@ -308,7 +314,7 @@ fn iso_number(rest: &mut &str) -> Decoded<(i64, f64)> {
     Ok((value.trunc() as i64, value - value.trunc()))
 }
 
-/// Years, months, days, hours, minutes, seconds and microseconds, each with its sign.
+/// Splits an interval into signed years, months, days, hours, minutes, seconds and microseconds.
 fn parts(interval: Interval) -> [i64; 7] {
     let (months, micros) = (i64::from(interval.months), interval.micros);
     [
@@ -322,7 +328,7 @@ fn parts(interval: Interval) -> [i64; 7] {
     ]
 }
 
-/// `ss[.ffffff]` without sign, of `width` digits at least.
+/// Formats unsigned seconds as `ss[.ffffff]`, with the integer part zero-padded to `width`.
 fn seconds(second: i64, micros: i64, width: usize) -> String {
     let whole = format!("{:0width$}", second.abs());
     if micros == 0 {
@@ -332,7 +338,7 @@ fn seconds(second: i64, micros: i64, width: usize) -> String {
     format!("{whole}.{}", digits.trim_end_matches('0'))
 }
 
-/// The text form of an interval.
+/// Formats an interval in the given `IntervalStyle`.
 pub fn interval_text(interval: Interval, style: IntervalStyle) -> String {
     match style {
         IntervalStyle::Postgres => postgres(interval),
@@ -342,7 +348,8 @@ pub fn interval_text(interval: Interval, style: IntervalStyle) -> String {
     }
 }
 
-/// `1 year -2 days +03:04:05`: a plus only behind a negative part.
+/// Formats the `postgres` style, such as `1 year -2 days +03:04:05`. A plus sign appears only after
+/// a negative field.
 fn postgres(interval: Interval) -> String {
     let [years, months, days, hours, minutes, second, micros] = parts(interval);
     let mut words = Vec::new();
@@ -367,7 +374,8 @@ fn postgres(interval: Interval) -> String {
     words.join(" ")
 }
 
-/// `@ 1 year 2 days ago`: the first part says whether it is ago, and the others are seen from there.
+/// Formats the `postgres_verbose` style, such as `@ 1 year 2 days ago`. If the first nonzero field
+/// is negative, all fields are negated and `ago` is appended.
 fn verbose(interval: Interval) -> String {
     let [years, months, days, hours, minutes, second, micros] = parts(interval);
     let mut text = "@".to_owned();
@@ -395,7 +403,8 @@ fn verbose(interval: Interval) -> String {
     text
 }
 
-/// `1-2`, `3 04:05:06`, or `+1-2 +3 +4:05:06` for what SQL has no interval for.
+/// Formats the `sql_standard` style: `1-2`, `3 4:05:06`, or `+1-2 +3 +4:05:06` for a value that the
+/// SQL standard cannot express.
 fn sql_standard(interval: Interval) -> String {
     let parts = parts(interval);
     let has_negative = parts.iter().any(|part| *part < 0);

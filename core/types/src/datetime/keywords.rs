@@ -1,32 +1,34 @@
-//! The words of dates and times, and the units of intervals.
+//! Keywords of date and time input, and interval units.
 
-/// What a word in a date or time means.
+/// A keyword in date or time input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Word {
-    /// From 1.
+    /// A month name, numbered from 1.
     Month(i64),
-    /// From Sunday, which is 0; nothing is made of it.
+    /// A weekday name, which is accepted and ignored.
     Weekday,
+    /// `pm` (true) or `am` (false).
     Afternoon(bool),
+    /// `bc` (true) or `ad` (false).
     BeforeChrist(bool),
     Now,
-    /// Days from today.
+    /// `yesterday`, `today` or `tomorrow`, as an offset in days from the current date.
     Day(i64),
     Epoch,
     Infinity,
     NegInfinity,
     Midnight,
-    /// Makes a standard time a daylight-saving one: `MET DST`.
+    /// The `DST` modifier, which adds an hour to a standard-time zone, as in `MET DST`.
     Daylight,
-    /// The `T` between date and time.
+    /// The ISO 8601 `T` between the date and the time.
     TimeFollows,
-    /// Says what the next number is.
+    /// A keyword that names the field of the following number.
     Label(Label),
-    /// `at`, `on`.
+    /// The noise words `at` and `on`, which are ignored.
     Filler,
 }
 
-/// What a number is, by the word before it.
+/// The field that a keyword assigns to the following number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Label {
     Year,
@@ -36,13 +38,13 @@ pub(super) enum Label {
     Minute,
     Second,
     Julian,
-    /// A time without colons.
+    /// A time without colons, after `T`.
     Time,
-    /// Accepted by none of the types.
+    /// A recognized field name that is not valid in input.
     Other,
 }
 
-/// Only so many letters count.
+/// The number of significant characters in a keyword (PostgreSQL's `TOKMAXLEN`).
 const LETTERS: usize = 10;
 
 #[rustfmt::skip]
@@ -77,12 +79,12 @@ fn cut(word: &str) -> &str {
     word.get(..LETTERS).unwrap_or(word)
 }
 
-/// The meaning of a word in lower case.
+/// Looks up a lowercase keyword.
 pub(super) fn word(text: &str) -> Option<Word> {
     WORDS.iter().find(|(known, _)| cut(known) == cut(text)).map(|(_, word)| *word)
 }
 
-/// A unit of an interval, and a field that `extract` and `date_trunc` know.
+/// An interval unit, also accepted as a field by `extract` and `date_trunc`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     Microsecond,
@@ -118,7 +120,7 @@ const UNITS: &[(Unit, &[&str])] = &[
 ];
 
 impl Unit {
-    /// The unit of this name in lower case, singular, plural or abbreviated.
+    /// Looks up a unit by its lowercase name, which may be singular, plural or abbreviated.
     pub fn named(text: &str) -> Option<Unit> {
         let is_it = |names: &&[&str]| names.iter().any(|name| cut(name) == cut(text));
         UNITS.iter().find(|(_, names)| is_it(names)).map(|(unit, _)| *unit)

@@ -1,40 +1,41 @@
-//! Cuts the text of a date, time or interval into tokens.
+//! The lexer for date, time and interval input.
 //!
 //! ```text
 //!   Sat 2024-02-29T13:14:15.5+05:30      word  date  word  time  signed
-//!   12:30 America/New_York               time  date (a name with punctuation in it)
+//!   12:30 America/New_York               time  date (a name that contains punctuation)
 //!   1 year -2 days                       number  word  signed  word
 //! ```
 //!
-//! Where a token ends follows PostgreSQL's input functions, on which the spellings they accept depend.
+//! Token boundaries follow PostgreSQL's `ParseDateTime`, because they determine which spellings are
+//! accepted.
 
 use super::input::Problem;
 
-/// What a token looks like; what it means depends on its neighbours.
+/// The lexical class of a token. Its meaning depends on the surrounding tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Digits, maybe with a fraction.
+    /// Digits with an optional fraction.
     Number,
-    /// Digits or letters with `-`, `/` or `.` between them.
+    /// Digits or letters separated by `-`, `/` or `.`.
     Date,
-    /// Begins with digits and a colon.
+    /// A token that starts with digits and a colon.
     Time,
-    /// A sign and digits, maybe with colons and the like.
+    /// A sign followed by digits, which may be separated by `:`, `.` or `-`.
     Signed,
-    /// Letters.
+    /// A run of letters.
     Word,
-    /// A sign and letters.
+    /// A sign followed by letters.
     SignedWord,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Token {
     pub kind: Kind,
-    /// In lower case.
+    /// The token's text, in lower case.
     pub text: String,
 }
 
-/// More tokens than that are no date.
+/// The maximum number of tokens in the input (PostgreSQL's `MAXDATEFIELDS`).
 const TOKENS_MAX: usize = 25;
 const BYTES_MAX: usize = 128 + 25;
 
@@ -71,7 +72,7 @@ impl Scanner<'_> {
         self.take_while(|b| b.is_ascii_digit());
     }
 
-    /// After the first digit.
+    /// Scans a token that starts with a digit.
     fn numeric(&mut self) -> Kind {
         self.digits();
         let delimiter = self.peek();
@@ -83,7 +84,7 @@ impl Scanner<'_> {
             b'-' | b'/' | b'.' => {
                 self.take();
                 if !self.peek().is_ascii_digit() {
-                    // A month by its name, or nothing.
+                    // The date has a month name, or ends with the delimiter.
                     self.take_while(|b| b.is_ascii_alphanumeric() || b == delimiter);
                     return Kind::Date;
                 }
@@ -98,12 +99,12 @@ impl Scanner<'_> {
         }
     }
 
-    /// After the first letter.
+    /// Scans a token that starts with a letter.
     fn word(&mut self, is_known: impl Fn(&str) -> bool) -> Kind {
         self.take_while(|b| b.is_ascii_alphabetic());
         let goes_on = match self.peek() {
             b'-' | b'/' | b'.' => true,
-            // `GMT+3` is one name, `jan5` and `t1200` are two tokens.
+            // `GMT+3` is a single zone name, but `jan5` and `t1200` are two tokens each.
             b'+' | b'0'..=b'9' => !is_known(&self.token),
             _ => false,
         };
@@ -114,7 +115,7 @@ impl Scanner<'_> {
         Kind::Date
     }
 
-    /// After the sign.
+    /// Scans the remainder of a token after its sign.
     fn signed(&mut self) -> Result<Kind, Problem> {
         self.skip_blanks();
         match self.peek() {
@@ -135,7 +136,8 @@ fn is_blank(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte == 0x0b
 }
 
-/// The tokens of a text. `is_known` says of letters whether they are a word of dates.
+/// Splits `text` into tokens. `is_keyword` returns whether a run of letters is a date keyword, which
+/// ends its token even if a digit follows.
 pub(super) fn scan(text: &str, is_known: impl Fn(&str) -> bool) -> Result<Vec<Token>, Problem> {
     if text.len() > BYTES_MAX {
         return Err(Problem::BadFormat);

@@ -1,20 +1,21 @@
-//! Dates, times, timestamps and intervals: the calendar, text in and out, fields and arithmetic.
+//! Date and time types: the calendar, text input and output, field extraction and arithmetic.
 //!
-//! A date counts days and a timestamp microseconds from 2000-01-01, in the Gregorian calendar extended to all
-//! years. PostgreSQL's range reaches from 4714-11-24 BC to year 5874897 (dates) or 294276 (timestamps), which is
-//! wider than that of any library, so the calendar here is own arithmetic: the year is counted from March, which
-//! puts the leap day last, in cycles of 400 years.
+//! A date is a number of days, and a timestamp a number of microseconds, since 2000-01-01 in the
+//! proleptic Gregorian calendar. PostgreSQL's range extends from 4714-11-24 BC to the year 5874897
+//! for dates and 294276 for timestamps. That is wider than date libraries support, so this module
+//! implements the calendar itself. It uses 400-year cycles and years that start in March, which
+//! puts the leap day last.
 //!
-//! | file | holds |
+//! | module | contents |
 //! |---|---|
 //! | [`zone`], `abbreviations` | time zones |
-//! | `scan`, `words`, `input`, `interval_text` | text input |
+//! | `lexer`, `keywords`, `input`, `interval_text` | text input |
 //! | `output`, `interval_text` | text output |
-//! | [`interval`], [`interval_fields`] | intervals, and what their type limits them to |
-//! | [`arithmetic`] | sums and differences of times and intervals |
+//! | [`interval`], [`interval_fields`] | intervals and their type modifiers |
+//! | [`arithmetic`] | addition and subtraction |
 //! | [`fields`] | `extract` and `date_trunc` |
 //!
-//! Source: manual, 8.5, 9.9 and appendix B.
+//! Source: PostgreSQL manual, sections 8.5 and 9.9 and appendix B.
 
 mod abbreviations;
 pub mod arithmetic;
@@ -38,22 +39,22 @@ pub use interval_text::{interval_text, parse_interval};
 pub use keywords::Unit;
 pub use output::{write_date, write_time, write_timestamp, write_timestamptz, write_timetz};
 
-/// Microseconds of a day.
+/// Microseconds per day.
 pub const DAY_MICROS: i64 = 86_400_000_000;
 pub const HOUR_MICROS: i64 = 3_600_000_000;
 pub const MINUTE_MICROS: i64 = 60_000_000;
 pub const SECOND_MICROS: i64 = 1_000_000;
-/// Days from 1970-01-01 to 2000-01-01.
+/// The number of days from the Unix epoch (1970-01-01) to 2000-01-01.
 pub const EPOCH_DAYS: i64 = 10_957;
-/// Julian day number of 2000-01-01.
+/// The Julian day number of 2000-01-01.
 pub const JULIAN_DAY: i64 = 2_451_545;
-/// 4714-11-24 BC, the first Julian day, and the first timestamp's day.
+/// The minimum date, 4714-11-24 BC (Julian day 0). It is also the day of the minimum timestamp.
 pub(super) const DATE_MIN: i64 = -JULIAN_DAY;
-/// 5874897-12-31.
+/// The maximum date, 5874897-12-31.
 pub(super) const DATE_MAX: i64 = 2_145_031_948;
-/// 294277-01-01: the first day without timestamps.
+/// The exclusive upper bound of timestamps, 294277-01-01, in days since 2000-01-01.
 const TIMESTAMP_DAYS_END: i64 = 106_751_983;
-/// Seconds by which a zone may differ from UTC are fewer than these.
+/// The exclusive upper bound on the magnitude of a UTC offset, in seconds.
 const ZONE_SECONDS_END: i32 = 16 * 3600;
 
 pub const DATE_INFINITY: i32 = i32::MAX;
@@ -61,23 +62,24 @@ pub const DATE_NEG_INFINITY: i32 = i32::MIN;
 pub const TIMESTAMP_INFINITY: i64 = i64::MAX;
 pub const TIMESTAMP_NEG_INFINITY: i64 = i64::MIN;
 
-/// A time of day on the clocks of a zone.
+/// A `timetz` value: a local time of day and its UTC offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TimeTz {
-    /// Since midnight, at most a whole day.
+    /// Microseconds since midnight, up to and including 24:00:00.
     pub micros: i64,
-    /// Seconds west of UTC, as PostgreSQL stores them.
+    /// The offset in seconds west of UTC, which is PostgreSQL's sign convention for storage.
     pub west: i32,
 }
 
 impl TimeTz {
-    /// Microseconds since midnight in UTC, not reduced to a day: what times are compared by, before the zone.
+    /// Returns the time in UTC as microseconds since midnight, without wrapping to 24 hours.
+    /// `timetz` values are ordered by this value first and by offset second.
     pub fn utc_micros(self) -> i64 {
         self.micros + i64::from(self.west) * SECOND_MICROS
     }
 }
 
-/// A day of the calendar. Year 0 is 1 BC.
+/// A calendar date with an astronomical year number (year 0 is 1 BC).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Civil {
     pub year: i64,
@@ -85,7 +87,7 @@ pub struct Civil {
     pub day: i64,
 }
 
-/// Days since 2000-01-01 of a day of the calendar; months outside 1..=12 are not checked.
+/// Converts a calendar date to days since 2000-01-01. The fields are not validated.
 pub fn days_from_civil(civil: Civil) -> i64 {
     let year = if civil.month <= 2 { civil.year - 1 } else { civil.year };
     let cycle = year.div_euclid(400);
@@ -93,11 +95,11 @@ pub fn days_from_civil(civil: Civil) -> i64 {
     let month_from_march = (civil.month + 9) % 12;
     let day_of_year = (153 * month_from_march + 2) / 5 + civil.day - 1;
     let day_of_cycle = year_of_cycle * 365 + year_of_cycle / 4 - year_of_cycle / 100 + day_of_year;
-    // 730,425 days from 0000-03-01 to 2000-01-01.
+    // There are 730,425 days from 0000-03-01 to 2000-01-01.
     cycle * 146_097 + day_of_cycle - 730_425
 }
 
-/// The day of the calendar, of days since 2000-01-01.
+/// Converts days since 2000-01-01 to a calendar date.
 pub fn civil_from_days(days: i64) -> Civil {
     let shifted = days + 730_425;
     let cycle = shifted.div_euclid(146_097);
@@ -114,7 +116,7 @@ pub fn civil_from_days(days: i64) -> Civil {
     Civil { year, month, day }
 }
 
-/// Days of a month.
+/// Returns the number of days in a month.
 pub fn month_days(year: i64, month: i64) -> i64 {
     let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
     match month {
@@ -125,26 +127,27 @@ pub fn month_days(year: i64, month: i64) -> i64 {
     }
 }
 
-/// `22008`.
+/// Returns the error (22008) for an out-of-range value of the named type.
 pub fn out_of_range(what: &str) -> SqlError {
     SqlError::new(SqlState::DatetimeFieldOverflow, format!("{what} out of range"))
 }
 
-/// Whether a timestamp read from bytes is one: infinite or within PostgreSQL's range.
+/// Returns whether a timestamp is infinite or within PostgreSQL's range.
 pub fn timestamp_is_valid(micros: i64) -> bool {
     micros == TIMESTAMP_INFINITY
         || micros == TIMESTAMP_NEG_INFINITY
         || (DATE_MIN * DAY_MICROS..TIMESTAMP_DAYS_END * DAY_MICROS).contains(&micros)
 }
 
-/// Whether a date read from bytes is one.
+/// Returns whether a date is infinite or within PostgreSQL's range.
 pub fn date_is_valid(days: i32) -> bool {
     days == DATE_INFINITY
         || days == DATE_NEG_INFINITY
         || (DATE_MIN..=DATE_MAX).contains(&i64::from(days))
 }
 
-/// Midnight of the day.
+/// Converts a date to the timestamp at its midnight. Errors: 22008 if the date is outside the
+/// timestamp range.
 pub fn date_to_timestamp(days: i32) -> SqlResult<i64> {
     match days {
         DATE_INFINITY => Ok(TIMESTAMP_INFINITY),
@@ -156,18 +159,17 @@ pub fn date_to_timestamp(days: i32) -> SqlResult<i64> {
     }
 }
 
-/// The day a timestamp is in.
+/// Returns the date part of a timestamp. Infinities are preserved.
 pub fn timestamp_to_date(micros: i64) -> i32 {
     match micros {
         TIMESTAMP_INFINITY => DATE_INFINITY,
         TIMESTAMP_NEG_INFINITY => DATE_NEG_INFINITY,
-        micros => {
-            i32::try_from(micros.div_euclid(DAY_MICROS)).expect("a timestamp's day is a date")
-        }
+        micros => i32::try_from(micros.div_euclid(DAY_MICROS))
+            .expect("timestamp range is within date range"),
     }
 }
 
-/// A date moved by days; infinite dates stay.
+/// Adds `days` to a date. Infinities are unchanged. Errors: 22008 if the result is out of range.
 pub fn add_days(date: i32, days: i64) -> SqlResult<i32> {
     if date == DATE_INFINITY || date == DATE_NEG_INFINITY {
         return Ok(date);
@@ -179,17 +181,18 @@ pub fn add_days(date: i32, days: i64) -> SqlResult<i32> {
     i32::try_from(moved).map_err(|_| out_of_range("date"))
 }
 
-/// Whether a time of day read from bytes is one.
+/// Returns whether a time of day is between 00:00:00 and 24:00:00, inclusive.
 pub fn time_is_valid(micros: i64) -> bool {
     (0..=DAY_MICROS).contains(&micros)
 }
 
-/// Whether a time of day with its zone read from bytes is one.
+/// Returns whether both the time of day and the UTC offset are in range.
 pub fn timetz_is_valid(time: TimeTz) -> bool {
     time_is_valid(time.micros) && time.west.unsigned_abs() < ZONE_SECONDS_END.unsigned_abs()
 }
 
-/// Microseconds with so many fraction digits of a second, half away from zero. `i64::MIN` and `MAX` stay.
+/// Rounds microseconds to `digits` fractional second digits, half away from zero. Returns the input
+/// unchanged unless `digits` is between 0 and 5.
 pub fn round_half_away(micros: i64, digits: i32) -> i64 {
     if !(0..6).contains(&digits) {
         return micros;
@@ -200,9 +203,9 @@ pub fn round_half_away(micros: i64, digits: i32) -> i64 {
     if micros < 0 { -rounded } else { rounded }
 }
 
-/// Rounds to `timestamp(p)`: `precision` fraction digits, half away from zero.
+/// Rounds a timestamp to `precision` fractional second digits, half away from zero.
 ///
-/// Errors: 22008 for what rounds to the first moment after the last timestamp. PostgreSQL lets that one in.
+/// Errors: 22008 if rounding exceeds the maximum timestamp. PostgreSQL accepts that value.
 pub fn round_timestamp(micros: i64, precision: i32) -> SqlResult<i64> {
     if is_infinite(micros) {
         return Ok(micros);
@@ -211,7 +214,7 @@ pub fn round_timestamp(micros: i64, precision: i32) -> SqlResult<i64> {
     if timestamp_is_valid(rounded) { Ok(rounded) } else { Err(out_of_range("timestamp")) }
 }
 
-/// Whether a timestamp is one of the two infinities.
+/// Returns whether a timestamp is `infinity` or `-infinity`.
 pub fn is_infinite(micros: i64) -> bool {
     micros == TIMESTAMP_INFINITY || micros == TIMESTAMP_NEG_INFINITY
 }

@@ -1,4 +1,4 @@
-//! Text output of dates and times in the session's style.
+//! Text output for dates and times, according to `DateStyle`.
 //!
 //! | `DateStyle` | `timestamptz` in Europe/Prague |
 //! |---|---|
@@ -20,17 +20,17 @@ use crate::format_settings::{DateOrder, DateStyle, TextStyle};
 const MONTHS: [&str; 12] =
     ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 const WEEKDAYS: [&str; 7] = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
-/// Longer names of zones are cut.
+/// The maximum length of a zone abbreviation in output. Longer ones are truncated.
 const ABBREVIATION_MAX: usize = 10;
 
-/// Appends text to bytes, which cannot fail.
+/// `write!` for a `Vec<u8>`, which cannot fail.
 macro_rules! put {
     ($out:expr, $($text:tt)*) => {
-        write!($out, $($text)*).expect("a vector takes any bytes")
+        write!($out, $($text)*).expect("writing to a Vec cannot fail")
     };
 }
 
-/// The year as it is shown, without its BC.
+/// Returns the positive year number to display. `write_era` adds the `BC` suffix.
 fn shown_year(civil: Civil) -> i64 {
     if civil.year <= 0 { 1 - civil.year } else { civil.year }
 }
@@ -56,7 +56,7 @@ pub fn write_date(days: i32, style: &TextStyle, out: &mut Vec<u8>) {
     write_era(civil, out);
 }
 
-/// A day in the styles that have numbers only.
+/// Appends a date in one of the numeric styles: ISO, SQL or German.
 fn write_day(civil: Civil, style: DateStyle, order: DateOrder, out: &mut Vec<u8>) {
     let (year, month, day) = (shown_year(civil), civil.month, civil.day);
     match style {
@@ -86,13 +86,13 @@ pub fn write_time(micros: i64, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a time of day with its zone.
+/// Appends a time of day followed by its UTC offset.
 pub fn write_timetz(time: TimeTz, out: &mut Vec<u8>) {
     write_time(time.micros, out);
     write_offset(-time.west, out);
 }
 
-/// `+hh[:mm[:ss]]`, as short as it can be.
+/// Appends a UTC offset as `+hh[:mm[:ss]]`, omitting trailing zero fields.
 fn write_offset(seconds: i32, out: &mut Vec<u8>) {
     let sign = if seconds < 0 { '-' } else { '+' };
     let seconds = seconds.abs();
@@ -110,7 +110,7 @@ pub fn write_timestamp(micros: i64, style: &TextStyle, out: &mut Vec<u8>) {
     write_moment(micros, None, style, out);
 }
 
-/// Appends a timestamp with time zone, as the clocks of the session's zone showed it.
+/// Appends a `timestamptz` in the session's time zone.
 pub fn write_timestamptz(micros: i64, style: &TextStyle, out: &mut Vec<u8>) {
     if super::is_infinite(micros) {
         return write_moment(micros, None, style, out);

@@ -1,14 +1,15 @@
-//! JSON values: what `json` and `jsonb` are checked and computed with.
+//! Parsing and formatting of `json` and `jsonb` values.
 //!
-//! A value of either type is its text. That of `json` stays as it was written. That of `jsonb` is canonical, so that
-//! its parts are canonical, too, and can be taken out of it as they are:
+//! Both types are stored as text. A `json` value keeps its input text. A `jsonb` value is
+//! canonicalized, so any nested value is also canonical and can be extracted as a substring:
 //!
 //! ```text
-//!   {"b":1, "aa":[1e2,1.50 ], "b":"\u00e9"}    as json
-//!   {"b": "é", "aa": [100, 1.50]}              as jsonb: keys once, by length and bytes; numbers as `numeric`
+//!   {"b":1, "aa":[1e2,1.50 ], "b":"\u00e9"}    json
+//!   {"b": "é", "aa": [100, 1.50]}              jsonb: unique keys sorted by length, then bytewise; numbers as `numeric`
 //! ```
 //!
-//! Equal values of `jsonb` may still differ in text, by the zeros behind a point: [`super::keycode`] has their order.
+//! Equal `jsonb` values can still have different text, because numbers keep trailing fractional
+//! zeros. Their order and equality are defined by the memcomparable key encoding.
 
 mod parse;
 pub mod path;
@@ -19,34 +20,38 @@ pub use parse::{check, parse, parse_canonical, unescaped};
 
 use basalt_base::SqlResult;
 
-/// Levels of arrays and objects within each other (54001): functions recurse once a level.
+/// The maximum nesting depth of arrays and objects (error 54001). Bounds the recursion of JSON
+/// functions.
 pub const JSON_DEPTH_MAX: usize = 512;
-/// Scalars, arrays and objects of a value that is taken apart (54000): each takes some tens of bytes meanwhile.
+/// The maximum number of nodes in a parsed [`Json`] tree (error 54000). Bounds memory, because each
+/// node takes tens of bytes.
 pub const JSON_NODES_MAX: usize = 2 << 20;
 
-/// A value, taken apart.
+/// A parsed JSON value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Json {
     Null,
     Bool(bool),
-    /// As it is written in its type.
+    /// The number's text: as written for `json`, normalized for `jsonb`.
     Number(String),
     String(String),
     Array(Vec<Json>),
-    /// For `jsonb`, in canonical order: see [`Json::canonical_object`].
+    /// The members of an object. For `jsonb`, they are in the order given by
+    /// [`Json::canonical_object`].
     Object(Vec<(String, Json)>),
 }
 
-/// The canonical text of any JSON text.
+/// Converts JSON text to canonical `jsonb` text.
 ///
-/// Errors: 22P02, 22P05 for `\u0000`, 22003 for a number beyond `numeric`, 54000 and 54001 for too many parts or
-/// levels.
+/// Errors: 22P02 for invalid syntax, 22P05 for `\u0000`, 22003 for a number out of range for
+/// `numeric`, 54000 for too many nodes, 54001 for excessive nesting.
 pub fn canonical(text: &str) -> SqlResult<String> {
     Ok(parse_canonical(text)?.to_string())
 }
 
 impl Json {
-    /// An object of `jsonb`: shorter keys first, then by their bytes; of a key that is there twice the last value.
+    /// Builds a `jsonb` object. Keys are sorted by length and then bytewise, and the last value of
+    /// a duplicate key wins.
     pub fn canonical_object(mut fields: Vec<(String, Json)>) -> Json {
         fields.sort_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
         let mut unique: Vec<(String, Json)> = Vec::with_capacity(fields.len());
@@ -63,7 +68,7 @@ impl Json {
         !matches!(self, Json::Array(_) | Json::Object(_))
     }
 
-    /// What `jsonb_typeof` calls it.
+    /// Returns the type name that `jsonb_typeof` reports.
     pub fn kind(&self) -> &'static str {
         match self {
             Json::Null => "null",
@@ -100,14 +105,14 @@ impl Json {
         }
     }
 
-    /// Without any blanks, as functions of `json` write.
+    /// Formats the value without whitespace, as the `json` functions do.
     pub fn to_compact(&self) -> String {
         let mut out = String::new();
         self.write(&Spacing { comma: ",", colon: ":" }, &mut out);
         out
     }
 
-    /// A line for each part, as `jsonb_pretty` gives it.
+    /// Formats the value with one element per line, as `jsonb_pretty` does.
     pub fn to_pretty(&self) -> String {
         let mut out = String::new();
         self.write_pretty(0, &mut out);
@@ -147,7 +152,7 @@ impl Json {
     }
 }
 
-/// The text that `jsonb` has.
+/// Formats the value with the spacing of canonical `jsonb` text.
 impl std::fmt::Display for Json {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut out = String::new();
@@ -156,7 +161,7 @@ impl std::fmt::Display for Json {
     }
 }
 
-/// What stands between the parts.
+/// The separators to write between elements and after keys.
 struct Spacing {
     comma: &'static str,
     colon: &'static str,
@@ -164,7 +169,7 @@ struct Spacing {
 
 const CANONICAL: Spacing = Spacing { comma: ", ", colon: ": " };
 
-/// Appends a text with its quotes, and escapes where JSON needs them.
+/// Appends `text` as a quoted and escaped JSON string.
 pub fn write_string(text: &str, out: &mut String) {
     out.push('"');
     for c in text.chars() {
@@ -176,7 +181,9 @@ pub fn write_string(text: &str, out: &mut String) {
             '\n' => out.push_str("\\n"),
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
-            c if c < ' ' => write!(out, "\\u{:04x}", u32::from(c)).expect("strings take any text"),
+            c if c < ' ' => {
+                write!(out, "\\u{:04x}", u32::from(c)).expect("writing to a String cannot fail")
+            }
             c => out.push(c),
         }
     }

@@ -1,23 +1,26 @@
-//! Reads JSON, with the errors of PostgreSQL's `jsonapi.c`.
+//! A JSON parser whose error messages match PostgreSQL's `jsonapi.c`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
 use super::{JSON_DEPTH_MAX, JSON_NODES_MAX, Json};
 use crate::Numeric;
 
-/// Whether a text is JSON. As in PostgreSQL, any four digits may stand behind `\u`.
+/// Validates JSON syntax without building a tree. As in PostgreSQL, `\u` may be followed by any
+/// four hexadecimal digits.
 ///
-/// Errors: 22P02, 54001.
+/// Errors: 22P02 for invalid syntax, 54001 for excessive nesting.
 pub fn check(text: &str) -> SqlResult<()> {
     read(text, Purpose::Check).map(drop)
 }
 
-/// The value as it is written: all fields in their order, numbers as they are. Errors as [`super::canonical`].
+/// Parses with `json` semantics, preserving key order, duplicate keys and number text. Errors: as
+/// [`super::canonical`].
 pub fn parse(text: &str) -> SqlResult<Json> {
     read(text, Purpose::Keep)
 }
 
-/// The value as one of `jsonb`. Errors as [`super::canonical`].
+/// Parses with `jsonb` semantics, sorting and deduplicating keys and normalizing numbers. Errors:
+/// as [`super::canonical`].
 pub fn parse_canonical(text: &str) -> SqlResult<Json> {
     read(text, Purpose::Canonical)
 }
@@ -32,10 +35,10 @@ fn read(text: &str, purpose: Purpose) -> SqlResult<Json> {
     }
 }
 
-/// What a text is read for.
+/// The kind of output that the parser builds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// No value is made.
+    /// Validates the syntax only.
     Check,
     Keep,
     Canonical,
@@ -43,7 +46,7 @@ enum Purpose {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
-    /// With its quotes.
+    /// A string. The token text includes the quotes.
     String,
     Number,
     True,
@@ -160,7 +163,7 @@ impl<'t> Parser<'t> {
         Ok(())
     }
 
-    /// Passes a string, whose escapes are looked at but not undone.
+    /// Advances past a string, validating its escapes without decoding them.
     fn string_end(&mut self) -> SqlResult<()> {
         let start = self.at;
         self.at += 1;
@@ -282,15 +285,15 @@ impl<'t> Parser<'t> {
         })
     }
 
-    /// The text that a string stands for; nothing where no value is made.
+    /// Decodes a string token. Returns an empty string when only validating.
     fn string(&self, token: Token<'_>) -> SqlResult<String> {
         if self.purpose == Purpose::Check { Ok(String::new()) } else { unescaped(token.text) }
     }
 }
 
-/// The text of a valid string with its quotes.
+/// Decodes a syntactically valid JSON string, given with its quotes.
 ///
-/// Errors: 22P05 for `\u0000`, 22P02 for half a surrogate pair.
+/// Errors: 22P05 for `\u0000`, 22P02 for an unpaired surrogate.
 pub fn unescaped(string: &str) -> SqlResult<String> {
     let mut rest = &string[1..string.len() - 1];
     let mut out = String::with_capacity(rest.len());
@@ -349,7 +352,7 @@ fn lone_surrogate() -> SqlError {
     invalid("Unicode low surrogate must follow a high surrogate.".to_owned())
 }
 
-/// A number as `numeric` writes it.
+/// Normalizes a number to the text output of `numeric`.
 fn number(digits: &str) -> SqlResult<String> {
     let is_plain = digits.len() < 18 && digits.bytes().all(|b| b.is_ascii_digit());
     if is_plain { Ok(digits.to_owned()) } else { Ok(Numeric::parse(digits)?.to_string()) }
@@ -359,7 +362,7 @@ fn number(digits: &str) -> SqlResult<String> {
 mod tests {
     use super::*;
 
-    /// As PostgreSQL 15 words them.
+    /// The expected details are PostgreSQL 15's.
     #[test]
     fn errors_say_what_is_wrong() {
         for (text, detail) in [

@@ -1,16 +1,17 @@
-//! Keys of `jsonb`, in PostgreSQL's order of its values.
+//! The memcomparable encoding of `jsonb`, following PostgreSQL's sort order.
 //!
 //! | value | bytes |
 //! |---|---|
-//! | `[]`, not within another value | `00`: it comes first, for historical reasons |
+//! | top-level `[]` | `00`, because PostgreSQL sorts it first for historical reasons |
 //! | null | `01` |
-//! | string | `02`, its bytes as those of text |
-//! | number | `03`, its bytes as those of numeric |
+//! | string | `02`, then the text encoding |
+//! | number | `03`, then the numeric encoding |
 //! | false, true | `04 00`, `04 01` |
-//! | array | `05`, elements as 4 bytes, the elements |
-//! | object | `06`, fields as 4 bytes, then key and value of each |
+//! | array | `05`, the 4-byte element count, then the elements |
+//! | object | `06`, the 4-byte member count, then each key and value |
 //!
-//! So a longer array is above a shorter one, whatever is in it.
+//! Because the count comes first, a longer array sorts after a shorter one regardless of its
+//! elements.
 
 use basalt_base::{SqlError, SqlResult};
 
@@ -26,7 +27,7 @@ const BOOL: u8 = 4;
 const ARRAY: u8 = 5;
 const OBJECT: u8 = 6;
 
-/// Appends the body of a value, given as its text.
+/// Appends the key body for the `jsonb` value `text`.
 pub(crate) fn encode(text: &str, out: &mut Vec<u8>) -> SqlResult<()> {
     match json::parse_canonical(text)? {
         Json::Array(elements) if elements.is_empty() => {
@@ -71,7 +72,7 @@ fn encode_value(value: &Json, out: &mut Vec<u8>) -> SqlResult<()> {
 fn count(parts: usize) -> SqlResult<[u8; 4]> {
     match u32::try_from(parts) {
         Ok(parts) => Ok(parts.to_be_bytes()),
-        Err(_) => Err(SqlError::internal("a JSON value has too many parts")),
+        Err(_) => Err(SqlError::internal("JSON value has too many elements")),
     }
 }
 
@@ -85,7 +86,7 @@ pub(super) fn decode(input: &mut Input) -> SqlResult<Datum> {
 
 fn decode_value(tag: u8, depth: usize, input: &mut Input) -> SqlResult<Json> {
     if depth > json::JSON_DEPTH_MAX {
-        return Err(corrupt("a key holds a JSON value of too many levels"));
+        return Err(corrupt("JSON value in key is nested too deeply"));
     }
     let text = |input: &mut Input| {
         let bytes = input.bytes()?;
@@ -113,7 +114,7 @@ fn decode_value(tag: u8, depth: usize, input: &mut Input) -> SqlResult<Json> {
             }
             Json::Object(fields)
         }
-        _ => return Err(corrupt("a key holds a JSON value of an unknown kind")),
+        _ => return Err(corrupt("invalid JSON type tag in key")),
     })
 }
 
@@ -122,7 +123,7 @@ mod tests {
     use super::super::{KeyOrder, decode as decode_column, encode as encode_column};
     use crate::{Datum, SqlType};
 
-    /// As PostgreSQL 15 sorts them.
+    /// The values are listed in PostgreSQL 15's sort order.
     #[test]
     fn keys_are_in_order() {
         let values = [

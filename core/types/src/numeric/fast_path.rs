@@ -1,18 +1,19 @@
-//! Arithmetic on values whose digits fit 64 bits, which are nearly all.
+//! The fast path for `numeric` values whose unscaled digits fit in 64 bits, which is the common
+//! case.
 //!
-//! Each function gives `None` where a value is not such a one, or a step does not fit 128 bits: the general one answers
-//! then.
+//! The functions return `None` if an operand is not [`Numeric::Small`] or an intermediate result
+//! overflows 128 bits. The caller then falls back to arbitrary precision.
 
 use std::cmp::Ordering;
 
 use super::{Numeric, SCALE_MAX};
 
-/// The digits at a larger scale.
+/// Rescales `digits` from `scale` to the scale `larger`.
 fn at_scale(digits: i64, scale: u16, larger: u16) -> Option<i128> {
     10i128.checked_pow(u32::from(larger - scale))?.checked_mul(digits.into())
 }
 
-/// The digits of both at the larger scale of the two, and that scale.
+/// Rescales both operands to the larger of their scales, and returns their digits and that scale.
 fn aligned(a: &Numeric, b: &Numeric) -> Option<(i128, i128, u16)> {
     match (a, b) {
         (Numeric::Small { digits: a, scale }, Numeric::Small { digits: b, scale: other }) => {
@@ -47,7 +48,8 @@ pub fn compare(a: &Numeric, b: &Numeric) -> Option<Ordering> {
     Some(a.cmp(&b))
 }
 
-/// Whether `numeric(precision, scale)` takes a value as it is; false also where that is not known.
+/// Returns true if `value` satisfies `numeric(precision, scale)` without rounding. False means that
+/// the slow path must decide.
 pub fn fits(value: &Numeric, precision: i32, scale: i32) -> bool {
     match value {
         Numeric::Small { digits, scale: own } => {
@@ -71,7 +73,7 @@ mod tests {
     }
 
     proptest! {
-        /// The same as what is computed without a bound on the digits.
+        /// The fast path gives the same results as arbitrary-precision arithmetic.
         #[test]
         fn agrees_with_the_general_way(a: i64, b: i64, short in -1000i64..1000, scales in prop::array::uniform2(0u16..45)) {
             for b in [b, short, a] {

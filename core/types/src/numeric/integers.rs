@@ -1,4 +1,5 @@
-//! Functions over the digits of `numeric`: common divisors, factorials, scales and buckets.
+//! `numeric` functions based on integer arithmetic: `gcd`, `lcm`, `factorial`, the scale functions
+//! and `width_bucket`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use bigdecimal::num_bigint::BigInt;
@@ -7,32 +8,33 @@ use bigdecimal::num_traits::{Signed, Zero};
 use super::{Decimal, ten_to};
 use crate::Numeric;
 
-/// The largest number whose factorial has not too many digits.
+/// The largest argument whose factorial fits in a `numeric`.
 const FACTORIAL_MAX: i64 = 32_177;
 
 impl Numeric {
-    /// Digits after the point, as shown; `None` for what is not finite.
+    /// Returns the number of fractional digits, or `None` for NaN and infinities.
     pub fn scale(&self) -> Option<i64> {
         self.decimal().map(|value| value.scale)
     }
 
-    /// The smallest scale that loses nothing; `None` for what is not finite.
+    /// Returns the smallest scale that represents the value exactly, or `None` for NaN and
+    /// infinities.
     pub fn min_scale(&self) -> Option<i64> {
         self.decimal().map(|value| trimmed(value).scale)
     }
 
-    /// The value without zeros at its end.
+    /// Removes trailing fractional zeros.
     pub fn trim_scale(&self) -> SqlResult<Numeric> {
         self.decimal().map_or_else(|| Ok(self.clone()), |value| trimmed(value).finish())
     }
 
-    /// The greatest common divisor, not negative, at the larger scale.
+    /// Returns the non-negative greatest common divisor, with the larger of the two scales.
     pub fn gcd(&self, other: &Numeric) -> SqlResult<Numeric> {
         let (Some(a), Some(b)) = (self.decimal(), other.decimal()) else { return Ok(Numeric::NaN) };
         common_divisor(&a, &b).finish()
     }
 
-    /// The least common multiple, not negative, at the larger scale.
+    /// Returns the non-negative least common multiple, with the larger of the two scales.
     pub fn lcm(&self, other: &Numeric) -> SqlResult<Numeric> {
         let (Some(a), Some(b)) = (self.decimal(), other.decimal()) else { return Ok(Numeric::NaN) };
         let scale = a.scale.max(b.scale);
@@ -44,7 +46,7 @@ impl Numeric {
         Decimal { digits, scale }.finish()
     }
 
-    /// `n!`. 22003 for a negative number and for one whose factorial is too large.
+    /// Returns `n!`. Errors: 22003 if `n` is negative or the result overflows.
     pub fn factorial(n: i64) -> SqlResult<Numeric> {
         if n < 0 {
             let message = "factorial of a negative number is undefined";
@@ -56,10 +58,11 @@ impl Numeric {
         Decimal { digits: product(1, n.max(1)), scale: 0 }.finish()
     }
 
-    /// The bucket, from 1 to `count`, that `self` falls into where `low` to `high` is cut into equal ones; 0 and
-    /// `count + 1` outside. Bounds in falling order count downwards.
+    /// Implements `width_bucket`: divides the range from `low` to `high` into `count` equal buckets
+    /// and returns the one-based bucket that contains `self`. Values outside the range give 0 or
+    /// `count + 1`. If `low` is greater than `high`, the buckets are numbered in descending order.
     ///
-    /// Errors: 2201G for bounds that are equal or not finite, and for NaN.
+    /// Errors: 2201G if the bounds are equal or infinite, or an argument is NaN.
     pub fn width_bucket(&self, low: &Numeric, high: &Numeric, count: i32) -> SqlResult<i64> {
         if [self, low, high].contains(&&Numeric::NaN) {
             return Err(bucket_error("operand, lower bound, and upper bound cannot be NaN"));
@@ -84,7 +87,7 @@ impl Numeric {
     }
 }
 
-/// 2201G.
+/// Returns an `invalid_argument_for_width_bucket_function` error (2201G).
 pub fn bucket_error(message: &str) -> SqlError {
     SqlError::new(SqlState::InvalidArgumentForWidthBucket, message)
 }
@@ -93,7 +96,7 @@ fn trimmed(mut value: Decimal) -> Decimal {
     if value.digits.is_zero() {
         return Decimal { digits: value.digits, scale: 0 };
     }
-    // By halves of what is left, so that thousands of zeros take few divisions.
+    // Halve the step size, so that thousands of trailing zeros need only a few divisions.
     let mut step = value.scale;
     while step > 0 {
         let power = ten_to(step);
@@ -116,7 +119,8 @@ fn common_divisor(a: &Decimal, b: &Decimal) -> Decimal {
     Decimal { digits: a, scale }
 }
 
-/// `first × … × last`, by halves: products of numbers of one size are cheap.
+/// Returns the product of `first..=last`. Splits the range in half, because multiplying operands of
+/// similar size is faster.
 fn product(first: i64, last: i64) -> BigInt {
     if last - first < 8 {
         return (first..=last).map(BigInt::from).product();
@@ -134,7 +138,7 @@ mod tests {
         Numeric::parse(text).unwrap()
     }
 
-    /// As PostgreSQL 15 answers.
+    /// The expected values are PostgreSQL 15's results.
     #[test]
     fn divisors_and_multiples() {
         for (a, b, gcd, lcm) in [

@@ -1,16 +1,17 @@
-//! `exp`, `ln`, `log` and powers of `numeric`, to as many digits as PostgreSQL gives.
+//! `exp`, `ln`, `log` and non-integer powers for `numeric`, with the same result scales as
+//! PostgreSQL.
 //!
-//! The answer's scale comes from an estimate of its size, as PostgreSQL's `numeric.c` makes it: at least 16
-//! significant digits, and never less than the arguments have. The value is then computed in binary fixed point
-//! with guard digits and rounded once:
+//! As in PostgreSQL's `numeric.c`, the result scale is derived from an estimate of the result's
+//! magnitude. It gives at least 16 significant digits and is never less than the scale of an
+//! argument. The value is then computed in binary fixed point with guard digits and rounded once:
 //!
-//! | function | reduction | series |
+//! | function | range reduction | series |
 //! |---|---|---|
 //! | `exp x` | `x = n ln 2 + r`, then `r / 2^k`, squared `k` times | Taylor |
-//! | `ln y` | `y = m 2^e` with `m` near 1, then the root of `m` taken `k` times | `2 atanh((m-1)/(m+1))` |
+//! | `ln y` | `y = m 2^e` with `m` near 1, then `k` square roots of `m` | `2 atanh((m-1)/(m+1))` |
 //!
-//! The last digit is the nearest one; PostgreSQL's own is off by one in rare cases. Precision is at most some
-//! thousand digits, because a result beyond `e^6000` is refused.
+//! Results are rounded to nearest, whereas PostgreSQL's last digit is off by one in rare cases. The
+//! working precision is at most a few thousand digits, because results above `e^6000` are rejected.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use bigdecimal::num_bigint::BigInt;
@@ -22,19 +23,20 @@ use super::{
 };
 use crate::Numeric;
 
-/// `exp` of more than this overflows, of less than its negative is zero.
+/// The limit on the argument of `exp`. Larger arguments overflow, and arguments below its negation
+/// give zero.
 const EXPONENT_MAX: f64 = 6_000.0;
-/// Digits computed beyond those an answer keeps.
+/// The number of extra digits computed beyond the result scale.
 const GUARD_DIGITS: i64 = 10;
 
-/// 2201E.
+/// Returns an `invalid_argument_for_logarithm` error (2201E).
 fn no_logarithm(of: &str) -> SqlError {
     let message = format!("cannot take logarithm of {of}");
     SqlError::new(SqlState::InvalidArgumentForLogarithm, message)
 }
 
 impl Numeric {
-    /// `e ^ self`. 22003 where that is too large.
+    /// Returns `e ^ self`. Errors: 22003 on overflow.
     pub fn exp(&self) -> SqlResult<Numeric> {
         let Some(value) = self.decimal() else {
             return Ok(match self {
@@ -46,7 +48,7 @@ impl Numeric {
         exp(&value, scale)?.finish()
     }
 
-    /// The natural logarithm. 2201E for what has none.
+    /// Returns the natural logarithm. Errors: 2201E for zero or a negative value.
     pub fn ln(&self) -> SqlResult<Numeric> {
         self.check_logarithm()?;
         let Some(value) = self.decimal() else { return Ok(self.clone()) };
@@ -54,7 +56,8 @@ impl Numeric {
         ln(&value, scale).rounded(scale).finish()
     }
 
-    /// The logarithm to a base. 2201E for what has none; 22012 for base 1.
+    /// Returns the logarithm of `value` to `base`. Errors: 2201E if either is zero or negative,
+    /// 22012 if the base is 1.
     pub fn log(base: &Numeric, value: &Numeric) -> SqlResult<Numeric> {
         if matches!(base, Numeric::NaN) || matches!(value, Numeric::NaN) {
             return Ok(Numeric::NaN);
@@ -71,7 +74,7 @@ impl Numeric {
         let (base_weight, value_weight) = (ln_weight(&b), ln_weight(&v));
         let weight = value_weight - base_weight;
         let scale = result_scale(f64::from(weight), &[&b, &v]);
-        // Both logarithms get as many significant digits as the quotient has.
+        // Compute both logarithms with as many significant digits as the quotient needs.
         let digits = scale + i64::from(weight.max(0)) + GUARD_DIGITS;
         let scale_of = |weight: i32| (digits - i64::from(weight)).max(0);
         let divisor = ln(&b, scale_of(base_weight));
@@ -90,8 +93,8 @@ impl Numeric {
     }
 }
 
-/// `base ^ exponent` for an exponent that no 32-bit integer holds; the base is not zero. A negative base wants an
-/// integral exponent (2201F).
+/// Returns `base ^ exponent` for a nonzero base and an exponent that is not a 32-bit integer.
+/// Errors: 2201F for a negative base with a non-integer exponent, 22003 on overflow.
 pub(super) fn general_power(base: &Decimal, exponent: &Decimal) -> SqlResult<Decimal> {
     let mut negative = false;
     if base.digits.is_negative() {
@@ -112,7 +115,7 @@ pub(super) fn general_power(base: &Decimal, exponent: &Decimal) -> SqlResult<Dec
     }
     let weight = rough * std::f64::consts::LOG10_E;
     let scale = result_scale(weight, &[base, exponent]);
-    // An error of the logarithm grows by the exponent and by the size of the answer.
+    // The error in the logarithm is amplified by the exponent and by the magnitude of the result.
     let digits = scale + (weight as i64).max(0) + exponent.integer_digits().max(0) + GUARD_DIGITS;
     let mut power = exp(&times(&ln(&magnitude, digits), exponent), scale)?;
     if negative {
@@ -125,7 +128,7 @@ fn times(a: &Decimal, b: &Decimal) -> Decimal {
     Decimal { digits: &a.digits * &b.digits, scale: a.scale + b.scale }
 }
 
-/// Scale for an answer of about `10^weight`.
+/// Returns the scale for a result of approximately `10^weight`.
 fn result_scale(weight: f64, arguments: &[&Decimal]) -> i64 {
     let limit = 2 * RESULT_SCALE_MAX as i32;
     let weight = weight.clamp(f64::from(-limit), f64::from(limit)) as i64;
@@ -133,7 +136,8 @@ fn result_scale(weight: f64, arguments: &[&Decimal]) -> i64 {
     (SIGNIFICANT_DIGITS_MIN - weight).max(shown).clamp(0, RESULT_SCALE_MAX)
 }
 
-/// Decimal weight of `ln value`, roughly, as PostgreSQL estimates it from the first digits.
+/// Estimates the decimal exponent of `ln value` from the leading digits, like PostgreSQL's
+/// `estimate_ln_dweight`.
 fn ln_weight(value: &Decimal) -> i32 {
     let tenths = |tenths: i64| Decimal { digits: BigInt::from(tenths), scale: 1 };
     let scale = value.scale.max(1);
@@ -147,7 +151,7 @@ fn ln_weight(value: &Decimal) -> i32 {
         return (weight * GROUP_DIGITS) as i32 + first.ilog10() as i32;
     }
     let (weight, _) = value.leading_group();
-    // Two groups of four digits, as a whole number.
+    // Take the two leading base-10,000 digits as an integer.
     let places = (weight - 1) * GROUP_DIGITS;
     let first = Decimal { digits: value.digits.clone(), scale: value.scale + places };
     let first = if first.scale >= 0 { first.truncated(0) } else { first.shown() };
@@ -156,7 +160,7 @@ fn ln_weight(value: &Decimal) -> i32 {
 }
 
 impl Decimal {
-    /// The nearest double, infinite where there is none.
+    /// Returns an `f64` approximation, which is infinite if the value is too large.
     fn approximate(&self) -> f64 {
         let count = digit_count(&self.digits);
         let dropped = (count - 20).max(0);
@@ -166,13 +170,13 @@ impl Decimal {
     }
 }
 
-/// Bits that hold so many digits.
+/// Returns the number of bits needed for `digits` decimal digits.
 fn bits_for(digits: i64) -> u64 {
-    // log2(10), a little more.
+    // 3.322 is slightly more than log2(10).
     (digits.max(1) as u64) * 3_322 / 1_000 + 1
 }
 
-/// `digits × 10^-scale` as a multiple of `2^-bits`.
+/// Converts to binary fixed point with `bits` fractional bits.
 fn to_fixed(value: &Decimal, bits: u64) -> BigInt {
     (&value.digits << bits) / ten_to(value.scale)
 }
@@ -181,7 +185,7 @@ fn from_fixed(value: &BigInt, bits: u64, scale: i64) -> Decimal {
     Decimal { digits: divide_rounded(&(value * ten_to(scale)), &(BigInt::one() << bits)), scale }
 }
 
-/// `e ^ value`, rounded to `scale`.
+/// Returns `e ^ value`, rounded to `scale`.
 fn exp(value: &Decimal, scale: i64) -> SqlResult<Decimal> {
     let rough = value.approximate();
     if rough.abs() >= EXPONENT_MAX {
@@ -192,7 +196,7 @@ fn exp(value: &Decimal, scale: i64) -> SqlResult<Decimal> {
     }
     let weight = (rough * std::f64::consts::LOG10_E) as i64;
     let needed = bits_for(scale + weight.max(0) + GUARD_DIGITS);
-    // Each squaring doubles the error; so does the rest of the reduction, once.
+    // Each squaring doubles the error, and the rest of the range reduction doubles it once more.
     let squarings = needed.isqrt() / 2 + 1;
     let bits = needed + 2 * squarings + 32;
     let ln2 = ln2(bits);
@@ -215,12 +219,12 @@ fn exp(value: &Decimal, scale: i64) -> SqlResult<Decimal> {
     for _ in 0..squarings {
         sum = (&sum * &sum) >> bits;
     }
-    let twos = twos.to_i64().expect("an exponent below 6000 has few twos");
+    let twos = twos.to_i64().expect("binary exponent is bounded by EXPONENT_MAX");
     let power = if twos >= 0 { sum << twos } else { sum >> -twos };
     Ok(from_fixed(&power, bits, scale))
 }
 
-/// `ln value`, correct to `scale` digits after the point and some more, which it has.
+/// Returns `ln value` with `scale + GUARD_DIGITS` fractional digits.
 fn ln(value: &Decimal, scale: i64) -> Decimal {
     let needed = bits_for(scale + GUARD_DIGITS) + 32;
     let roots = needed.isqrt() / 6 + 1;
@@ -235,7 +239,7 @@ fn ln(value: &Decimal, scale: i64) -> Decimal {
             &value.digits / (&unit << -shift)
         }
     };
-    // Between 3/4 and 3/2, so that 1 and its neighbours have no twos.
+    // Normalize the mantissa to [3/4, 3/2), so that values near 1 have a binary exponent of zero.
     let mut near_one = mantissa(twos);
     if near_one >= BigInt::from(3) << (bits - 1) {
         twos += 1;
@@ -246,7 +250,7 @@ fn ln(value: &Decimal, scale: i64) -> Decimal {
     }
     let one = BigInt::one() << bits;
     let mut taken = 0;
-    // A value that is near 1 already needs no roots, and its series is short.
+    // A value that is already near 1 needs no square roots, because its series converges quickly.
     while taken < roots && (&near_one - &one).bits() + roots > bits {
         near_one = (near_one << bits).sqrt();
         taken += 1;
@@ -256,13 +260,13 @@ fn ln(value: &Decimal, scale: i64) -> Decimal {
     from_fixed(&logarithm, bits, scale + GUARD_DIGITS)
 }
 
-/// The series `x + x³/3 + x⁵/5 + …` in fixed point.
+/// Evaluates the series `x + x³/3 + x⁵/5 + …` in fixed point.
 fn atanh(x: &BigInt, bits: u64) -> BigInt {
     let square: BigInt = (x * x) >> bits;
     let (mut sum, mut power, mut at) = (x.clone(), x.clone(), 3u32);
     loop {
         power = (power * &square) >> bits;
-        // Shifting rounds down, so that a negative one ends at -1.
+        // Right shifts round down, so a negative term converges to -1 instead of 0.
         if power.bits() <= 1 {
             return sum;
         }
@@ -271,7 +275,8 @@ fn atanh(x: &BigInt, bits: u64) -> BigInt {
     }
 }
 
-/// `ln 2 = 18 atanh(1/26) - 2 atanh(1/4801) + 8 atanh(1/8749)`.
+/// Computes `ln 2 = 18 atanh(1/26) - 2 atanh(1/4801) + 8 atanh(1/8749)` with `bits` fractional
+/// bits.
 fn ln2(bits: u64) -> BigInt {
     let guarded = bits + 16;
     let atanh_inverse = |n: u32| {
@@ -289,7 +294,7 @@ fn ln2(bits: u64) -> BigInt {
     sum >> 16
 }
 
-const _: () = assert!(SCALE_MAX < 1 << 14, "the scale of a product fits what ten_to takes");
+const _: () = assert!(SCALE_MAX < 1 << 14, "the scale of a product must be a valid exponent");
 
 #[cfg(test)]
 mod tests {
@@ -303,7 +308,7 @@ mod tests {
         result.map_or_else(|error| error.message, |value| value.to_string())
     }
 
-    /// As PostgreSQL 15 answers.
+    /// The expected values are PostgreSQL 15's results.
     #[test]
     fn values_have_the_digits_of_postgresql() {
         for (input, exp, ln) in [

@@ -1,4 +1,5 @@
-//! sqlx against the server in $URL: its migrations, types that it looks up, transactions, a pool.
+//! Compatibility tests for sqlx against the server at `$URL`: migrations, type lookups,
+//! transactions and pooling.
 
 use std::fmt::Debug;
 use std::process::ExitCode;
@@ -10,7 +11,7 @@ use sqlx::types::{Decimal, Json, Uuid, time::OffsetDateTime};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// It takes an advisory lock before anything else.
+/// Returns the migrator, which starts each run by taking an advisory lock.
 fn migrator() -> Migrator {
     sqlx::migrate!()
 }
@@ -35,7 +36,7 @@ fn equal<T: PartialEq<U> + Debug, U: Debug>(got: T, want: U) -> Result {
     if got == want { Ok(()) } else { Err(format!("got {got:?}, not {want:?}").into()) }
 }
 
-/// The SQLSTATE of a statement that has to fail.
+/// Runs a statement that must fail, and returns its SQLSTATE.
 async fn state(pool: &PgPool, sql: &'static str) -> Result<String> {
     match sqlx::query(sql).execute(pool).await {
         Err(sqlx::Error::Database(error)) => Ok(error.code().unwrap_or_default().into()),
@@ -94,7 +95,7 @@ async fn transactions(pool: &PgPool) -> Result {
         sqlx::query_scalar("SELECT count(*) FROM payment").fetch_one(&mut *outer).await?;
     equal(payments, 2)?;
     outer.commit().await?;
-    // One that is dropped is rolled back.
+    // Dropping a transaction rolls it back.
     let mut forgotten = pool.begin().await?;
     sqlx::query("DELETE FROM account").execute(&mut *forgotten).await?;
     drop(forgotten);
@@ -125,7 +126,7 @@ async fn stream_and_copy(pool: &PgPool) -> Result {
     equal(sum, Decimal::from(4_999 * 2_500 + 2))
 }
 
-async fn many_at_once(pool: &PgPool) -> Result {
+async fn concurrent_queries(pool: &PgPool) -> Result {
     let ask = |n: i32| async move {
         sqlx::query_scalar::<_, i32>("SELECT $1 * 2").bind(n).fetch_one(pool).await
     };
@@ -133,7 +134,7 @@ async fn many_at_once(pool: &PgPool) -> Result {
     equal(all, (0..50).map(|n| n * 2).collect::<Vec<i32>>())
 }
 
-async fn undone(pool: &PgPool) -> Result {
+async fn revert_migrations(pool: &PgPool) -> Result {
     migrator().undo(pool, 0).await?;
     equal(state(pool, "SELECT 1 FROM account").await?, "42P01")?;
     sqlx::query("DROP TABLE _sqlx_migrations").execute(pool).await?;
@@ -155,6 +156,6 @@ async fn main() -> Result<ExitCode> {
             }
         )*};
     }
-    cases! { migrations rows transactions errors stream_and_copy many_at_once undone }
+    cases! { migrations rows transactions errors stream_and_copy concurrent_queries revert_migrations }
     Ok(code)
 }

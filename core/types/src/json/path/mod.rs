@@ -1,14 +1,15 @@
-//! Paths of SQL/JSON, the type `jsonpath`: what `$.items[*] ? (@.price > 10).name` is made of.
+//! The `jsonpath` type: parsing and formatting of SQL/JSON paths such as
+//! `$.items[*] ? (@.price > 10).name`.
 //!
-//! A value of the type is its canonical text, which PostgreSQL shows, too:
+//! A value is stored as its canonical text, which matches PostgreSQL's output:
 //!
 //! ```text
 //!   $.items[*]?(@.price>10).name         $."items"[*]?(@."price" > 10)."name"
 //!   │└─┬──┘└┬┘└─────┬─────┘└─┬─┘
-//!   Root, Key, AnyElement, Filter, Key   the item, and the steps behind it
+//!   Root, Key, AnyElement, Filter, Key   an item followed by its steps
 //! ```
 //!
-//! Left out, and refused by name (0A000): `.datetime()`, `.keyvalue()`, the flag `x` of `like_regex`.
+//! `.datetime()`, `.keyvalue()` and the `x` flag of `like_regex` are not supported (0A000).
 
 mod parse;
 mod tree;
@@ -18,7 +19,7 @@ use basalt_base::SqlResult;
 pub use parse::parse;
 pub use tree::{Arithmetic, Comparison, Item, LEAVES, Method, Node, Path, Pattern, Step};
 
-/// The canonical text of a path. Errors: 42601, 0A000, 54001.
+/// Converts a path to its canonical text. Errors: as [`parse()`].
 pub fn canonical(text: &str) -> SqlResult<String> {
     Ok(parse(text)?.to_string())
 }

@@ -1,4 +1,4 @@
-//! Reads paths, after the grammar in PostgreSQL's `jsonpath_gram.y`.
+//! A recursive-descent parser for `jsonpath`, following PostgreSQL's `jsonpath_gram.y`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
@@ -6,11 +6,13 @@ use super::tree::{Arithmetic, Comparison, Item, LEAVES, Method, Node, Path, Patt
 use crate::Numeric;
 use crate::json::Json;
 
-/// Items and steps of a path: whoever evaluates it goes one call deeper for each.
+/// The maximum number of items and steps in a path. Bounds the stack depth, because evaluation
+/// recurses once for each.
 const PARTS_MAX: usize = 300;
 const DEPTH_MAX: usize = 50;
 
-/// The path of a text. Errors: 42601, 22P02 for an empty one, 0A000, 54001.
+/// Parses a path. Errors: 42601 for invalid syntax, 22P02 for empty input, 0A000 for an unsupported
+/// feature, 54001 for a path that is too long or too deeply nested.
 pub fn parse(text: &str) -> SqlResult<Path> {
     let mut parser = Parser {
         text,
@@ -37,7 +39,7 @@ pub fn parse(text: &str) -> SqlResult<Path> {
 
 #[derive(Clone, Debug, PartialEq)]
 enum Token {
-    /// Without quotes: a key, or a word of the grammar.
+    /// An unquoted key or a keyword.
     Word(String),
     String(String),
     Variable(String),
@@ -46,27 +48,27 @@ enum Token {
     End,
 }
 
-/// Longer ones first.
+/// The operators and punctuation, longest first so that the longest match wins.
 const SIGNS: [&str; 30] = [
     "**", "&&", "||", "==", "!=", "<>", "<=", ">=", "<", ">", "!", "$", "@", ".", "*", "+", "-",
     "/", "%", "?", "(", ")", "[", "]", "{", "}", ",", "=", ":", "#",
 ];
 
-/// What no key without quotes has in it.
+/// Returns whether `c` terminates an unquoted key.
 fn ends_word(c: char) -> bool {
     c.is_ascii_whitespace() || "?%$.[]{}()|&!=<>@#,*:-+/\"".contains(c)
 }
 
 struct Parser<'t> {
     text: &'t str,
-    /// Behind the token.
+    /// The byte offset just after the current token.
     at: usize,
     token: Token,
-    /// Where the token begins.
+    /// The byte offset of the start of the current token.
     start: usize,
     parts: usize,
     depth: usize,
-    /// How many filters, and subscripts, are around.
+    /// The number of enclosing filters. `@` is valid only inside a filter.
     filters: usize,
     subscripts: usize,
 }
@@ -164,7 +166,7 @@ impl<'t> Parser<'t> {
         Ok(Token::Number(number))
     }
 
-    /// A text in quotes, without them.
+    /// Scans a double-quoted string and returns its unescaped contents.
     fn quoted(&mut self) -> SqlResult<String> {
         self.at += 1;
         let mut out = String::new();
@@ -190,7 +192,7 @@ impl<'t> Parser<'t> {
         Ok(out)
     }
 
-    /// An escape, behind its backslash.
+    /// Decodes the escape sequence after a backslash.
     fn escape(&mut self, out: &mut String) -> SqlResult<()> {
         let invalid = |what: &str| {
             syntax_error(format!("invalid {what} sequence at or near \"\\\" of jsonpath input"))
@@ -239,7 +241,8 @@ impl<'t> Parser<'t> {
         self.hexadecimal(digits).and_then(char::from_u32)
     }
 
-    /// `\u` and four digits; half a surrogate pair needs the other half behind it.
+    /// Decodes the four digits after `\u`. A high surrogate must be followed by an escaped low
+    /// surrogate.
     fn units(&mut self, out: &mut String) -> Option<()> {
         let first = self.hexadecimal(4)?;
         if let Some(c) = char::from_u32(first).filter(|c| *c != '\0') {
@@ -280,7 +283,8 @@ impl<'t> Parser<'t> {
         if self.accept(sign)? { Ok(()) } else { Err(self.unexpected()) }
     }
 
-    /// Words of the grammar are read in any case, but for constants.
+    /// Returns whether the current token is the keyword `word`. Keywords are case-insensitive,
+    /// except for `true`, `false` and `null`.
     fn sees_word(&self, word: &str) -> bool {
         matches!(&self.token, Token::Word(found) if found.eq_ignore_ascii_case(word))
     }
@@ -307,7 +311,8 @@ impl<'t> Parser<'t> {
         if self.parts > PARTS_MAX { Err(too_deep()) } else { Ok(()) }
     }
 
-    /// A condition where one has to be, or a value.
+    /// Checks that `node` is a predicate if `is_predicate` is set, and a value expression
+    /// otherwise.
     fn checked(&self, node: Node, is_predicate: bool) -> SqlResult<Node> {
         if node.is_predicate() == is_predicate { Ok(node) } else { Err(self.unexpected()) }
     }
@@ -346,7 +351,7 @@ impl<'t> Parser<'t> {
         Ok(left)
     }
 
-    /// A comparison, or a value alone.
+    /// Parses a comparison, `starts with` or `like_regex` predicate, or a plain value expression.
     fn condition(&mut self) -> SqlResult<Node> {
         let left = self.sum()?;
         let comparison = match self.token {
@@ -468,7 +473,7 @@ impl<'t> Parser<'t> {
         self.node(Item::Signed { is_negative, of: Box::new(of) })
     }
 
-    /// An item with the steps behind it.
+    /// Parses a primary expression followed by its accessors.
     fn accessed(&mut self) -> SqlResult<Node> {
         let mut node = self.primary()?;
         while let Some(step) = self.step()? {
@@ -601,7 +606,7 @@ impl<'t> Parser<'t> {
         self.checked(subscript, false)
     }
 
-    /// `{1}` or `{1 to last}`, which may be missing.
+    /// Parses the optional level range after `.**`, such as `{1}` or `{1 to last}`.
     fn levels(&mut self) -> SqlResult<Step> {
         if !self.accept("{")? {
             return Ok(Step::Descend(0, LEAVES));
@@ -630,7 +635,7 @@ mod tests {
     use super::super::canonical;
 
     proptest! {
-        /// No text panics, and what a path is shown as reads as the same path.
+        /// Parsing never panics, and canonical text is a fixed point.
         #[test]
         fn shown_paths_are_read_again(
             parts in prop::collection::vec(prop::sample::select(vec![

@@ -1,18 +1,19 @@
-//! What a path is read as, and how it is shown.
+//! The `jsonpath` syntax tree and its canonical text format.
 
 use std::fmt::{self, Write as _};
 
 use crate::json::{Json, write_string};
 
-/// A whole path.
+/// A parsed `jsonpath` expression.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Path {
-    /// Whether a step that does not fit its value is an error.
+    /// True in `strict` mode, where structural errors such as a missing key are reported. False in
+    /// `lax` mode.
     pub is_strict: bool,
     pub root: Node,
 }
 
-/// An item and the steps that are taken from each of its values.
+/// An expression followed by accessor steps, which apply to each value that the expression yields.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
     pub item: Item,
@@ -21,7 +22,7 @@ pub struct Node {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Item {
-    /// A scalar.
+    /// A scalar literal.
     Literal(Json),
     Variable(String),
     /// `$`
@@ -64,7 +65,7 @@ pub enum Comparison {
     Ge,
 }
 
-/// A regular expression, with the flags `i`, `s`, `m` and `q`.
+/// A `like_regex` pattern with its `i`, `s`, `m` and `q` flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern {
     pub text: String,
@@ -83,13 +84,15 @@ pub enum Step {
     Elements(Vec<(Node, Option<Node>)>),
     /// `[*]`
     AnyElement,
-    /// `.**{1 to 2}`: so many levels down; [`LEAVES`] is `last`.
+    /// `.**{1 to 2}`: recursive descent over an inclusive range of levels. [`LAST_LEVEL`] stands
+    /// for `last`.
     Descend(u32, u32),
     Filter(Node),
     Method(Method),
 }
 
-/// The level of what has nothing within it; as an end, any level.
+/// The level written as `last`. As an upper bound it means no limit, and as both bounds it selects
+/// only leaf values.
 pub const LEAVES: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +146,8 @@ impl Comparison {
 }
 
 impl Node {
-    /// Whether it is true, false or unknown, and no value of its own.
+    /// Returns whether the node is a predicate, which evaluates to true, false or unknown instead
+    /// of a sequence of values.
     pub fn is_predicate(&self) -> bool {
         let is_condition = matches!(
             self.item,
@@ -159,7 +163,8 @@ impl Node {
         is_condition && self.steps.is_empty()
     }
 
-    /// How tight its operator binds; the most where it has none.
+    /// Returns the precedence of the node's operator. Higher values bind tighter, and nodes without
+    /// an operator have the highest.
     fn tightness(&self) -> u8 {
         match &self.item {
             Item::Or(..) => 0,
@@ -180,7 +185,7 @@ impl Node {
         let infix = |left: &Node, sign: &str, right: &Node, out: &mut String| {
             out.push_str(open);
             operand(left, out);
-            write!(out, " {sign} ").expect("strings take any text");
+            write!(out, " {sign} ").expect("writing to a String cannot fail");
             operand(right, out);
             out.push_str(close);
         };
@@ -191,7 +196,7 @@ impl Node {
         };
         match &self.item {
             Item::Literal(number @ Json::Number(_)) if !self.steps.is_empty() => {
-                write!(out, "({number})").expect("strings take any text");
+                write!(out, "({number})").expect("writing to a String cannot fail");
             }
             Item::Literal(value) => out.push_str(&value.to_string()),
             Item::Variable(name) => {
@@ -222,7 +227,7 @@ impl Node {
                 write_string(&pattern.text, out);
                 let letters = pattern.letters();
                 if !letters.is_empty() {
-                    write!(out, " flag \"{letters}\"").expect("strings take any text");
+                    write!(out, " flag \"{letters}\"").expect("writing to a String cannot fail");
                 }
                 out.push_str(close);
             }
@@ -232,7 +237,7 @@ impl Node {
 }
 
 impl Pattern {
-    /// The flags as they are written.
+    /// Returns the flags as a string of letters.
     fn letters(&self) -> String {
         let flags = [
             (self.case_insensitive, 'i'),
@@ -271,10 +276,10 @@ impl Step {
                 };
                 out.push_str(".**");
                 if first == last {
-                    write!(out, "{{{}}}", level(*first)).expect("strings take any text");
+                    write!(out, "{{{}}}", level(*first)).expect("writing to a String cannot fail");
                 } else if (*first, *last) != (0, LEAVES) {
                     write!(out, "{{{} to {}}}", level(*first), level(*last))
-                        .expect("strings take any text");
+                        .expect("writing to a String cannot fail");
                 }
             }
             Step::Filter(condition) => {
@@ -283,13 +288,13 @@ impl Step {
                 out.push(')');
             }
             Step::Method(method) => {
-                write!(out, ".{}()", method.name()).expect("strings take any text");
+                write!(out, ".{}()", method.name()).expect("writing to a String cannot fail");
             }
         }
     }
 }
 
-/// The canonical text, which reads as the same path.
+/// Formats the canonical text, which parses back to the same path.
 impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut out = String::from(if self.is_strict { "strict " } else { "" });
