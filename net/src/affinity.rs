@@ -1,20 +1,21 @@
-//! The cores a thread may run on. A thread starts with those of the one that started it.
+//! CPU affinity. A new thread inherits the affinity of the thread that started it.
 
 use std::io;
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-/// A set of cores.
+/// A set of CPU cores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cores(CpuSet);
 
 impl Cores {
-    /// The cores this thread may run on now.
+    /// Returns the current thread's CPU affinity.
     pub fn of_this_thread() -> io::Result<Cores> {
         Ok(Cores(sched_getaffinity(None)?))
     }
 
-    /// One core by its number. An error if no machine has that many.
+    /// Returns the set containing only `core`. Fails if the number exceeds the size of an affinity
+    /// mask.
     pub fn only(core: usize) -> io::Result<Cores> {
         if core >= CpuSet::MAX_CPU {
             return Err(io::ErrorKind::InvalidInput.into());
@@ -24,7 +25,7 @@ impl Cores {
         Ok(Cores(cores))
     }
 
-    /// Keeps this thread on them. An error if none of them is there for this process.
+    /// Pins the current thread to these cores. Fails if none of them is available to this process.
     pub fn take(&self) -> io::Result<()> {
         Ok(sched_setaffinity(None, &self.0)?)
     }

@@ -1,15 +1,20 @@
-//! Client connections: accepting, reading, writing, refusing and closing them.
+//! Client connections: accepting, reading, writing, rejecting and closing them.
 //!
 //! ```text
-//!   accept task ──Accepted──▶ reactor: id, gate, outlet ──spawns──▶ read task ──Bytes, Gone──▶ reactor
+//!   accept task ──Accepted──▶ reactor: id, flow control, write buffer
+//!                                │ spawns
+//!                                ▼
+//!                             read task ──Bytes, Gone──▶ reactor
 //! ```
-//! The read task reads into a buffer that all tasks share and copies what came, so that an idle
-//! connection costs a task, a socket and nothing else. After a full read it steps behind the
-//! reactor, which bounds what a fast sender can queue to two reads a turn.
 //!
-//! `Event::Flushed` is not sent for every reply: that would cost a turn each. Bytes that left are summed up
-//! and reported once they are [`FLUSHED_BYTES_MIN`], when a blocked connection has drained, and before every
-//! `Event::Tick`, whatever they are: a machine that looks at the time knows who has taken its answer.
+//! All read tasks share one buffer and copy out the bytes that they receive, so an idle connection
+//! costs only a task and a socket. After a read that fills the buffer, the task yields to the
+//! reactor, which limits a fast sender to two queued reads per turn.
+//!
+//! `Event::Flushed` is not sent for every reply, because each would cost a turn. Written bytes
+//! accumulate and are reported when they reach [`FLUSHED_BYTES_MIN`], when a blocked connection
+//! drains, and before every `Event::Tick`. The state machine therefore knows which clients have
+//! accepted their output whenever it checks timeouts.
 
 use std::future::poll_fn;
 use std::io::IoSlice;
@@ -28,25 +33,29 @@ use crate::platform::{Encryption, Listener, Platform, Writer, within};
 use crate::slab::Slots;
 use crate::write_buffer::Outlet;
 
-/// Bytes that may leave a connection before it is worth an event.
+/// The number of written bytes at which a connection reports `Event::Flushed` without waiting for a
+/// tick.
 pub const FLUSHED_BYTES_MIN: usize = 16 << 10;
-/// How long a closed connection may take to receive its last bytes, and to close its side.
+/// The time that a closing connection has to receive its remaining output, and then to close its
+/// side.
 const LINGER: Duration = Duration::from_secs(2);
-/// How long to wait when no descriptor is left for a new connection.
+/// The delay before retrying a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// A client has said whether it wants encryption, and begun it, by then.
+/// The time within which a client must send its first message and complete any TLS handshake.
 const ADMITTED_WITHIN: Duration = Duration::from_secs(60);
-/// Connections a listener takes before the reactor, who refuses those too many, has its turn.
+/// The number of connections that a listener accepts before yielding to the reactor, which rejects
+/// any over the limit.
 const ACCEPTS_A_TURN: usize = 32;
-/// Connections being told that there are too many when they ask; more are told before, and closed,
-/// which a client may hear as a reset.
+/// The maximum number of rejected connections that wait for their startup message before receiving
+/// the error. Further ones get the error at once and are closed, which the client may see as a
+/// reset.
 const REFUSALS_MAX: usize = 64;
 
 struct Client<W> {
     outlet: Outlet<W>,
-    /// Written but not yet reported.
+    /// The bytes written to the socket but not yet reported in `Event::Flushed`.
     unreported_bytes: usize,
-    /// On the list of those with unreported bytes.
+    /// Whether the connection is in `Clients::report_pending`.
     owed: bool,
     dirty: bool,
     end: End,
@@ -55,22 +64,23 @@ struct Client<W> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum End {
     No,
-    /// The instance wants it closed once the outlet is idle.
+    /// The instance asked to close the connection once its write buffer is empty.
     Wanted,
-    /// The instance has been told that it is closed.
+    /// The instance has been notified that the connection is closed.
     Told,
 }
 
-/// The connections of one reactor.
+/// The client connections of one reactor.
 pub struct Clients<P: Platform, M> {
     platform: P,
     inbox: Rc<Inbox<P, M>>,
     slots: Slots<Client<P::Writer>>,
-    /// Written to in this turn.
+    /// The connections that need a flush at the end of this turn.
     dirty: Vec<ConnId>,
-    /// Connections with unreported bytes, each once; some may have none any more, or be gone.
+    /// The connections with unreported bytes, without duplicates. Entries may be stale.
     owed: Vec<ConnId>,
-    /// Closed by the other side: written to once more at the end of the turn, then forgotten.
+    /// The connections closed by the client. They get one last flush at the end of the turn and are
+    /// then removed.
     leaving: Vec<ConnId>,
     connections_max: usize,
     refusals: Rc<()>,
@@ -90,7 +100,8 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         }
     }
 
-    /// Takes a new connection in, or refuses it if there are too many. The superuser always fits.
+    /// Registers a new connection and starts its read task. Returns `None` if it is rejected
+    /// because of the connection limit, which does not apply to the admin socket.
     pub fn accept(
         &mut self,
         kind: ConnKind,
@@ -147,8 +158,8 @@ impl<P: Platform, M: 'static> Clients<P, M> {
             client.dirty = true;
             self.dirty.push(conn);
         }
-        // A client that does not read must not keep its connection for ever: the end of the draining task
-        // tells of it.
+        // A client that stops reading must not hold its connection forever. Shutting it down ends
+        // the draining task, which reports the close.
         let (platform, gate) = (self.platform.clone(), Rc::downgrade(client.outlet.gate()));
         if !client.outlet.is_idle() {
             self.platform.spawn(async move {
@@ -166,13 +177,15 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         }
     }
 
-    /// Bytes of a client, unless its connection has been closed since they were read.
+    /// Converts bytes read from a client into an event, unless the connection has been closed
+    /// since.
     pub fn heard(&mut self, conn: ConnId, bytes: Bytes) -> Option<Event<M>> {
         self.slots.get_mut(conn).filter(|client| client.end != End::Told)?;
         Some(Event::Bytes { conn, bytes })
     }
 
-    /// The other side is gone. What this turn still writes is attempted once.
+    /// Handles a disconnect by the client. Output produced in this turn still gets one write
+    /// attempt.
     pub fn gone(&mut self, conn: ConnId) -> Option<Event<M>> {
         let client = self.slots.get_mut(conn).filter(|client| client.end != End::Told)?;
         client.end = End::Told;
@@ -180,7 +193,7 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         Some(Event::Closed { conn })
     }
 
-    /// A blocked connection has written `bytes`.
+    /// Takes back the writer of a blocked connection after its draining task has written `bytes`.
     pub fn drained(&mut self, conn: ConnId, writer: P::Writer, bytes: usize) -> Option<Event<M>> {
         let client = self.slots.get_mut(conn).filter(|client| client.end != End::Told)?;
         client.outlet.put_back(writer);
@@ -193,7 +206,8 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         Some(Event::Flushed { conn, bytes })
     }
 
-    /// Reports everything that has left; for the turn in which the machine looks at the time.
+    /// Emits `Event::Flushed` for all unreported bytes. Called before a tick, when the state
+    /// machine checks timeouts.
     pub fn report_flushed(&mut self, events: &mut Vec<Event<M>>) {
         for conn in self.owed.drain(..) {
             let Some(client) = self.slots.get_mut(conn) else { continue };
@@ -205,7 +219,8 @@ impl<P: Platform, M: 'static> Clients<P, M> {
         }
     }
 
-    /// One write for each connection of this turn; appends what the instance must know of it.
+    /// Flushes each connection written to in this turn with one write, and appends the resulting
+    /// `Flushed` and `Closed` events.
     pub fn flush(&mut self, events: &mut Vec<Event<M>>) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for conn in dirty.drain(..) {
@@ -238,7 +253,7 @@ impl<P: Platform, M: 'static> Clients<P, M> {
                     self.forget(conn, events);
                 }
             }
-            // Its reader, if still there, ends with the gate.
+            // Removing the connection also stops its read task, if that is still running.
             Err(_) => self.forget(conn, events),
         }
     }
@@ -253,8 +268,8 @@ impl<P: Platform, M: 'static> Clients<P, M> {
     }
 }
 
-/// Accepts connections of one listener until the runtime ends. Of those that have not said yet whether they are to be
-/// encrypted there are at most `strangers_max`.
+/// Accepts connections on `listener` until the runtime stops. At most `handshakes_max` connections
+/// can be negotiating encryption at once, and further ones are dropped.
 pub async fn accept<P: Platform, M: 'static>(
     platform: P,
     inbox: Rc<Inbox<P, M>>,
@@ -278,15 +293,17 @@ pub async fn accept<P: Platform, M: 'static>(
                 Some(Ok((reader, writer))) => {
                     inbox.push(Input::Accepted { kind, reader, writer, remote });
                 }
-                Some(Err(error)) => tracing::debug!(remote, %error, "no encryption with a client"),
-                None => tracing::debug!(remote, "a client said nothing"),
+                Some(Err(error)) => {
+                    tracing::debug!(remote, %error, "TLS negotiation with client failed")
+                }
+                None => tracing::debug!(remote, "client timed out before starting a session"),
             }
         });
     })
     .await;
 }
 
-/// Calls `take` for every connection; waits a little when the system has no room for one.
+/// Calls `take` for every accepted connection, backing off when accept fails.
 pub async fn accept_each<P: Platform>(
     platform: &P,
     listener: &P::Listener,
@@ -308,7 +325,7 @@ pub async fn accept_each<P: Platform>(
             Err(error) => {
                 if !failing {
                     let address = listener.address();
-                    tracing::warn!(%error, address, "cannot accept connections; trying on");
+                    tracing::warn!(%error, address, "could not accept connection; retrying");
                 }
                 failing = true;
                 platform.sleep(ACCEPT_BACKOFF).await;
@@ -354,8 +371,8 @@ async fn read<P: Platform, M: 'static>(
     }
 }
 
-/// Reads and forgets until the other side closes: closing a socket with unread bytes would reset
-/// the connection and take our last words, often an error message, with it.
+/// Discards input until the client closes or `LINGER` expires. Closing a socket with unread data
+/// would reset the connection and could destroy the final output, which is often an error message.
 async fn linger<P: Platform, M: 'static>(
     platform: &P,
     inbox: &Inbox<P, M>,
@@ -378,12 +395,13 @@ async fn linger<P: Platform, M: 'static>(
     .await;
 }
 
-/// The eight bytes by which a client asks for TLS or GSSAPI encryption before its start message.
+/// The SSLRequest and GSSENCRequest messages, which a client sends before its startup message.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
 
-/// PostgreSQL's answer to a client over the limit: `FATAL`, at its start message. Its own state is
-/// 53300; for 57P03 clients with several hosts go on to the next one.
+/// Rejects a client that is over the connection limit by answering its startup message with a
+/// `FATAL` error. PostgreSQL uses SQLSTATE 53300, but 57P03 makes multi-host clients try the next
+/// host.
 async fn tell_too_many<P: Platform, M: 'static>(
     platform: P,
     inbox: Rc<Inbox<P, M>>,

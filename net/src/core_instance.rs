@@ -1,4 +1,4 @@
-//! The instance behind the reactor.
+//! Implements the reactor's `Machine` and `Wire` traits for the database instance.
 
 use basalt_core::Instance;
 use basalt_core::base::codec::CodecResult;

@@ -1,11 +1,11 @@
-//! What the shell counts, as Prometheus text behind the instance's own metrics.
+//! The network host's metrics, which are appended to the instance's own in Prometheus text format.
 
 use std::cell::{Cell, RefCell};
 use std::fmt::Write;
 
 use crate::stall_detector::TurnTimes;
 
-/// Counters of one reactor since its start.
+/// The cumulative counters of one reactor.
 #[derive(Debug, Default)]
 pub struct Counters {
     pub turns: Cell<u64>,
@@ -24,27 +24,27 @@ pub struct Counters {
     pub disk_operations: Cell<u64>,
 }
 
-/// Adds to a counter.
+/// Adds `amount` to `counter`, wrapping on overflow.
 pub fn add(counter: &Cell<u64>, amount: usize) {
     counter.set(counter.get().wrapping_add(amount as u64));
 }
 
 impl Counters {
-    /// Appends everything in Prometheus' text format.
+    /// Appends all counters and turn timings in Prometheus text format.
     pub fn render(&self, out: &mut String) {
         let all = [
-            ("turns", "Turns of the reactor", &self.turns),
-            ("events", "Events given to the instance", &self.events),
-            ("parks", "Times the reactor went to sleep", &self.parks),
-            ("connections_accepted", "Client connections", &self.connections_accepted),
-            ("connections_refused", "Connections over the limit", &self.connections_refused),
-            ("client_received_bytes", "Bytes from clients", &self.client_bytes_received),
-            ("client_sent_bytes", "Bytes to clients", &self.client_bytes_sent),
-            ("peer_messages_received", "Messages from peers", &self.peer_messages_received),
-            ("peer_messages_sent", "Messages to peers", &self.peer_messages_sent),
-            ("peer_messages_dropped", "Messages without a way", &self.peer_messages_dropped),
-            ("peer_dials_failed", "Failed connects to peers", &self.peer_dials_failed),
-            ("peers_refused", "Connections to the peer port refused", &self.peers_refused),
+            ("turns", "Event loop turns", &self.turns),
+            ("events", "Events delivered to the instance", &self.events),
+            ("parks", "Times the event loop went to sleep", &self.parks),
+            ("connections_accepted", "Client connections accepted", &self.connections_accepted),
+            ("connections_refused", "Client connections refused", &self.connections_refused),
+            ("client_received_bytes", "Bytes received from clients", &self.client_bytes_received),
+            ("client_sent_bytes", "Bytes sent to clients", &self.client_bytes_sent),
+            ("peer_messages_received", "Peer messages received", &self.peer_messages_received),
+            ("peer_messages_sent", "Peer messages sent", &self.peer_messages_sent),
+            ("peer_messages_dropped", "Peer messages dropped", &self.peer_messages_dropped),
+            ("peer_dials_failed", "Failed connection attempts to peers", &self.peer_dials_failed),
+            ("peers_refused", "Incoming peer connections refused", &self.peers_refused),
             ("disk_operations", "Disk operations submitted", &self.disk_operations),
         ];
         for (name, help, value) in all {

@@ -1,15 +1,15 @@
-//! Wakes a reactor from anywhere, at the price of a system call only when it is asleep.
+//! Cross-thread wakeup of a reactor, which costs a system call only if the reactor is asleep.
 //!
-//! A reactor that found nothing to do *parks*: it leaves its waker, raises `parked`, looks once more
-//! and sleeps. Whoever brings work puts it in place first and rings after. Both sides put a full
-//! fence between their store and their load, so either the ringer sees `parked` or the reactor,
-//! looking once more, sees the work; never neither.
+//! An idle reactor *parks*: it stores its waker, sets `parked`, checks for work once more, and
+//! sleeps. A producer publishes its work first and then rings. Both sides have a full fence between
+//! their store and their load, so no wakeup is lost: either the producer sees `parked`, or the
+//! reactor's final check sees the work.
 
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Mutex, PoisonError};
 use std::task::Waker;
 
-/// One reactor's bell.
+/// The wakeup and shutdown signal of one reactor.
 #[derive(Debug, Default)]
 pub struct Doorbell {
     parked: AtomicBool,
@@ -22,7 +22,8 @@ impl Doorbell {
         Doorbell::default()
     }
 
-    /// Says that there is work. Cheap while the reactor is awake.
+    /// Signals that work is available, waking the reactor if it is parked. This is cheap if it is
+    /// awake.
     pub fn ring(&self) {
         fence(Ordering::SeqCst);
         if self.parked.load(Ordering::Relaxed) && self.parked.swap(false, Ordering::AcqRel) {
@@ -33,7 +34,7 @@ impl Doorbell {
         }
     }
 
-    /// Asks the instance to shut down in good order.
+    /// Requests a graceful shutdown of the instance.
     pub fn request_shutdown(&self) {
         self.shutdown.store(true, Ordering::Release);
         self.ring();
@@ -43,12 +44,13 @@ impl Doorbell {
         self.shutdown.load(Ordering::Acquire)
     }
 
-    /// The request, once.
+    /// Returns whether a shutdown was requested, and clears the request.
     pub(crate) fn take_shutdown(&self) -> bool {
         self.shutdown_requested() && self.shutdown.swap(false, Ordering::AcqRel)
     }
 
-    /// From now on a ring wakes `waker`. The caller must look for work once more after this.
+    /// Registers `waker` to be woken by the next ring. The caller must check for work once more
+    /// before sleeping.
     pub(crate) fn park(&self, waker: &Waker) {
         let mut left = self.waker.lock().unwrap_or_else(PoisonError::into_inner);
         match &mut *left {

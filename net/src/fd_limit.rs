@@ -1,14 +1,16 @@
-//! File descriptors: how many a process may have, and who gets them.
+//! Budgeting of the process's file descriptors.
 //!
-//! Strangers decide how many connections there are, so connections must never take the descriptors
-//! that the log needs for its next file:
+//! Unauthenticated remote hosts control how many connections arrive, so connections must never use
+//! up the descriptors that the WAL needs for its next segment:
 //!
 //! ```text
-//!   limit of the process ÷ instances = share
-//!   share:  files, listeners, refusals, HTTP, dialled links │ peers │ clients
-//!           RESERVED, at most half                          │ ¼     │ ¾ of the rest
+//!   process limit ÷ instances = share
+//!   share:  files, listeners, refusals, HTTP, outbound links │ peers │ clients
+//!           RESERVED, at most half                           │ ¼     │ ¾ of the rest
 //! ```
-//! Other processes can use up what the system has; then [`patiently`] waits.
+//!
+//! Other processes can still exhaust the system-wide limit, in which case
+//! [`retry_on_fd_exhaustion`] waits for a descriptor.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -18,13 +20,13 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::reactor::PEER_CONNECTIONS_MAX;
 
-/// For all that is neither a client nor a peer: 64 refusals, 64 HTTP exchanges, what three listeners
-/// accept in a turn, the log's files.
+/// The descriptors reserved for everything but clients and inbound peers: 64 refusals, 64 HTTP
+/// connections, one turn's accepts on three listeners, and the WAL files.
 const RESERVED: usize = 320;
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Connections an instance may have.
+/// The maximum numbers of client and inbound peer connections of one instance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Budget {
     pub clients: usize,
@@ -32,8 +34,11 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// The budget of one of so many instances of this process, which wishes for so many `clients`. Where they may ask
-    /// for encryption, there can be as many again that have not said so yet.
+    /// Computes the budget of one of this process's `instances`, which is configured for `clients`
+    /// connections. Logs a warning if the open file limit allows fewer.
+    ///
+    /// With `tls_enabled`, as many descriptors again are set aside for clients that are still
+    /// negotiating encryption.
     pub fn of_process(instances: usize, clients: usize, may_ask: bool) -> Budget {
         let limit = getrlimit(Resource::Nofile).current;
         let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
@@ -42,7 +47,7 @@ impl Budget {
             tracing::warn!(
                 wanted = clients,
                 allowed = budget.clients,
-                "fewer client connections: the limit of open files of this process is {limit}"
+                "open file limit is {limit}; reducing the client connection limit"
             );
         }
         budget
@@ -56,7 +61,8 @@ impl Budget {
     }
 }
 
-/// Tries again for a while as long as no descriptor is left. Blocks the thread.
+/// Runs `action`, retrying for up to `RETRY_TIMEOUT` while it fails for lack of file descriptors.
+/// Blocks the calling thread.
 pub fn patiently<T>(mut action: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let end = Instant::now() + PATIENCE;
     loop {

@@ -1,15 +1,18 @@
-//! The flight recorder: a machine whose events are kept in a file, to be replayed elsewhere.
+//! The flight recorder: wraps a state machine and logs its events to a file for deterministic
+//! replay.
 //!
 //! ```text
-//!   reactor ──step──▶ held ──end_turn──▶ 1. write the events  2. give them to the machine
-//!                                        3. write the hash of all events and effects so far
+//!   reactor ──step──▶ buffer ──end_turn──▶ 1. write the events  2. deliver them to the machine
+//!                                          3. write the hash of all events and effects so far
 //! ```
-//! The events of a turn are in the file before the machine sees the first one, so that a turn in which
-//! the process dies is there too. The file is never synced: it survives the process, not the power.
 //!
-//! A recording holds everything clients and other instances send and everything read from the disk,
-//! hence a file that only its owner may read. Each start of an instance has a file of its own. If it
-//! cannot be written any more, the recording ends there and the instance goes on.
+//! A turn's events are written before the machine sees any of them, so the recording includes a
+//! turn in which the process crashes. The file is never synced, so it survives a process crash but
+//! not a power loss.
+//!
+//! A recording contains all input from clients, peers and the disk, so only its owner can read the
+//! file. Each start of an instance creates a new file. If a write fails, the recording stops and
+//! the instance keeps running.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -23,10 +26,10 @@ use uuid::Uuid;
 
 use crate::machine::Machine;
 
-/// The end of a recording's file name.
+/// The file name extension of recordings.
 pub const EXTENSION: &str = "flight";
 
-/// A new file for a recording; gone again if nothing is ever written to it.
+/// A newly created recording file. It is deleted on drop if nothing was written to it.
 #[derive(Debug)]
 pub struct RecordingFile {
     path: PathBuf,
@@ -37,14 +40,15 @@ pub struct RecordingFile {
 impl Drop for RecordingFile {
     fn drop(&mut self) {
         if self.is_empty {
-            // Of an instance that could not start, which is what there is to report.
+            // The instance failed to start, and that error matters more than a failed cleanup.
             let _ = std::fs::remove_file(&self.path);
         }
     }
 }
 
 impl RecordingFile {
-    /// Makes `NAME-001.flight` in a directory, which is made too, or the next number that is free.
+    /// Creates `NAME-001.flight` in `directory`, or the file with the next free number. The
+    /// directory is created if necessary.
     pub fn create(directory: &Path, name: &str) -> io::Result<RecordingFile> {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         for number in 1u32.. {
@@ -63,7 +67,7 @@ impl RecordingFile {
     }
 }
 
-/// A machine, and the recording of what it is given if there is one.
+/// A state machine wrapper that optionally records every event.
 pub struct FlightRecorder<M: Machine> {
     machine: M,
     tape: Option<Tape<M::Msg>>,
@@ -72,11 +76,11 @@ pub struct FlightRecorder<M: Machine> {
 struct Tape<T> {
     file: RecordingFile,
     writer: RecordingWriter,
-    /// The events of the turn so far.
+    /// The events of the current turn, which have not been delivered yet.
     held: Vec<(Now, Event<T>)>,
 }
 
-/// Why a recording ends before its instance.
+/// An error that stops a recording.
 #[derive(Debug, thiserror::Error)]
 enum TapeError {
     #[error(transparent)]
@@ -86,19 +90,20 @@ enum TapeError {
 }
 
 impl<M: Machine> FlightRecorder<M> {
-    /// The machine without a recording.
+    /// Wraps `machine` without recording.
     pub fn off(machine: M) -> FlightRecorder<M> {
         FlightRecorder { machine, tape: None }
     }
 
-    /// The machine, recorded from its first event on. `writer` has made the recording's start.
+    /// Wraps `machine` and records it from its first event. `writer` must already contain the
+    /// recording's header.
     pub fn on(machine: M, file: RecordingFile, writer: RecordingWriter) -> FlightRecorder<M> {
         FlightRecorder { machine, tape: Some(Tape { file, writer, held: Vec::new() }) }
     }
 }
 
 impl<T: Recorded + Traced> Tape<T> {
-    /// Writes the events of the turn, before anything else happens to them.
+    /// Writes the events of the turn, before they are delivered to the machine.
     fn begin(&mut self) -> Result<(), TapeError> {
         for (now, event) in &self.held {
             self.writer.event(*now, event)?;
@@ -151,7 +156,7 @@ where
         let recorded = begun.and_then(|()| tape.end(now, &effects[of_this_turn..]));
         if let Err(error) = recorded {
             let path = tape.file.path.display();
-            tracing::error!(%path, %error, "the recording ends here; the instance goes on");
+            tracing::error!(%path, %error, "could not write flight recording; recording stopped");
             self.tape = None;
         }
     }
@@ -196,7 +201,8 @@ mod tests {
         }
     }
 
-    /// Closes each connection it hears, at the end of the turn; may look at a file meanwhile.
+    /// A machine that closes each connection that sent bytes at the end of the turn. It can also
+    /// check that the recording was written first.
     struct Closer {
         heard: Vec<ConnId>,
         watched: Option<PathBuf>,
@@ -209,7 +215,10 @@ mod tests {
             let Event::Bytes { conn, .. } = event else { return };
             if let Some(path) = &self.watched {
                 let written = std::fs::read(path).unwrap();
-                assert!(written.windows(4).any(|bytes| bytes == b"word"), "not written before");
+                assert!(
+                    written.windows(4).any(|bytes| bytes == b"word"),
+                    "event was not recorded first"
+                );
             }
             self.heard.push(conn);
         }
@@ -224,10 +233,10 @@ mod tests {
         RecordingWriter::new(&header).unwrap()
     }
 
-    /// Two events in one turn; gives the effects.
+    /// Runs one turn with two events and returns the effects.
     fn turn(machine: &mut impl Machine<Msg = Silence>, at: u64) -> Effects<Silence> {
         let now = Now { mono: Mono(at), wall: Wall(at) };
-        // What the reactor has not carried out yet is no part of this turn.
+        // An effect left over from an earlier turn must not be recorded as part of this one.
         let mut effects = vec![Effect::Wake { at: Mono(at) }];
         for conn in [1, 2] {
             let event = Event::Bytes { conn: ConnId(conn), bytes: Bytes::from_static(b"word") };

@@ -1,4 +1,4 @@
-//! A connection's gate: how the reactor pauses or ends the tasks that serve the connection.
+//! Per-connection flow control: lets the reactor pause or stop the tasks that serve a connection.
 
 use std::cell::{Cell, RefCell};
 use std::task::{Context, Poll, Waker};
@@ -6,13 +6,14 @@ use std::task::{Context, Poll, Waker};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Open,
-    /// Reading waits; writing goes on.
+    /// Reading is paused, but writing continues.
     Paused,
-    /// Both tasks end.
+    /// Both tasks must exit.
     Shut,
 }
 
-/// Shared by the reactor, the reading task and the draining task of one connection.
+/// The state that the reactor shares with a connection's read task and draining task, with their
+/// wakers.
 #[derive(Debug)]
 pub struct Gate {
     state: Cell<State>,
@@ -20,7 +21,7 @@ pub struct Gate {
     writing: RefCell<Option<Waker>>,
 }
 
-/// The gate was shut: the task that sees this ends.
+/// The error that tells a connection's task to exit because the connection was shut down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shut;
 
@@ -35,7 +36,7 @@ impl Default for Gate {
 }
 
 impl Gate {
-    /// Pauses or resumes reading. Has no effect on a shut gate.
+    /// Pauses or resumes reading. Has no effect after shutdown.
     pub fn set_paused(&self, paused: bool) {
         match (self.state.get(), paused) {
             (State::Open, true) => self.state.set(State::Paused),
@@ -47,7 +48,7 @@ impl Gate {
         }
     }
 
-    /// Ends both tasks.
+    /// Shuts the connection down and wakes both tasks so that they exit.
     pub fn shut(&self) {
         self.state.set(State::Shut);
         wake(&self.reading);
@@ -58,7 +59,8 @@ impl Gate {
         self.state.get() == State::Shut
     }
 
-    /// Ready when reading may go on. Else the task is woken when that changes.
+    /// Returns `Ready(Ok)` if the task may read, `Pending` while reading is paused, and
+    /// `Ready(Err)` after shutdown. The task is woken on resume or shutdown.
     pub fn poll_may_read(&self, context: &mut Context<'_>) -> Poll<Result<(), Shut>> {
         let answer = match self.state.get() {
             State::Open => Poll::Ready(Ok(())),
@@ -69,7 +71,8 @@ impl Gate {
         answer
     }
 
-    /// Ready unless shut; the task is woken when the gate is shut.
+    /// Returns an error if the connection is shut down. Otherwise, registers the task to be woken
+    /// on shutdown.
     pub fn poll_may_write(&self, context: &mut Context<'_>) -> Result<(), Shut> {
         if self.is_shut() {
             return Err(Shut);

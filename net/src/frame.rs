@@ -1,46 +1,50 @@
-//! Frames between instances.
+//! The framing of the peer protocol between instances.
 //!
 //! ```text
 //! offset  size  field
-//!      0     4  length of what follows the checksum, little-endian
-//!      4     4  CRC-32 of what follows, little-endian
-//!      8     1  kind: 0 message of the fast lane, 1 of the bulk lane, 2 hello, 3 challenge, 4 proof, 5 refusal
+//!      0     4  length of the kind and payload, little-endian
+//!      4     4  CRC-32 of the kind and payload, little-endian
+//!      8     1  kind: 0 fast-lane message, 1 bulk-lane message, 2 hello, 3 challenge, 4 proof,
+//!               5 refusal
 //!      9     …  payload
 //! ```
-//! A connection begins with a [`handshake`](crate::handshake); from then on there are only messages.
 //!
-//! Any byte that does not fit drops the connection. A cut connection loses the messages in flight,
-//! which the protocols above allow; a damaged message is never delivered.
+//! A connection starts with a [`handshake`](crate::handshake), after which it carries only
+//! messages.
+//!
+//! Any malformed frame closes the connection, so a corrupt message is never delivered. Messages in
+//! flight are lost when a connection closes, which the higher-level protocols tolerate.
 
 use basalt_core::base::limits;
 use basalt_core::runtime::Lane;
 use bytes::{Buf, Bytes, BytesMut};
 
-/// The largest frame, header included.
+/// The maximum size of a frame in bytes, including the header.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
-/// A stranger may make us keep this much before it has proved that it is a member.
+/// The maximum size of a handshake frame, which bounds the memory that an unauthenticated peer can
+/// make us buffer.
 pub const HELLO_BYTES_MAX: usize = 1 << 10;
 
 const HEADER_BYTES: usize = 8;
 
-// What the core puts into one message has room, whatever stands around it.
+// The largest forwarded payload must fit in a frame, with 4 MiB to spare for its envelope.
 const _: () = assert!(limits::FORWARDED_BYTES_MAX + (4 << 20) < FRAME_BYTES_MAX);
 const _: () = assert!(HELLO_BYTES_MAX < FRAME_BYTES_MAX && FRAME_BYTES_MAX <= u32::MAX as usize);
 
-/// Why bytes from a peer are not a frame of ours, or a frame cannot be made.
+/// An error decoding or encoding a frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("a frame of {bytes} bytes, at most {limit} are allowed")]
+    #[error("frame of {bytes} bytes exceeds the limit of {limit}")]
     TooLarge { bytes: usize, limit: usize },
-    #[error("an empty frame")]
+    #[error("empty frame")]
     Empty,
-    #[error("a frame with a wrong checksum")]
+    #[error("frame checksum mismatch")]
     Checksum,
-    #[error("a frame of unknown kind {0}")]
+    #[error("unknown frame kind {0}")]
     UnknownKind(u8),
 }
 
-/// What a frame is for.
+/// The type of a frame: a message on one of the lanes, or a step of the handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     Message(Lane),
@@ -75,7 +79,8 @@ impl Kind {
     }
 }
 
-/// Appends one frame whose payload `write` appends. On an error `out` is as before.
+/// Appends one frame to `out`, calling `write` to append the payload. If the frame is too large,
+/// `out` is left unchanged.
 pub fn append(
     out: &mut Vec<u8>,
     kind: Kind,
@@ -98,7 +103,7 @@ pub fn append(
     Ok(())
 }
 
-/// Cuts a stream of bytes into frames.
+/// An incremental decoder that splits a byte stream into frames.
 #[derive(Debug)]
 pub struct Decoder {
     buffer: BytesMut,
@@ -106,7 +111,8 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Expects a handshake first: frames are small until [`Decoder::allow_messages`].
+    /// Creates a decoder that accepts only small handshake frames until
+    /// [`FrameDecoder::allow_messages`] is called.
     pub fn new() -> Decoder {
         Decoder { buffer: BytesMut::new(), limit: HELLO_BYTES_MAX }
     }
@@ -119,7 +125,8 @@ impl Decoder {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next whole frame, `None` until more bytes come. After an error the stream is useless.
+    /// Returns the next complete frame, or `None` if more bytes are needed. After an error, the
+    /// stream cannot be decoded any further.
     pub fn next_frame(&mut self) -> Result<Option<(Kind, Bytes)>, FrameError> {
         let Some(header) = self.buffer.get(..HEADER_BYTES) else { return Ok(None) };
         let mut header = header;

@@ -1,23 +1,28 @@
-//! How two sides of a connection prove to each other that they belong to one cluster.
+//! The peer handshake: mutual challenge-response authentication, by which two sides prove that they
+//! belong to the same cluster.
 //!
 //! ```text
-//!  caller                                                                            callee
-//!    hello      "BSLT" version u16, oldest version understood u16, address (varint length, text),
-//!               cluster (16 bytes), nonce (32 bytes), names of its secrets               ──►
-//!    ◄──        challenge: cluster, address, nonce, name of a secret both have, proof
-//!               or refusal: the reason u8
-//!    proof      32 bytes                                                                 ──►
-//!    messages                                                                            ──►
+//!  initiator                                                                    responder
+//!    hello      "BSLT", version u16, oldest supported version u16,
+//!               address (varint length, text), cluster (16 bytes),
+//!               nonce (32 bytes), names of its secrets                            ──►
+//!    ◄──        challenge: address, cluster, nonce, name of a shared secret, proof
+//!               or refusal: reason u8
+//!    proof      32 bytes                                                          ──►
+//!    messages                                                                     ──►
 //! ```
-//! A proof is an HMAC-SHA-256, keyed with the secret, of a label for the side that makes it, the whole hello, and the
-//! challenge up to its proof. So it is good for these two nonces, addresses and clusters and in one direction only;
-//! the secret itself is never sent. The caller sends no message before the callee has proved itself.
 //!
-//! The cluster is all zeros while a side has none. An empty address means that the caller cannot be dialled, as
-//! `basalt status`. A hello may grow at its end, a challenge before its proof: an older reader leaves that unread.
+//! A proof is an HMAC-SHA-256, keyed with the secret, over a label for the side that sends it, the
+//! whole hello, and the challenge without its proof. It is therefore valid only for these nonces,
+//! addresses and clusters, and in one direction. The secret itself is never sent. The initiator
+//! sends no message until the responder has been authenticated.
 //!
-//! What follows is not encrypted and not authenticated: whoever sits on the way between two members can read and
-//! change it.
+//! The cluster ID is all zeros until a side has joined a cluster. An empty address means that the
+//! initiator accepts no connections, like `basalt status`. Future versions may add fields at the
+//! end of the hello and before the challenge's proof, which older versions ignore.
+//!
+//! The handshake does not encrypt or authenticate the messages that follow. Without TLS, an
+//! attacker on the network path can read and modify them.
 
 use basalt_core::base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_core::runtime::PeerAddr;
@@ -29,45 +34,45 @@ use uuid::Uuid;
 use crate::frame::{self, FrameError, Kind};
 use crate::secret::{Secret, SecretName, Secrets};
 
-/// Version of the framing and the handshake.
+/// The protocol version of the framing and the handshake.
 pub const VERSION: u16 = 2;
-/// The oldest version that we speak with.
+/// The oldest protocol version that this build can communicate with.
 pub const VERSION_OLDEST: u16 = 2;
 
 const MAGIC: &[u8; 4] = b"BSLT";
 const PROOF_BYTES: usize = 32;
-/// What each side's proof begins with.
+/// The labels that start each side's HMAC input, so that a proof cannot be reflected.
 const CALLS: &[u8] = b"basalt peer calls";
 const ANSWERS: &[u8] = b"basalt peer answers";
 
-/// Fresh randomness, used once.
+/// A random value that is used for only one handshake.
 pub type Nonce = [u8; 32];
 
-/// What a side says of itself.
+/// The identity that one side presents in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Introduction {
-    /// `None` before it belongs to one.
+    /// The cluster ID, or `None` if this side has not joined a cluster yet.
     pub cluster: Option<Uuid>,
-    /// `None` if it cannot be dialled.
+    /// The advertised address, or `None` if this side accepts no connections.
     pub address: Option<PeerAddr>,
 }
 
-/// The other side, which has proved that it is a member.
+/// A peer that has proved knowledge of a cluster secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Met {
     pub address: Option<PeerAddr>,
-    /// The secret that it knows.
+    /// The name of the secret that authenticated the peer.
     pub secret: SecretName,
 }
 
-/// What is wrong with the other side.
+/// The reason for refusing a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    #[error("it does not have the secret of this cluster")]
+    #[error("peer does not have the cluster secret")]
     Secret,
-    #[error("it belongs to another cluster")]
+    #[error("peer belongs to another cluster")]
     Cluster,
-    #[error("it speaks another version of the protocol")]
+    #[error("peer uses an incompatible protocol version")]
     Version,
 }
 
@@ -80,39 +85,41 @@ impl Refusal {
         }
     }
 
-    /// What the refused side is to do about it.
+    /// Returns the explanation, with a remedy if there is one, that the refused side shows its
+    /// operator.
     fn advice(self) -> &'static str {
         match self {
             Refusal::Secret => {
-                "the cluster secrets differ; --cluster-secret-file has to name a copy of cluster.secret, which is in \
+                "the cluster secrets differ; --cluster-secret-file must name a copy of cluster.secret, which is in \
                  the data directory of each member"
             }
             Refusal::Cluster => {
-                "it belongs to another cluster; --peer has to name a member of this one"
+                "the peer belongs to another cluster; --peer must name a member of this cluster"
             }
-            Refusal::Version => "it runs a version of Basalt that this one cannot speak with",
+            Refusal::Version => "the peer runs an incompatible version of Basalt",
         }
     }
 }
 
-/// Why a handshake failed.
+/// An error in the peer handshake.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error("not a Basalt peer: {0}")]
     Codec(#[from] CodecError),
-    #[error("a frame out of order")]
+    #[error("unexpected handshake frame")]
     Order,
-    /// The other side is not trusted.
+    /// This side refused the peer.
     #[error(transparent)]
     Untrusted(#[from] Refusal),
-    /// The other side does not trust this one.
+    /// The peer refused this side.
     #[error("refused: {}", .0.advice())]
     Refused(Refusal),
 }
 
-/// The side that dialled, from its hello to the answer.
+/// The handshake state of the connecting side, between sending the hello and receiving the
+/// response.
 #[derive(Debug)]
 pub struct Caller {
     me: Introduction,
@@ -132,12 +139,13 @@ impl Caller {
         Caller { me, secrets, hello: w.into_bytes() }
     }
 
-    /// The frame to send first.
+    /// Returns the hello frame, which opens the handshake.
     pub fn hello(&self) -> Result<Bytes, FrameError> {
         frame(Kind::Hello, &self.hello)
     }
 
-    /// Takes the callee's answer. Gives the frame that ends the handshake and who the callee is.
+    /// Verifies the responder's challenge, or reports its refusal. Returns the proof frame that
+    /// completes the handshake, and the authenticated peer.
     pub fn answered(self, kind: Kind, payload: Bytes) -> Result<(Bytes, Met), HandshakeError> {
         match kind {
             Kind::Challenge => {}
@@ -157,7 +165,8 @@ impl Caller {
     }
 }
 
-/// The side that was dialled, from its challenge to the caller's proof.
+/// The handshake state of the accepting side, between sending the challenge and receiving the
+/// proof.
 #[derive(Debug)]
 pub struct Callee {
     secret: Secret,
@@ -167,7 +176,8 @@ pub struct Callee {
 }
 
 impl Callee {
-    /// Takes a hello. Gives the challenge to send.
+    /// Processes a hello, and returns the new state and the challenge frame to send. Fails if the
+    /// versions, secrets or clusters do not match.
     pub fn greeted(
         me: &Introduction,
         secrets: &Secrets,
@@ -188,7 +198,7 @@ impl Callee {
         Ok((Callee { secret: secret.clone(), caller, hello, challenge }, out))
     }
 
-    /// Takes the frame behind the hello. Gives who the caller is.
+    /// Verifies the initiator's proof and returns the authenticated peer.
     pub fn proved(self, kind: Kind, payload: &Bytes) -> Result<Met, HandshakeError> {
         if kind != Kind::Proof {
             return Err(HandshakeError::Order);
@@ -198,7 +208,8 @@ impl Callee {
     }
 }
 
-/// The frame that tells a side why it is refused; `None` for what is not said to strangers.
+/// Returns the refusal frame for `error`, or `None` for errors that are not disclosed to
+/// unauthenticated peers.
 pub fn refusal(error: &HandshakeError) -> Option<Bytes> {
     let HandshakeError::Untrusted(reason) = error else { return None };
     frame(Kind::Refusal, &[reason.byte()]).ok()
@@ -216,7 +227,7 @@ fn signature(secret: &Secret, label: &[u8], hello: &[u8], challenge: &[u8]) -> H
     parts.into_iter().fold(secret.mac(), |mac, part| mac.chain_update(part))
 }
 
-/// Compares in constant time.
+/// Verifies `proof` in constant time.
 fn check(
     secret: &Secret,
     label: &[u8],
@@ -227,7 +238,8 @@ fn check(
     signature(secret, label, hello, challenge).verify_slice(proof).map_err(|_| Refusal::Secret)
 }
 
-/// Both may be in the same cluster: one of them may not know yet in which it is.
+/// Fails if the two sides belong to different clusters. A side that has not joined a cluster yet
+/// matches any cluster.
 fn check_cluster(me: &Introduction, other: &Introduction) -> Result<(), Refusal> {
     match (me.cluster, other.cluster) {
         (Some(mine), Some(theirs)) if mine != theirs => Err(Refusal::Cluster),
@@ -250,7 +262,7 @@ fn read_introduction(r: &mut Reader) -> CodecResult<Introduction> {
 }
 
 fn read_hello(payload: Bytes) -> Result<(Introduction, Vec<SecretName>), HandshakeError> {
-    let mut r = Reader::new(payload, "hello of a peer");
+    let mut r = Reader::new(payload, "peer hello");
     let (version, oldest) = read_versions(&mut r)?;
     if oldest > VERSION || version < VERSION_OLDEST {
         return Err(Refusal::Version.into());
@@ -262,20 +274,20 @@ fn read_hello(payload: Bytes) -> Result<(Introduction, Vec<SecretName>), Handsha
 
 fn read_versions(r: &mut Reader) -> CodecResult<(u16, u16)> {
     if r.raw(MAGIC.len())? != MAGIC[..] {
-        return r.invalid("it does not start with the magic bytes");
+        return r.invalid("invalid magic number");
     }
     Ok((r.u16()?, r.u16()?))
 }
 
 fn read_challenge(signed: Bytes) -> CodecResult<(Introduction, SecretName)> {
-    let mut r = Reader::new(signed, "challenge of a peer");
+    let mut r = Reader::new(signed, "peer challenge");
     let callee = read_introduction(&mut r)?;
     let _nonce: Nonce = array(&mut r)?;
     Ok((callee, SecretName(array(&mut r)?)))
 }
 
 fn read_refusal(payload: Bytes) -> CodecResult<Refusal> {
-    let mut r = Reader::new(payload, "refusal of a peer");
+    let mut r = Reader::new(payload, "peer refusal");
     let byte = r.u8()?;
     let all = [Refusal::Secret, Refusal::Cluster, Refusal::Version];
     all.into_iter().find(|reason| reason.byte() == byte).map_or_else(|| r.unknown_tag(byte), Ok)
@@ -312,7 +324,7 @@ mod tests {
         decoder.next_frame().unwrap().unwrap()
     }
 
-    /// Both verdicts: what the caller thinks of the callee, and the callee of the caller.
+    /// Runs a handshake and returns the initiator's result and the responder's.
     fn shake(
         caller: (Introduction, &[&str]),
         callee: (Introduction, &[&str]),
@@ -370,7 +382,8 @@ mod tests {
         assert_eq!(other, refused(Refusal::Cluster));
     }
 
-    /// Somebody who knows the names of the secrets, which travel in clear, and old proofs.
+    /// The attacker knows the names of the secrets, which are sent in the clear, and has recorded
+    /// old proofs.
     #[test]
     fn a_proof_is_good_for_one_handshake_and_one_side() {
         let known = secrets(&[OLD]);
@@ -381,16 +394,19 @@ mod tests {
         let first = caller(1);
         let (answers, challenge) = callee(&first, 2);
         let (kind, challenge) = payload(&challenge);
-        // The callee's own proof sent back to it.
+        // Reflection: the responder's own proof is sent back to it.
         let mirrored = challenge.slice(challenge.len() - PROOF_BYTES..);
         assert_eq!(answers.proved(Kind::Proof, &mirrored), Err(Refusal::Secret.into()));
         let proof = payload(&first.answered(kind, challenge.clone()).unwrap().0).1;
-        // Replayed to who asks with another nonce, and to who answers with another.
+        // Replay against an initiator with a different nonce, and against a responder with one.
         assert_eq!(caller(3).answered(kind, challenge).unwrap_err(), Refusal::Secret.into());
         let (answers, _) = callee(&caller(1), 4);
         assert_eq!(answers.proved(Kind::Proof, &proof), Err(Refusal::Secret.into()));
         let (answers, _) = callee(&caller(1), 2);
-        assert!(answers.proved(Kind::Proof, &proof).is_ok(), "the same nonces");
+        assert!(
+            answers.proved(Kind::Proof, &proof).is_ok(),
+            "the proof is valid for the same nonces"
+        );
     }
 
     #[test]

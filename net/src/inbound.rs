@@ -1,4 +1,4 @@
-//! Connections that others dialled: a handshake, then messages.
+//! Inbound peer connections: authenticates each one and then delivers its messages.
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -17,22 +17,23 @@ use crate::machine::Wire;
 use crate::peer_auth::{Accepted, GREETING_WITHIN, GreetingError, Membership};
 use crate::platform::{Encryption, Platform, within};
 
-/// Why a connection is dropped.
+/// The reason for dropping an inbound peer connection.
 #[derive(Debug, thiserror::Error)]
 enum Fault {
     #[error(transparent)]
     Greeting(#[from] GreetingError),
     #[error(transparent)]
     Frame(#[from] FrameError),
-    #[error("a message that cannot be read: {0}")]
+    #[error("could not decode message: {0}")]
     Message(#[from] CodecError),
-    #[error("a second handshake")]
+    #[error("unexpected handshake frame after authentication")]
     SecondHandshake,
-    #[error("the secret that it was accepted with has been removed")]
+    #[error("the connection's cluster secret was revoked")]
     Revoked,
 }
 
-/// Accepts connections on the peer port until the runtime ends; at most so many at once.
+/// Accepts connections on the peer port until the runtime stops, keeping at most `connections_max`
+/// open.
 pub async fn accept<P: Platform, M: Wire>(
     platform: P,
     inbox: Rc<Inbox<P, M>>,
@@ -44,9 +45,9 @@ pub async fn accept<P: Platform, M: Wire>(
     let mut full = false;
     accept_each(&platform, &listener, |reader, writer, remote| {
         if Rc::strong_count(&open) > connections_max {
-            // Once: a stranger decides how often this happens.
+            // Log only once, because unauthenticated hosts control how often this happens.
             if !std::mem::replace(&mut full, true) {
-                tracing::warn!(remote, "too many connections of peers");
+                tracing::warn!(remote, "too many peer connections; refusing new ones");
             }
             return;
         }
@@ -56,7 +57,7 @@ pub async fn accept<P: Platform, M: Wire>(
         platform.spawn(async move {
             let _open = open;
             let Err(fault) = serve(&at, &inbox, &membership, reader, writer).await else { return };
-            // Health checks only look whether somebody listens.
+            // TCP health checks connect without a handshake, which is not worth a warning.
             if matches!(&fault, Fault::Greeting(error) if !error.is_distrust()) {
                 return tracing::debug!(remote, reason = %fault, "no handshake on the peer port");
             }
@@ -69,7 +70,7 @@ pub async fn accept<P: Platform, M: Wire>(
     .await;
 }
 
-/// Serves one connection to its end.
+/// Authenticates one inbound connection and reads its messages until it closes.
 async fn serve<P: Platform, M: Wire>(
     platform: &P,
     inbox: &Rc<Inbox<P, M>>,
@@ -105,11 +106,12 @@ async fn serve<P: Platform, M: Wire>(
     outcome
 }
 
-/// Who is at the other end.
+/// The sender at the other end of an inbound connection.
 enum From<W> {
-    /// The writer is kept because dropping it would end the connection.
-    /// The writer is kept because dropping it would end the connection.
+    /// An instance with its own address. The writer is kept because dropping it would close the
+    /// connection.
     Peer(PeerAddr, W),
+    /// A client without an address, which gets its responses on this connection.
     Asker(PeerAddr),
 }
 
@@ -122,10 +124,10 @@ struct Inbound<P: Platform, M> {
 }
 
 impl<P: Platform, M: Wire> Inbound<P, M> {
-    /// Hands on what the other side says, until it ends.
+    /// Delivers the peer's messages to the inbox until the connection closes.
     async fn read(&mut self, reader: &mut P::Reader) -> Result<(), Fault> {
         loop {
-            // The first messages may have come with the end of the handshake.
+            // The first messages may have arrived together with the end of the handshake.
             self.deliver()?;
             let (inbox, decoder, gate) = (&self.inbox, &mut self.decoder, &self.gate);
             let len = poll_fn(|context| {
@@ -147,7 +149,8 @@ impl<P: Platform, M: Wire> Inbound<P, M> {
         }
     }
 
-    /// Hands on the messages that are there as a whole.
+    /// Delivers all complete messages in the buffer. Fails if the connection's secret has been
+    /// revoked.
     fn deliver(&mut self) -> Result<(), Fault> {
         if !self.accepted.is_valid() {
             return Err(Fault::Revoked);

@@ -1,4 +1,4 @@
-//! Where the tasks of one reactor leave what happened, until the next turn takes all of it.
+//! The reactor's input queue. Connection tasks push inputs, and the next turn takes all of them.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -15,24 +15,24 @@ use crate::doorbell::Doorbell;
 use crate::flow_control::Gate;
 use crate::platform::Platform;
 
-/// The most a connection's task reads at once.
+/// The maximum number of bytes that a connection's task reads at once.
 pub const READ_BYTES_MAX: usize = 64 << 10;
 
-/// Which outlet a drained writer belongs to.
+/// The identity of the connection that owns a write buffer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OutletId {
     Client(ConnId),
-    /// A dialled peer; `dial` tells one connection to it from the next.
+    /// An outbound peer connection. `dial` distinguishes successive connections to the same peer.
     Peer {
         peer: PeerAddr,
         lane: Lane,
         dial: u64,
     },
-    /// A connection that asked without an address of its own.
+    /// An inbound connection from a client of the peer port that has no address of its own.
     Asker(PeerAddr),
 }
 
-/// One thing a task has to tell the reactor.
+/// A notification from a connection task to the reactor.
 pub enum Input<P: Platform, M> {
     Accepted {
         kind: ConnKind,
@@ -44,21 +44,21 @@ pub enum Input<P: Platform, M> {
         conn: ConnId,
         bytes: Bytes,
     },
-    /// The client closed or failed.
+    /// A client connection was closed by the client or failed.
     Gone {
         conn: ConnId,
     },
-    /// A blocked outlet has written everything it was given.
+    /// A blocked write buffer has been written out completely, and its writer is returned.
     Drained {
         outlet: OutletId,
         writer: P::Writer,
         bytes: usize,
     },
-    /// An outlet failed, or its gate was shut before it had written everything.
+    /// A write failed, or the connection was shut down before its buffer was written out.
     Broken {
         outlet: OutletId,
     },
-    /// A dial succeeded and the hello is sent.
+    /// An outbound peer connection was established and authenticated.
     Dialled {
         peer: PeerAddr,
         lane: Lane,
@@ -69,13 +69,13 @@ pub enum Input<P: Platform, M> {
         peer: PeerAddr,
         lane: Lane,
     },
-    /// A dialled connection was closed by the peer.
+    /// An outbound peer connection was closed.
     Hung {
         peer: PeerAddr,
         lane: Lane,
         dial: u64,
     },
-    /// A peer that can be dialled has dialled here.
+    /// A peer with an address connected to this instance, so it is probably reachable.
     PeerCame {
         peer: PeerAddr,
     },
@@ -97,11 +97,11 @@ pub enum Input<P: Platform, M> {
     },
 }
 
-/// The queue of inputs, with what else the tasks of one reactor share.
+/// The reactor's input queue, and the other state that its tasks share.
 pub struct Inbox<P: Platform, M> {
     queue: RefCell<Vec<Input<P, M>>>,
     doorbell: Arc<Doorbell>,
-    /// Where every connection reads to first, so that an idle one holds no buffer.
+    /// The read buffer shared by all connections, so that an idle connection needs none.
     scratch: RefCell<Box<[u8]>>,
     next_asker: Cell<u64>,
     pub counters: Counters,
@@ -127,20 +127,21 @@ impl<P: Platform, M> Inbox<P, M> {
         self.queue.borrow().is_empty()
     }
 
-    /// Exchanges the queue for `empty`, so that neither side allocates again.
+    /// Takes all queued inputs by swapping the queue with `empty`, which reuses both allocations.
     pub fn take(&self, empty: &mut Vec<Input<P, M>>) {
         debug_assert!(empty.is_empty());
         std::mem::swap(&mut *self.queue.borrow_mut(), empty);
     }
 
-    /// The address under which answers go to the next peer without one.
+    /// Allocates a synthetic address (`client:N`) for sending responses to a peer that has none.
     pub fn name_asker(&self) -> PeerAddr {
         let number = self.next_asker.get();
         self.next_asker.set(number + 1);
         PeerAddr::new(format!("client:{number}"))
     }
 
-    /// Reads once and hands the bytes to `take`; gives what it returns, `None` at the end of the stream.
+    /// Reads once into the shared buffer and passes the bytes to `take`. Returns its result, or
+    /// `None` at the end of the stream.
     pub fn poll_read<T>(
         &self,
         reader: &mut P::Reader,
@@ -158,7 +159,7 @@ impl<P: Platform, M> Inbox<P, M> {
     }
 }
 
-/// Steps behind every task that is ready now, once.
+/// Yields once, so that all tasks that are currently ready run first.
 pub async fn step_back() {
     let mut stepped = false;
     std::future::poll_fn(|context| {

@@ -1,4 +1,4 @@
-//! A reactor on a thread of its own, pinned to a core.
+//! Runs a reactor on a dedicated thread, optionally pinned to a core.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -15,20 +15,20 @@ use crate::mailbox::Neighbours;
 use crate::reactor::{self, Bound, Config, StartError};
 use crate::tokio_platform::{Tls, TokioPlatform, block_on};
 
-/// How one instance's thread runs.
+/// The configuration of an instance's thread.
 #[derive(Debug)]
 pub struct ThreadConfig {
-    /// For logs and `top`.
+    /// The thread name, as shown in logs and `top`.
     pub name: String,
-    /// The core to stay on; any if `None`.
+    /// The core to pin the thread to, or `None` to leave it unpinned.
     pub core: Option<usize>,
     pub data_dir: DataDir,
     pub reactor: Config,
-    /// Certificates, if clients and other instances may encrypt. They may change.
+    /// The TLS configuration for clients and peers, which can be reloaded. `None` disables TLS.
     pub tls: Option<watch::Receiver<Tls>>,
 }
 
-/// A running instance.
+/// A handle to the thread of a running instance.
 #[derive(Debug)]
 pub struct InstanceThread {
     doorbell: Arc<Doorbell>,
@@ -36,8 +36,8 @@ pub struct InstanceThread {
 }
 
 impl InstanceThread {
-    /// Starts an instance. `make` builds the machine on the new thread, after the sockets are bound;
-    /// `ended` is called there with the outcome.
+    /// Starts an instance on a new thread. On that thread, `make` builds the state machine once the
+    /// sockets are bound, and `on_exit` receives the outcome.
     pub fn spawn<M: Machine>(
         config: ThreadConfig,
         neighbours: Neighbours<M::Msg>,
@@ -52,14 +52,14 @@ impl InstanceThread {
         Ok(InstanceThread { doorbell, thread })
     }
 
-    /// Asks the instance to hand over and stop.
+    /// Requests a graceful shutdown, in which the instance transfers leadership before it stops.
     pub fn request_shutdown(&self) {
         self.doorbell.request_shutdown();
     }
 
-    /// Waits for the thread's end.
+    /// Waits for the thread to exit.
     pub fn join(self) {
-        // A panic has printed itself; the outcome that `ended` never got tells the rest.
+        // A panic has already been printed, and the caller notices that `on_exit` was never called.
         let _ = self.thread.join();
     }
 }
@@ -74,7 +74,8 @@ fn run<M: Machine>(
         Budget::of_process(instances, config.reactor.connections_max, config.tls.is_some());
     config.reactor.connections_max = budget.clients;
     config.reactor.peer_connections_max = config.reactor.peer_connections_max.min(budget.peers);
-    // The disk is not to wait for the core that waits for it.
+    // The disk threads keep the unpinned affinity, so that they do not compete with the reactor for
+    // its core.
     let disk_cores = Cores::of_this_thread().ok();
     if let Some(core) = config.core {
         let pinned = Cores::only(core).and_then(|one| one.take());

@@ -1,27 +1,29 @@
-//! The shell around an instance: one pinned thread, its sockets, timers and disk.
+//! The production host of an instance: one pinned thread with its sockets, timers and disk.
 //!
-//! `basalt-core` is a pure function of its events. This crate owns what the function must not:
-//! clocks, sockets, files and threads. One *reactor* a thread turns what happens into events, gives
-//! them to the [`Machine`], and carries out the effects that come back.
+//! `basalt-core` is a pure function of its events. This crate owns everything that the core must
+//! not touch: clocks, sockets, files and threads. Each thread runs one *reactor*, which turns I/O
+//! into events, passes them to the [`Machine`], and executes the resulting effects.
 //!
 //! ```text
-//!   listeners      readers (a task a connection)      disk thread     other instances
+//!   listeners      readers (task per connection)      disk thread     other instances
 //!       │                    │                             │               │
 //!       └────────┬───────────┴──────────┬──────────────────┴───────┬───────┘
 //!              inbox              completions                  mailboxes
 //!                └──────────────── doorbell ──────────────────────┘
-//!                                     │ one wake a turn
+//!                                     │ one wakeup per turn
 //!   turn:  drain inbox, mailboxes → disk completions → timer → step each event → end_turn
-//!          → carry out effects → one write a connection and a link
+//!          → execute effects → one write per connection and link
 //! ```
 //!
-//! A turn handles everything that arrived while the last one ran, so batches grow with load and no
-//! timer delays anything. [`reactor`] holds the turn; every loop is written over [`Platform`], which
-//! [`tokio_platform`] implements for production and the simulator implements over madsim's network.
-//! A [`flight_recorder`] between reactor and machine keeps what the machine was given in a file.
-//! Instances talk only to those that know the cluster's [`secret`]: the [`handshake`] of each connection proves it.
+//! A turn handles everything that arrived during the previous one, so batches grow with load and no
+//! batching timer adds latency. [`reactor`] implements the turn. All loops are generic over
+//! [`Platform`], which [`tokio_platform`] implements for production and the simulator implements on
+//! madsim's network. An optional [`flight_recorder`] between the reactor and the machine logs all
+//! events to a file.
 //!
-//! [`tokio_platform`] ends TLS: what is above it reads and writes plain bytes.
+//! Instances communicate only with peers that know the cluster's [`secret`], as proved by the
+//! [`handshake`] on each connection. TLS terminates in [`tokio_platform`], so all other code sees
+//! plaintext.
 
 mod affinity;
 pub mod clients;

@@ -1,41 +1,44 @@
-//! What the reactor drives: anything that turns events into effects.
+//! The interface between the reactor and the state machine that it drives.
 
 use basalt_core::base::codec::CodecResult;
 use basalt_core::runtime::{Effects, Event, Now, TurnWork};
 use bytes::Bytes;
 use uuid::Uuid;
 
-/// A state machine behind a reactor; the instance in production, an echo in the tests here.
+/// A state machine that turns events into effects: the database instance in production, and a toy
+/// in this crate's tests.
 pub trait Machine: 'static {
     type Msg: Wire;
 
-    /// Takes one event; appends what is to be done.
+    /// Processes one event and appends the resulting effects.
     fn step(&mut self, now: Now, event: Event<Self::Msg>, effects: &mut Effects<Self::Msg>);
 
-    /// Called once after the events of a turn: the place for work worth batching.
+    /// Finishes a turn after all its events have been processed. Batched work belongs in this
+    /// method.
     fn end_turn(&mut self, now: Now, effects: &mut Effects<Self::Msg>);
 
-    /// What it counted of its work since the last call, to name what a long turn did.
+    /// Returns and resets the work counted since the last call, which is used to attribute slow
+    /// turns.
     fn take_work(&mut self) -> TurnWork {
         TurnWork::default()
     }
 
-    /// Bytes of memory that it counts itself, if it does.
+    /// Returns the bytes of memory that the machine accounts for, or 0 if it does no accounting.
     fn counted_bytes(&self) -> u64 {
         0
     }
 
-    /// The cluster it belongs to, once it does.
+    /// Returns the ID of the machine's cluster, or `None` if it has not joined one.
     fn cluster(&self) -> Option<Uuid> {
         None
     }
 }
 
-/// A message between instances.
+/// A message that can be sent between instances.
 pub trait Wire: Send + Sized + 'static {
-    /// Appends the message's bytes.
+    /// Appends the message's encoding to `out`.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// The message whose bytes these are; they come from outside and may be anything.
+    /// Decodes a message. The bytes are untrusted input.
     fn decode(bytes: Bytes) -> CodecResult<Self>;
 }

@@ -1,6 +1,7 @@
-//! Messages between the instances of one process: a bounded ring for each ordered pair.
+//! Messaging between the instances of one process, through a bounded ring buffer per ordered pair.
 //!
-//! Messages cross as values, without a codec. A full ring drops the message, as a network may.
+//! Messages are passed as values, without encoding. A full buffer drops the message, as a network
+//! might.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use rtrb::{Consumer, Producer, RingBuffer};
 
 use crate::doorbell::Doorbell;
 
-/// Messages one ring holds.
+/// The capacity of each ring buffer, in messages.
 const RING_MESSAGES: usize = 4096;
 
 struct Neighbour<M> {
@@ -20,19 +21,20 @@ struct Neighbour<M> {
     gone: bool,
 }
 
-/// One instance's ends of the rings to and from the others of its process, and its own doorbell.
+/// One instance's mailboxes to and from the other instances of its process, and its own doorbell.
 pub struct Neighbours<M> {
     all: Vec<Neighbour<M>>,
     doorbell: Arc<Doorbell>,
 }
 
 impl<M> Neighbours<M> {
-    /// For an instance that is alone in its process.
+    /// Creates an empty set, for the only instance of a process.
     pub fn none() -> Neighbours<M> {
         Neighbours { all: Vec::new(), doorbell: Arc::default() }
     }
 
-    /// Connects the instances with these advertised addresses; one set of ends each, in order.
+    /// Connects the instances with the given advertised addresses pairwise. Returns each instance's
+    /// mailboxes, in the same order.
     pub fn connect(addresses: &[PeerAddr]) -> Vec<Neighbours<M>> {
         let mut sets: Vec<_> = addresses.iter().map(|_| Neighbours::none()).collect();
         for left in 0..addresses.len() {
@@ -66,8 +68,8 @@ impl<M> Neighbours<M> {
         self.all.iter().map(|neighbour| &neighbour.address)
     }
 
-    /// Sends to a neighbour: `Ok(true)` if sent, `Ok(false)` if dropped, the message back if `to`
-    /// is none of them.
+    /// Sends `msg` to an instance in this process. Returns whether it was queued rather than
+    /// dropped, or returns the message as the error if `to` is not in this process.
     pub fn send(&mut self, to: &PeerAddr, msg: M) -> Result<bool, M> {
         let Some(neighbour) = self.all.iter_mut().find(|neighbour| neighbour.address == *to) else {
             return Err(msg);
@@ -79,17 +81,19 @@ impl<M> Neighbours<M> {
         Ok(sent)
     }
 
-    /// Whether a message waits or a neighbour has just ended.
+    /// Returns whether a message is waiting or a neighbor's exit has not been reported yet.
     pub fn has_news(&self) -> bool {
         self.all.iter().any(|neighbour| {
             !neighbour.incoming.is_empty() || (!neighbour.gone && neighbour.incoming.is_abandoned())
         })
     }
 
-    /// Hands every waiting message to `take`, and to `gone` each neighbour that has ended, once.
+    /// Passes every waiting message to `take`, and reports each neighbor that has exited to
+    /// `on_exit` once.
     pub fn receive(&mut self, mut take: impl FnMut(&PeerAddr, M), mut gone: impl FnMut(&PeerAddr)) {
         for neighbour in &mut self.all {
-            // Asked first: a neighbour pushes before it ends.
+            // Checked before draining, so that the messages a neighbor sent before exiting come
+            // first.
             let ended = !neighbour.gone && neighbour.incoming.is_abandoned();
             while let Ok(msg) = neighbour.incoming.pop() {
                 take(&neighbour.address, msg);

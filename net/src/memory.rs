@@ -1,7 +1,8 @@
-//! What the process holds of the machine's memory, and the share of each of its instances.
+//! Measures the memory of the process and apportions it among its instances.
 //!
-//! Only the process as a whole can be measured. Its instances share what it holds in proportion to what each
-//! counts, so that one with many rows answers for the allocator's loss on them.
+//! Only the process as a whole can be measured. Each instance is charged a share in proportion to
+//! the bytes that it accounts for, so an instance with many rows also bears their allocator
+//! overhead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,14 +10,14 @@ use std::time::Duration;
 
 use basalt_core::runtime::{HeldMemory, Mono};
 
-/// Between two measurements: a busy instance allocates some megabytes meanwhile.
+/// The interval between measurements. A busy instance can allocate a few megabytes in this time.
 const PERIOD: Duration = Duration::from_millis(50);
 
-/// Measures the process, for all of its instances.
+/// The memory measurement shared by all instances of the process.
 #[derive(Debug)]
 pub struct ProcessMemory {
     measure: fn() -> HeldMemory,
-    /// Bytes that the instances count, together, each as of its last measurement.
+    /// The sum of the bytes that each instance accounted for at its last measurement.
     counted: AtomicU64,
 }
 
@@ -26,11 +27,11 @@ impl ProcessMemory {
     }
 }
 
-/// One instance's view of it.
+/// One instance's share of the process's memory.
 #[derive(Debug)]
 pub struct MemoryShare {
     process: Arc<ProcessMemory>,
-    /// The part of `process.counted` that is this instance's.
+    /// This instance's contribution to `process.counted`.
     counted: u64,
     next: Mono,
 }
@@ -40,15 +41,15 @@ impl MemoryShare {
         MemoryShare { process, counted: 0, next: Mono(0) }
     }
 
-    /// The instance's share of what the process holds, if it is time to measure that; `counted` gives the
-    /// bytes that the instance counts.
+    /// Returns the instance's share of the process's memory, or `None` if no measurement is due.
+    /// `counted` returns the bytes that the instance accounts for.
     pub fn measure(&mut self, now: Mono, counted: impl FnOnce() -> u64) -> Option<HeldMemory> {
         if now < self.next {
             return None;
         }
         self.next = now + PERIOD;
         let own = counted().max(1);
-        // Sums wrap around alike on both sides.
+        // Wrapping arithmetic makes the delta correct even if it is negative.
         let change = own.wrapping_sub(std::mem::replace(&mut self.counted, own));
         let all = self.process.counted.fetch_add(change, Ordering::Relaxed).wrapping_add(change);
         let HeldMemory { allocated, resident } = (self.process.measure)();
@@ -74,12 +75,20 @@ mod tests {
         let mut first = MemoryShare::new(process.clone());
         let mut second = MemoryShare::new(process.clone());
         let held = |allocated, resident| Some(HeldMemory { allocated, resident });
-        assert_eq!(first.measure(Mono(0), || 300), held(1200, 2400), "alone so far");
+        assert_eq!(
+            first.measure(Mono(0), || 300),
+            held(1200, 2400),
+            "the only instance gets everything"
+        );
         assert_eq!(first.measure(Mono(1), || unreachable!("too early")), None);
         assert_eq!(second.measure(Mono(0), || 100), held(300, 600));
         let later = Mono(0) + PERIOD;
         assert_eq!(first.measure(later, || 300), held(900, 1800));
-        assert_eq!(first.measure(later + PERIOD, || 0), held(11, 23), "what it counts has shrunk");
+        assert_eq!(
+            first.measure(later + PERIOD, || 0),
+            held(11, 23),
+            "the share must shrink with the counted bytes"
+        );
         drop(second);
         assert_eq!(first.measure(later + 2 * PERIOD, || 5), held(1200, 2400));
     }

@@ -1,21 +1,24 @@
-//! Links to peers: one connection a lane, dialled by the sender.
+//! Outbound peer connections: one per peer and lane, opened by the sender.
 //!
-//! A snapshot must not delay a heartbeat, so each lane has its own connection; the bulk one is
-//! dialled when first needed. Connections carry messages one way, from the side that dialled; the
-//! other way has its own. Only answers to askers (peers without an address) go back on the
-//! connection that asked.
+//! Each lane has its own connection, so that a snapshot cannot delay a heartbeat. The bulk
+//! connection is opened on first use. A connection carries messages only from the side that opened
+//! it, and the opposite direction has its own. The exception is responses to requesters (peers
+//! without an address), which use the requester's inbound connection.
 //!
 //! ```text
-//!            send                   dialled                     hung, broken
-//!   absent ────────▶ dialling ─────────────────▶ up ───────────────────────────▶ dialling
-//!                     │     ▲  backoff 10 ms … 500 ms, half of it random
-//!                     └─────┘  failed: what waits is dropped       unused for a minute: absent
+//!            send                  connected                  closed, failed
+//!   absent ────────▶ dialing ──────────────────▶ up ───────────────────────────▶ dialing
+//!                     │     ▲  backoff 10 ms … 500 ms, with jitter
+//!                     └─────┘  on failure: drop the queue        unused for a minute: absent
 //! ```
-//! Whoever dials here is there: a dialler that waits for its next try does not wait any longer.
-//! `LinkUp` and `LinkDown` tell of the fast lane. Each outgoing queue is bounded: a message beyond
-//! [`QUEUE_BYTES_MAX`] is dropped, and so is everything queued when a connection ends. TCP keeps the
-//! order within one connection, and nothing is ever sent twice. A connection that was opened with a secret which
-//! counts no more is closed and dialled anew.
+//!
+//! An inbound connection from a peer shows that it is reachable, so it ends the backoff early.
+//! `LinkUp` and `LinkDown` report the state of the fast lane.
+//!
+//! Each queue is bounded. Messages are dropped once it reaches [`QUEUE_BYTES_MAX`], and the whole
+//! queue is dropped when the connection closes. TCP preserves order within a connection, and no
+//! message is ever retransmitted. A connection whose secret has been revoked is closed and
+//! reopened.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -38,11 +41,11 @@ use crate::peer_auth::{GreetingError, Membership};
 use crate::platform::Platform;
 use crate::write_buffer::Outlet;
 
-/// Bytes that may wait for one connection.
+/// The number of queued bytes per connection at which further messages are dropped.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// A peer that nothing was sent to for so long is not dialled any more.
+/// Dialing an unreachable peer stops once no message has been sent to it for this long.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,20 +54,20 @@ enum State {
     Up,
 }
 
-/// One dialled connection.
+/// The state of the outbound connection for one peer and lane.
 struct Path<W> {
     state: State,
-    /// Which dial this is; what an earlier connection still reports is ignored.
+    /// The ID of the current connection, used to ignore late notifications from earlier ones.
     dial: u64,
     outlet: Outlet<W>,
     nudge: Rc<Nudge>,
-    /// Frames of this turn.
+    /// The frames encoded during this turn.
     frames: Vec<u8>,
     used: Mono,
     dirty: bool,
 }
 
-/// A connection of an asker, to answer on.
+/// The inbound connection of a peer without an address, on which responses are sent.
 struct Asker<W> {
     outlet: Outlet<W>,
     frames: Vec<u8>,
@@ -100,7 +103,8 @@ impl<P: Platform, M: Wire> Links<P, M> {
         }
     }
 
-    /// Queues a message for the end of the turn.
+    /// Queues a message to be written at the end of the turn, dialing the peer if necessary. The
+    /// message is dropped if the queue is full.
     pub fn send(&mut self, to: PeerAddr, lane: Lane, msg: &M, now: Mono) {
         if to.is_only_for_answers() {
             return self.answer(to, lane, msg);
@@ -137,7 +141,7 @@ impl<P: Platform, M: Wire> Links<P, M> {
         }
     }
 
-    /// Starts to dial.
+    /// Creates the link for a peer and lane, and spawns the task that dials it.
     fn open(&mut self, key: (PeerAddr, Lane), now: Mono) {
         let gate = Rc::new(Gate::default());
         let outlet = Outlet::new(None, gate.clone());
@@ -161,7 +165,7 @@ impl<P: Platform, M: Wire> Links<P, M> {
             gate,
             nudge,
             jitter: Rng::from_u64(self.jitter.next_u64()),
-            // Dials of one path are numbered from here; no two paths share a number.
+            // Each link numbers its connections in its own range, so IDs are unique across links.
             dial: self.next_dial << 32,
         };
         self.next_dial += 1;
@@ -183,11 +187,12 @@ impl<P: Platform, M: Wire> Links<P, M> {
             path.dirty = true;
             self.dirty.push((peer.clone(), lane));
         }
-        tracing::debug!(peer = %peer.0, ?lane, "connected to a peer");
+        tracing::debug!(peer = %peer.0, ?lane, "connected to peer");
         (lane == Lane::Fast).then_some(Event::LinkUp { peer })
     }
 
-    /// Nobody answers: what waits is too old by the time somebody does.
+    /// Drops queued messages after a failed dial, because they would be stale on reconnect. Removes
+    /// the link if it has been idle for too long.
     pub fn dial_failed(&mut self, peer: PeerAddr, lane: Lane, now: Mono) {
         add(&self.inbox.counters.peer_dials_failed, 1);
         let key = (peer, lane);
@@ -200,14 +205,16 @@ impl<P: Platform, M: Wire> Links<P, M> {
         }
     }
 
-    /// The peer has dialled here: it can be dialled.
+    /// Ends the dial backoff for `peer`, which has just connected to this instance and so is
+    /// reachable.
     pub fn peer_came(&self, peer: &PeerAddr) {
         let lanes = [Lane::Fast, Lane::Bulk].map(|lane| self.paths.get(&(peer.clone(), lane)));
         let dialling = lanes.into_iter().flatten().filter(|path| path.state == State::Dialling);
         dialling.for_each(|path| path.nudge.give());
     }
 
-    /// The connection of `dial` has ended; its dialler tries anew.
+    /// Handles the close of connection `dial`: drops its queue and, for the fast lane, returns
+    /// `LinkDown`. The dialer reconnects by itself.
     pub fn hung(&mut self, peer: PeerAddr, lane: Lane, dial: u64) -> Option<Event<M>> {
         let path = self.paths.get_mut(&(peer.clone(), lane))?;
         if path.dial != dial || path.state != State::Up {
@@ -216,11 +223,11 @@ impl<P: Platform, M: Wire> Links<P, M> {
         path.state = State::Dialling;
         path.outlet.reset();
         path.frames.clear();
-        tracing::debug!(peer = %peer.0, ?lane, "lost the connection to a peer");
+        tracing::debug!(peer = %peer.0, ?lane, "lost connection to peer");
         (lane == Lane::Fast).then_some(Event::LinkDown { peer })
     }
 
-    /// A blocked connection has written everything.
+    /// Takes back the writer of a blocked connection after its buffer has drained.
     pub fn drained(&mut self, peer: PeerAddr, lane: Lane, dial: u64, writer: P::Writer) {
         let Some(path) = self.paths.get_mut(&(peer.clone(), lane)) else { return };
         if path.dial == dial && path.state == State::Up {
@@ -253,7 +260,8 @@ impl<P: Platform, M: Wire> Links<P, M> {
         }
     }
 
-    /// One write for each connection of this turn; appends the links that turned out broken.
+    /// Flushes each connection used in this turn with one write, and appends `LinkDown` events for
+    /// links that fail.
     pub fn flush(&mut self, events: &mut Vec<Event<M>>) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for (peer, lane) in dirty.drain(..) {
@@ -263,7 +271,7 @@ impl<P: Platform, M: Wire> Links<P, M> {
             let dial = path.dial;
             let id = || OutletId::Peer { peer: peer.clone(), lane, dial };
             if path.outlet.flush(&self.platform, &self.inbox, id).is_err() {
-                // The dialler reads the same failure and dials again.
+                // The dialer sees the same failure on its read half and reconnects.
                 events.extend(self.hung(peer, lane, dial));
             }
         }
@@ -280,7 +288,7 @@ impl<P: Platform, M: Wire> Links<P, M> {
     }
 }
 
-/// Appends a message's frame unless the queue is full or the message too large.
+/// Appends the frame for `msg`. Returns false if the queue is full or the message is too large.
 fn queue<M: Wire>(frames: &mut Vec<u8>, queued_bytes: usize, lane: Lane, msg: &M) -> bool {
     if queued_bytes >= QUEUE_BYTES_MAX {
         return false;
@@ -288,13 +296,13 @@ fn queue<M: Wire>(frames: &mut Vec<u8>, queued_bytes: usize, lane: Lane, msg: &M
     match frame::append(frames, Kind::Message(lane), |out| msg.encode(out)) {
         Ok(()) => true,
         Err(error) => {
-            tracing::error!(%error, "a message to a peer cannot be sent");
+            tracing::error!(%error, "could not encode peer message; dropping it");
             false
         }
     }
 }
 
-/// Ends a dialler's wait before its time.
+/// A signal that ends a dialer's backoff early.
 #[derive(Debug, Default)]
 struct Nudge {
     given: Cell<bool>,
@@ -309,7 +317,7 @@ impl Nudge {
         }
     }
 
-    /// Waits for `sleep` to end, or for a nudge: whether it was one.
+    /// Waits until `sleep` completes or the signal arrives. Returns whether the signal arrived.
     async fn cuts_short(&self, sleep: impl Future<Output = ()>) -> bool {
         let mut sleep = pin!(sleep);
         poll_fn(|context| {
@@ -323,7 +331,7 @@ impl Nudge {
     }
 }
 
-/// Keeps one path connected.
+/// The task that keeps one link connected, redialing with exponential backoff.
 struct Dialler<P: Platform, M> {
     platform: P,
     inbox: Rc<Inbox<P, M>>,
@@ -357,12 +365,14 @@ impl<P: Platform, M: Wire> Dialler<P, M> {
                     self.inbox.push(Input::DialFailed { peer, lane });
                 }
             }
-            // Strangers may claim to be the peer as often as they like.
+            // The minimum delay cannot be interrupted, because another host may claim the peer's
+            // address any number of times.
             let least = self.jittered(BACKOFF_MIN);
             self.platform.sleep(least).await;
             let rest = self.jittered(backoff - BACKOFF_MIN);
             if connected {
-                // Two that hang up on each other would never rest.
+                // Ignore the signal, or two peers that keep disconnecting each other would never
+                // back off.
                 self.platform.sleep(rest).await;
                 self.nudge.given.set(false);
             } else if self.nudge.cuts_short(self.platform.sleep(rest)).await {
@@ -373,7 +383,7 @@ impl<P: Platform, M: Wire> Dialler<P, M> {
         }
     }
 
-    /// Half of it at least.
+    /// Returns a random duration between half of `time` and `time`.
     fn jittered(&mut self, time: Duration) -> Duration {
         let half = time.as_nanos() as u64 / 2;
         Duration::from_nanos(half + self.jitter.below(half + 1))
@@ -386,19 +396,20 @@ impl<P: Platform, M: Wire> Dialler<P, M> {
         Ok((reader, writer, greeting?))
     }
 
-    /// An operator has to know of a peer that cannot be trusted or does not trust this instance; that one is away
-    /// is told by those who miss it.
+    /// Logs a failed dial. An authentication failure is a rate-limited warning, because it needs an
+    /// operator. An unreachable peer is logged at debug level, because higher layers report it.
     fn complain(&self, error: &GreetingError) {
         let peer = &self.peer.0;
         let now = self.platform.now().mono;
         if error.is_distrust() && self.membership.is_worth_a_line(peer, now) {
-            tracing::warn!(%peer, "no connection to a peer: {error}");
+            tracing::warn!(%peer, "peer authentication failed: {error}");
         } else {
-            tracing::debug!(%peer, %error, "cannot connect to a peer");
+            tracing::debug!(%peer, %error, "could not connect to peer");
         }
     }
 
-    /// Waits for the connection's end. Whether it lasted a while.
+    /// Waits until the connection closes or its secret is revoked. Returns whether it lasted long
+    /// enough to reset the backoff.
     async fn hold(&self, reader: &mut P::Reader, met: &Met) -> bool {
         let start = self.platform.now().mono;
         let mut revoked = pin!(self.membership.accepted(met.secret).revoked());
@@ -407,7 +418,7 @@ impl<P: Platform, M: Wire> Dialler<P, M> {
             if is_shut || revoked.as_mut().poll(context).is_ready() {
                 return Poll::Ready(());
             }
-            // A peer sends nothing on a connection that it did not dial.
+            // A peer sends nothing on its inbound connections, so any read result means the end.
             self.inbox.poll_read(reader, context, |_| ()).map(|_| ())
         })
         .await;

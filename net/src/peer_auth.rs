@@ -1,4 +1,5 @@
-//! Who may talk: the [`handshake`](crate::handshake) of this instance's connections to and from others.
+//! Peer authentication: runs the [`handshake`](crate::handshake) on inbound and outbound peer
+//! connections, and tracks the revocation of cluster secrets.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,14 +18,15 @@ use crate::inbox::Inbox;
 use crate::platform::{Platform, within, write_all};
 use crate::secret::{SecretName, Secrets};
 
-/// The other side must have done its part by then.
+/// The time within which the peer must complete the handshake.
 pub const GREETING_WITHIN: Duration = Duration::from_secs(5);
-/// How often the log tells of one host.
+/// The minimum interval between logged authentication failures of one host.
 const COMPLAINT_PERIOD: Duration = Duration::from_secs(10);
-/// Hosts remembered for that; of more than these nothing is told.
+/// The maximum number of hosts tracked for log rate limiting. Failures of further hosts are not
+/// logged.
 const HOSTS_MAX: usize = 1024;
 
-/// What this instance says of itself, and the secrets that it accepts now.
+/// This instance's identity in handshakes, and the cluster secrets that it currently accepts.
 pub struct Membership {
     advertised: PeerAddr,
     cluster: Cell<Option<Uuid>>,
@@ -32,25 +34,26 @@ pub struct Membership {
     complaints: RefCell<Complaints>,
 }
 
-/// Why a connection between instances did not come about.
+/// An error establishing an authenticated peer connection.
 #[derive(Debug, thiserror::Error)]
 pub enum GreetingError {
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("the connection was closed during the handshake")]
+    #[error("connection closed during the handshake")]
     Closed,
-    #[error("no answer within {} s", GREETING_WITHIN.as_secs())]
+    #[error("handshake timed out after {} s", GREETING_WITHIN.as_secs())]
     Silence,
 }
 
 impl GreetingError {
-    /// Whether one side does not trust the other; else one of them is away, or has not said anything.
+    /// Returns whether one side rejected the other, as opposed to the peer being unreachable or
+    /// silent.
     pub fn is_distrust(&self) -> bool {
         match self {
             GreetingError::Handshake(_) => true,
-            // What a certificate that is not accepted ends with.
+            // rustls reports a rejected certificate as `InvalidData`.
             GreetingError::Io(error) => error.kind() == io::ErrorKind::InvalidData,
             GreetingError::Closed | GreetingError::Silence => false,
         }
@@ -73,7 +76,7 @@ impl Membership {
         &self.advertised
     }
 
-    /// Learns the cluster from `tell`, unless it is known.
+    /// Sets the cluster ID from `lookup`, unless it is already known.
     pub fn learn_cluster(&self, tell: impl FnOnce() -> Option<Uuid>) {
         if self.cluster.get().is_none() {
             self.cluster.set(tell());
@@ -84,7 +87,7 @@ impl Membership {
         Introduction { cluster: self.cluster.get(), address: Some(self.advertised.clone()) }
     }
 
-    /// Greets the instance that was dialled.
+    /// Runs the initiator's side of the handshake on an outbound connection.
     pub async fn call<P: Platform, M>(
         &self,
         platform: &P,
@@ -105,7 +108,8 @@ impl Membership {
         within(platform, GREETING_WITHIN, greeting).await.unwrap_or_else(silence)
     }
 
-    /// Answers whoever has dialled. `decoder` then holds what came behind the handshake.
+    /// Runs the responder's side of the handshake on an inbound connection. Any bytes received
+    /// after the handshake remain in `decoder`.
     pub async fn answer<P: Platform, M>(
         &self,
         platform: &P,
@@ -138,28 +142,31 @@ impl Membership {
         within(platform, GREETING_WITHIN, greeting).await.unwrap_or_else(silence)
     }
 
-    /// Whether the log is to tell of what `remote`, `host:port`, did now.
+    /// Returns whether a failure of `remote` (`host:port`) should be logged now, applying the
+    /// per-host rate limit.
     pub fn is_worth_a_line(&self, remote: &str, now: Mono) -> bool {
         let host = remote.rsplit_once(':').map_or(remote, |(host, _)| host);
         self.complaints.borrow_mut().is_due(host, now)
     }
 
-    /// Follows the secrets for a connection that was opened with this one.
+    /// Returns a handle that tracks whether `secret`, which authenticated a connection, remains
+    /// valid.
     pub fn accepted(&self, secret: SecretName) -> Accepted {
         Accepted { secret, secrets: self.secrets.clone(), is_listed: true }
     }
 }
 
-/// The secret by which the other side of a connection was accepted.
+/// A watch on the secret that authenticated a connection, for closing the connection if the secret
+/// is removed.
 pub struct Accepted {
     secret: SecretName,
     secrets: watch::Receiver<Secrets>,
-    /// As of the last look.
+    /// Whether the secret was in the list when it was last checked.
     is_listed: bool,
 }
 
 impl Accepted {
-    /// Whether it still counts.
+    /// Returns whether the secret is still accepted.
     pub fn is_valid(&mut self) -> bool {
         if self.secrets.has_changed().unwrap_or(false) {
             self.look();
@@ -171,12 +178,12 @@ impl Accepted {
         self.is_listed = self.secrets.borrow_and_update().get(self.secret).is_some();
     }
 
-    /// Ends when it counts no more.
+    /// Completes when the secret is removed.
     pub async fn revoked(mut self) {
         self.look();
         while self.is_listed {
             if self.secrets.changed().await.is_err() {
-                // Nobody can change them any more.
+                // The sender is gone, so the secrets can never change again.
                 std::future::pending::<()>().await;
             }
             self.look();
@@ -200,7 +207,8 @@ async fn next_frame<P: Platform, M>(
     }
 }
 
-/// When the log last told of a host: strangers decide how often they come.
+/// The time of the last logged failure per host. The rate limit is needed because unauthenticated
+/// hosts control how often they connect.
 #[derive(Default)]
 struct Complaints(BTreeMap<String, Mono>);
 
@@ -233,7 +241,7 @@ mod tests {
         assert_eq!(due, [true, false, false, true, false]);
         let told = (0..2 * HOSTS_MAX).filter(|k| complaints.is_due(&k.to_string(), at(11)));
         assert_eq!(told.count(), HOSTS_MAX - 1);
-        assert!(complaints.is_due("b", at(30)), "there is room again");
+        assert!(complaints.is_due("b", at(30)), "expired entries must be evicted");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! A peer without an address: asks an instance and waits for the answer, as `basalt status` does.
+//! A blocking request-response client for an instance's peer port, as used by `basalt status`. It
+//! connects as a peer without an address.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -14,20 +15,20 @@ use crate::machine::Wire;
 use crate::secret::Secrets;
 use crate::tokio_platform::fresh_seed;
 
-/// Why a question got no answer.
+/// An error connecting to an instance or receiving its response.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
     #[error("cannot connect to {address}: {source}")]
     Connect { address: String, source: io::Error },
-    #[error("{address} did not answer: {source}")]
+    #[error("{address} did not respond: {source}")]
     Silent { address: String, source: io::Error },
-    #[error("{0} closed the connection without an answer; is it the peer port of an instance?")]
+    #[error("{0} closed the connection without responding; is it the peer port of an instance?")]
     Closed(String),
     #[error("{address}: {source}")]
     Handshake { address: String, source: HandshakeError },
-    #[error("an answer that cannot be read: {0}")]
+    #[error("could not decode response: {0}")]
     Frame(#[from] FrameError),
-    #[error("an answer that cannot be read: {0}")]
+    #[error("could not decode response: {0}")]
     Message(#[from] CodecError),
 }
 
@@ -40,7 +41,8 @@ pub struct PeerClient {
 }
 
 impl PeerClient {
-    /// Connects and proves that it knows a secret of the cluster; waits at most `within` for each of the two.
+    /// Connects to `address` and authenticates with one of `secrets`. `timeout` applies to each of
+    /// the two steps.
     pub fn connect(
         address: &str,
         within: Duration,
@@ -89,7 +91,7 @@ impl PeerClient {
         self.write(&out)
     }
 
-    /// The next message, which must be complete within `within`.
+    /// Receives the next message, which must arrive completely within `timeout`.
     pub fn receive<M: Wire>(&mut self, within: Duration) -> Result<M, AskError> {
         Ok(M::decode(self.next_frame(within)?.1)?)
     }
@@ -112,7 +114,8 @@ impl PeerClient {
             match read {
                 Ok(0) => return Err(AskError::Closed(self.address.clone())),
                 Ok(len) => self.decoder.push(&buffer[..len]),
-                // What a read that took too long ends with.
+                // A read timeout is reported as `WouldBlock`. The next iteration checks the
+                // deadline.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(source) => {
                     return Err(AskError::Silent { address: self.address.clone(), source });

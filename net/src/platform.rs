@@ -1,7 +1,7 @@
-//! What the reactor's loops need of the world, and nothing more.
+//! The I/O interface that the reactor and its tasks run on: clocks, sockets, tasks and disk.
 //!
-//! Production implements this with tokio, the simulator with madsim. No type of either appears in a
-//! signature, so `net` is compiled once and driven by both.
+//! Production implements it with tokio, and the simulator with madsim. No type from either appears
+//! in a signature, so the same `net` code runs on both.
 
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
@@ -17,25 +17,26 @@ use bytes::{Buf, Bytes};
 
 use crate::doorbell::Doorbell;
 
-/// Where to listen.
+/// An address to listen on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Endpoint {
-    /// `host:port`; port 0 takes a free one.
+    /// A TCP address as `host:port`. Port 0 selects a free port.
     Tcp(String),
-    /// A socket file, readable by its owner only.
+    /// A Unix socket file that only its owner can access.
     Unix(PathBuf),
 }
 
-/// How the other side of an accepted connection asks for encryption.
+/// The way in which the client of an accepted connection starts TLS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Encryption {
-    /// It begins with it.
+    /// The client starts with a TLS ClientHello.
     AtOnce,
-    /// It sends PostgreSQL's `SSLRequest`.
+    /// The client first sends PostgreSQL's `SSLRequest`.
     OnRequest,
 }
 
-/// Clocks, network, tasks and disk of one instance. A handle: clones share everything.
+/// The clocks, network, task spawner and disk of one instance. Clones are handles to the same
+/// resources.
 #[expect(async_fn_in_trait, reason = "a reactor and its tasks stay on one thread")]
 pub trait Platform: Clone + 'static {
     type Listener: Listener<Reader = Self::Reader, Writer = Self::Writer>;
@@ -45,20 +46,22 @@ pub trait Platform: Clone + 'static {
 
     fn now(&self) -> Now;
 
-    /// Fresh randomness: the instance's seed, the jitter of reconnects.
+    /// Returns fresh random bytes, for the instance's seed, nonces and reconnect jitter.
     fn seed(&self) -> [u8; 32];
 
     async fn listen(&self, endpoint: &Endpoint) -> io::Result<Self::Listener>;
 
-    /// Connects to a peer's `host:port`; gives up by itself after a few seconds at most.
+    /// Connects to a peer at `host:port`, timing out after a few seconds.
     async fn connect(&self, address: &str) -> io::Result<(Self::Reader, Self::Writer)>;
 
-    /// Whether [`Platform::admit`] has something to do.
+    /// Returns whether TLS is configured, so that [`Platform::negotiate_tls`] may encrypt
+    /// connections.
     fn encrypts(&self) -> bool {
         false
     }
 
-    /// Encrypts an accepted connection if its other side asks for that.
+    /// Upgrades an accepted connection to TLS if the client requests it, and otherwise returns it
+    /// unchanged.
     async fn admit(
         &self,
         _how: Encryption,
@@ -70,13 +73,13 @@ pub trait Platform: Clone + 'static {
 
     async fn sleep(&self, duration: Duration);
 
-    /// Lets every ready task run and the sockets be polled once, without blocking.
+    /// Yields so that every ready task runs and the sockets are polled once, without blocking.
     async fn yield_now(&self);
 
-    /// Runs a task on this thread until it ends or the reactor's runtime does.
+    /// Spawns a task on this thread. It runs until it finishes or the runtime stops.
     fn spawn(&self, task: impl Future<Output = ()> + 'static);
 
-    /// The instance's disk. It rings `doorbell` when operations have completed.
+    /// Opens the instance's disk, which rings `doorbell` when operations complete.
     fn disk(&self, doorbell: Arc<Doorbell>) -> io::Result<Self::Disk>;
 }
 
@@ -86,16 +89,17 @@ pub trait Listener: 'static {
     type Reader;
     type Writer;
 
-    /// The next connection's halves, and its remote address for people to read.
+    /// Accepts a connection. Returns its two halves and the remote address for display.
     async fn accept(&self) -> io::Result<(Self::Reader, Self::Writer, String)>;
 
-    /// The address bound, with the port that was chosen for port 0.
+    /// Returns the bound address, including the port that was selected for port 0.
     fn address(&self) -> String;
 }
 
 /// The receiving half of a connection.
 pub trait Reader: 'static {
-    /// Reads into the front of `buffer`; 0 bytes mean the other side will send no more.
+    /// Reads into the start of `buffer` and returns the byte count, which is 0 at the end of the
+    /// stream.
     fn poll_read(
         &mut self,
         context: &mut Context<'_>,
@@ -103,31 +107,33 @@ pub trait Reader: 'static {
     ) -> Poll<io::Result<usize>>;
 }
 
-/// The sending half of a connection. Dropping it tells the other side that no more will come.
+/// The sending half of a connection. Dropping it signals the end of the stream to the peer.
 pub trait Writer: 'static {
-    /// Writes from the front of `chunks`, which are not all empty; gives the bytes taken.
+    /// Writes a prefix of `chunks`, which must not all be empty, and returns the number of bytes
+    /// written.
     fn poll_write(
         &mut self,
         context: &mut Context<'_>,
         chunks: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>>;
 
-    /// Tells the other side that no more will come.
+    /// Signals the end of the stream to the peer.
     fn poll_shutdown(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
 }
 
-/// Carries out disk operations elsewhere; those on one file in the order they were submitted.
+/// An asynchronous executor of disk operations. Operations on the same file run in submission
+/// order.
 pub trait Disk: 'static {
     fn submit(&mut self, op: OpId, what: DiskOp);
 
-    /// Whether [`Disk::take_done`] would give something.
+    /// Returns whether [`Disk::take_completions`] would return any completion.
     fn has_done(&self) -> bool;
 
-    /// Appends the operations completed since the last call.
+    /// Appends the results of the operations completed since the last call.
     fn take_done(&mut self, done: &mut Vec<(OpId, DiskResult)>);
 }
 
-/// What `future` gives; `None` if it takes longer than `limit`.
+/// Runs `future` with a timeout. Returns `None` if it does not finish within `limit`.
 pub async fn within<P: Platform, T>(
     platform: &P,
     limit: Duration,

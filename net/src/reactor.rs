@@ -1,9 +1,10 @@
-//! One instance's loop: wait, gather, step, carry out, flush.
+//! The event loop of one instance: wait, gather events, step the machine, execute effects, flush.
 //!
-//! Waiting goes in three stages. Work at hand: no wait. After a turn that served one or two callers,
-//! who are likely to answer at once, the sockets are polled for [`Config::spin`] before sleeping: a
-//! sleeping core takes longer to wake than such a caller to answer. Turns of more callers sleep at
-//! once, since sleeping gathers a batch. Spinning that keeps being in vain is tried less and less.
+//! Waiting has three cases. If work is already pending, the reactor does not wait. After a turn
+//! that served one or two callers, which are likely to send again immediately, it polls the sockets
+//! for [`Config::spin`] before sleeping, because waking a sleeping core takes longer than such a
+//! caller's round trip. After a turn with more callers it sleeps at once, because sleeping builds a
+//! larger batch. Spinning backs off exponentially if it keeps finding no work.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -34,34 +35,35 @@ use crate::platform::{Disk, Endpoint, Listener, Platform};
 use crate::secret::Secrets;
 use crate::{http, inbound};
 
-/// Connections of peers at once: two lanes of more instances than a cluster has.
+/// The default limit on inbound peer connections, enough for two lanes from every instance of the
+/// largest cluster.
 pub const PEER_CONNECTIONS_MAX: usize = 8192;
-/// Callers in a turn up to which the reactor spins before it sleeps.
+/// The maximum number of inputs in a turn after which the reactor spins before sleeping.
 const SPIN_CALLERS_MAX: usize = 2;
 
-/// Where a reactor listens and how it behaves.
+/// The listen addresses, limits and settings of a reactor.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// `host:port` for peers.
+    /// The `host:port` on which to listen for peers.
     pub listen: String,
-    /// What other instances dial; the address bound if absent.
+    /// The address that peers use to reach this instance. Defaults to the bound address.
     pub advertise: Option<String>,
     pub pg_listen: Option<String>,
     pub http_listen: Option<String>,
     pub admin_socket: Option<PathBuf>,
-    /// PostgreSQL connections beyond this are refused.
+    /// The maximum number of PostgreSQL connections. Further ones are refused.
     pub connections_max: usize,
-    /// Connections of peers beyond this are closed.
+    /// The maximum number of inbound peer connections. Further ones are closed.
     pub peer_connections_max: usize,
-    /// How long to poll before sleeping; zero never spins.
+    /// How long to poll before sleeping. Zero disables spinning.
     pub spin: Duration,
-    /// Measures what the process holds; without it the machine goes by what it counts.
+    /// The process's memory measurement. With `None`, the machine relies on its own accounting.
     pub memory: Option<Arc<ProcessMemory>>,
-    /// What other instances have to know, and this one proves to them. They may change.
+    /// The cluster secrets for mutual authentication with peers, which can be reloaded.
     pub secrets: watch::Receiver<Secrets>,
 }
 
-/// The addresses a reactor got.
+/// The addresses that a reactor's listeners are bound to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bound {
     pub listen: String,
@@ -71,12 +73,12 @@ pub struct Bound {
     pub admin: Option<String>,
 }
 
-/// Why a reactor could not start.
+/// An error starting a reactor.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("cannot listen on {address} for {what}: {source}")]
     Listen { what: &'static str, address: String, source: io::Error },
-    #[error("cannot start the thread of an instance: {0}")]
+    #[error("cannot start instance thread: {0}")]
     Thread(io::Error),
     #[error("cannot pin an instance to core {core}: {source}")]
     Pin { core: usize, source: io::Error },
@@ -89,9 +91,9 @@ struct Listeners<P: Platform> {
     admin: Option<P::Listener>,
 }
 
-/// Listens, makes the machine with `make` and runs it until it stops.
+/// Opens the listeners, builds the state machine with `make`, and runs it until it stops.
 ///
-/// `make` gets the bound addresses and fresh randomness, and runs before the first event.
+/// `make` receives the bound addresses and a random seed, and runs before the first event.
 pub async fn run<P: Platform, M: Machine>(
     platform: P,
     config: Config,
@@ -190,9 +192,9 @@ struct Reactor<P: Platform, M: Machine> {
     timer: Timer,
     spin: Spin,
     memory: Option<MemoryShare>,
-    /// The next turn's events, as far as known.
+    /// The events collected so far for the next turn.
     events: Vec<Event<M::Msg>>,
-    /// Empty between turns; kept for their memory.
+    /// Scratch buffers that are empty between turns and kept to reuse their allocations.
     inputs: Vec<Input<P, M::Msg>>,
     completions: Vec<(OpId, DiskResult)>,
     effects: Effects<M::Msg>,
@@ -252,7 +254,8 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
 
     async fn wait(&mut self) {
         if self.has_work() {
-            // Turn after turn of the machine's own work: the sockets get a look between them.
+            // Poll the sockets between turns, so that a machine that is always busy cannot starve
+            // them.
             if self.inbox.is_empty() {
                 self.platform.yield_now().await;
             }
@@ -281,7 +284,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         Poll::Pending
     }
 
-    /// One turn. Gives the reason if the machine stops.
+    /// Runs one turn. Returns the stop reason if the machine asked to stop.
     fn turn(&mut self) -> Option<StopReason> {
         self.gather();
         let now = self.platform.now();
@@ -336,7 +339,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
         }
     }
 
-    /// What the machine has to know of an input, after the shell has done its part.
+    /// Updates the connection state for `input` and returns the event for the machine, if any.
     fn event_of(&mut self, input: Input<P, M::Msg>) -> Option<Event<M::Msg>> {
         match input {
             Input::Accepted { kind, reader, writer, remote } => {
@@ -419,7 +422,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
                 Effect::Wake { at } => self.timer.at = at,
                 Effect::Inspected { request, body } => {
                     if let Some(reply) = self.inspections.remove(&request) {
-                        // The asker may have gone meanwhile.
+                        // The HTTP request may have been dropped in the meantime.
                         let _ = reply.send(body);
                     }
                 }
@@ -431,18 +434,19 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
     }
 }
 
-/// The one timer: when the machine wants its tick, and the sleep that is under way.
+/// The reactor's only timer: the machine's next tick deadline and the sleep in progress.
 struct Timer {
     at: Mono,
-    /// Set for a time at or before `at`, or not set. An early end only makes the reactor look.
+    /// The sleep in progress and its deadline, which is at or before `at`. Waking early is
+    /// harmless, because the reactor rechecks the time.
     armed: Option<(Mono, Sleep)>,
 }
 
 type Sleep = Pin<Box<dyn Future<Output = ()>>>;
 
 impl Timer {
-    /// Ready when the sleep ended. Machines move their next tick often; a sleep that is early
-    /// enough is kept, which spares most of the timer's upkeep.
+    /// Returns `Ready` when the sleep has ended. The machine changes its deadline often, so an
+    /// existing sleep is reused unless it would end too late, which avoids most timer updates.
     fn poll<P: Platform>(&mut self, platform: &P, context: &mut Context<'_>) -> Poll<()> {
         if self.at == Mono::NEVER {
             return Poll::Pending;
@@ -460,14 +464,14 @@ impl Timer {
     }
 }
 
-/// Whether to poll a little before sleeping.
+/// The adaptive policy for polling briefly before sleeping.
 struct Spin {
     limit: Duration,
-    /// What the last turn served.
+    /// The number of inputs and disk completions in the last turn.
     callers: usize,
-    /// Spins in vain since the last good one.
+    /// The number of consecutive spins that found no work.
     misses: u32,
-    /// Turns to go without.
+    /// The number of upcoming opportunities to spin that will be skipped.
     skip: u32,
 }
 

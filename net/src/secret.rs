@@ -1,8 +1,9 @@
-//! What the instances of a cluster share and nobody else knows.
+//! Cluster secrets: the shared keys with which instances authenticate each other.
 //!
-//! A file holds one secret a line; `#` begins a comment. Two sides that have a line in common can prove it to each
-//! other, so a secret is replaced while the cluster runs: the new one is added to each file, then the old one is
-//! taken from each. A secret is never printed, logged or sent.
+//! A secret file has one secret per line, and lines starting with `#` are comments. Two sides can
+//! authenticate if they have any secret in common, which allows online rotation: add the new secret
+//! to every file, then remove the old one from every file. A secret is never printed, logged or
+//! sent.
 
 use std::fmt;
 use std::fmt::Write as _;
@@ -11,25 +12,26 @@ use std::sync::Arc;
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 
-/// Shorter ones could be guessed from what a handshake shows.
+/// The minimum length of a secret. A shorter one could be brute-forced from a captured handshake.
 pub const SECRET_CHARS_MIN: usize = 32;
-/// Secrets in one file: all their names have to fit into a hello.
+/// The maximum number of secrets in one file, so that all their names fit in a hello frame.
 pub const SECRETS_MAX: usize = 8;
-/// What the name of a secret is made with.
+/// The HMAC label from which a secret's name is derived.
 const NAMED: &[u8] = b"basalt peer names";
 
 const EXPLANATION: &str = "\
-# The secret of this cluster. Whoever has it can join the cluster and read every row: keep it as you keep passwords.
-# Other instances get a copy of this file with --cluster-secret-file; two that have a line in common can talk.
-# To replace the secret while the cluster runs, add a new line to each instance's file, then remove the old one
-# from each. An instance reads its file again when it changes.
+# The secret of this cluster. Protect it like a password: it allows joining the cluster
+# and reading every row. Pass a copy of this file to other instances with --cluster-secret-file.
+# Two instances can connect if their files have a secret in common. To rotate the secret online,
+# add a new line to every instance's file, then remove the old line from every file. An instance
+# reloads its file when it changes.
 ";
 
-/// Tells secrets apart without giving them away.
+/// A fingerprint that identifies a secret without revealing it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SecretName(pub [u8; 8]);
 
-/// One secret.
+/// One cluster secret. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret {
     text: String,
@@ -54,29 +56,29 @@ impl Secret {
         self.name
     }
 
-    /// An authentication code keyed with this secret, to be fed and finished.
+    /// Returns a new HMAC-SHA-256 instance keyed with this secret.
     pub fn mac(&self) -> Hmac<Sha256> {
-        Hmac::new_from_slice(self.text.as_bytes()).expect("HMAC takes keys of any length")
+        Hmac::new_from_slice(self.text.as_bytes()).expect("HMAC accepts keys of any length")
     }
 }
 
-/// The secrets of one file; at least one.
+/// The non-empty list of secrets from one file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Secrets(Arc<[Secret]>);
 
-/// Why a text holds no usable secrets.
+/// An error parsing a secret file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
-    #[error("it has no secret")]
+    #[error("the file contains no secret")]
     None,
     #[error("line {line} has {chars} characters; a secret needs at least {SECRET_CHARS_MIN}")]
     Short { line: usize, chars: usize },
-    #[error("it has more than {SECRETS_MAX} secrets")]
+    #[error("the file contains more than {SECRETS_MAX} secrets")]
     TooMany,
 }
 
 impl Secrets {
-    /// Reads the text of a file.
+    /// Parses the contents of a secret file.
     pub fn parse(text: &str) -> Result<Secrets, SecretError> {
         let mut secrets = Vec::new();
         for (number, line) in text.lines().enumerate() {
@@ -97,7 +99,8 @@ impl Secrets {
         }
     }
 
-    /// The text of a new file with one secret, made of fresh randomness.
+    /// Returns the contents of a new secret file: an explanatory comment and one secret, which is
+    /// `random` in hexadecimal.
     pub fn new_file(random: [u8; 32]) -> String {
         let mut text = EXPLANATION.to_owned();
         for byte in random {

@@ -1,16 +1,16 @@
-//! Connections by id, in constant time.
+//! A slab of connections with constant-time lookup by ID.
 //!
-//! An id is `serial << 20 | index`: the index finds the slot, the serial is never used twice, so an
-//! id that outlived its connection finds nothing.
+//! An ID is `serial << 20 | index`. The index locates the slot, and the serial number is never
+//! reused, so the ID of a closed connection cannot match a new one.
 
 use basalt_core::base::ConnId;
 
 const INDEX_BITS: u32 = 20;
 
-/// The most connections an instance can have at once.
+/// The maximum number of concurrent connections per instance.
 pub const CAPACITY: usize = 1 << INDEX_BITS;
 
-/// Values under ids that this table chooses.
+/// A slab that stores values under connection IDs that it assigns.
 #[derive(Debug)]
 pub struct Slots<T> {
     slots: Vec<Option<(ConnId, T)>>,
@@ -33,7 +33,7 @@ impl<T> Slots<T> {
         self.len() == 0
     }
 
-    /// Keeps `value` under a new id. `None` when [`CAPACITY`] is reached.
+    /// Stores `value` and returns its new ID, or `None` if [`CAPACITY`] is reached.
     pub fn insert(&mut self, value: T) -> Option<ConnId> {
         let index = match self.free.pop() {
             Some(index) => index,

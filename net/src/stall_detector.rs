@@ -1,15 +1,17 @@
-//! How long turns take, and what made the long ones long.
+//! The stall detector: measures the duration of turns and attributes slow ones to a kind of work.
 //!
-//! A turn that lasts answers nobody: clients wait, and a leader whose heartbeats are late loses its lead. The
-//! histogram shows how often that happens, the longest turn of each kind of work what to look for, and a turn of
-//! [`STALL`] or more is logged with what the instance counted in it (after Seastar's reports of stalled reactors):
+//! During a long turn the instance is unresponsive: clients wait, and a leader whose heartbeats are
+//! late loses leadership. A histogram shows how often this happens, and the longest turn per kind
+//! of work shows where to look. Like Seastar's reactor stall reports, a turn of [`STALL_THRESHOLD`]
+//! or more is logged with the work counted in it:
 //!
 //! ```text
-//! WARN a turn took long: nothing else was done meanwhile took_ms=312 work="apply" units=100000
+//! WARN event loop stalled took_ms=312 work="apply" units=100000
 //! ```
 //!
-//! The clock also counts time in which the machine ran something else on this core. Such a turn has done little
-//! for its length, and its work is called `other`, as is what nobody counts.
+//! The duration includes any time in which the operating system ran something else on this core.
+//! Such a turn has little counted work for its length and is attributed to `other`, as is work that
+//! is not counted.
 
 use std::time::Duration;
 
@@ -17,14 +19,15 @@ use basalt_core::base::histogram::Histogram;
 use basalt_core::cluster::admin::metrics;
 use basalt_core::runtime::{Mono, TurnWork, WorkKind};
 
-/// A turn as long as this is logged: a heartbeat is late by then.
+/// The turn duration that is logged as a stall, because it is enough to delay a heartbeat.
 pub const STALL: Duration = Duration::from_millis(50);
-/// Between two log lines about the same kind of work.
+/// The minimum interval between stall warnings for the same kind of work.
 const QUIET: Duration = Duration::from_secs(10);
-/// What was counted explains a turn if it takes at least this part of its time.
+/// A turn is attributed to its counted work only if that work's estimated cost is at least the
+/// turn's duration divided by this.
 const EXPLAINED_PART: u32 = 8;
 
-/// The times of one reactor's turns since its start.
+/// The cumulative turn duration statistics of one reactor.
 #[derive(Debug, Default)]
 pub struct TurnTimes {
     all: Histogram,
@@ -32,18 +35,18 @@ pub struct TurnTimes {
     kinds: [OfKind; WorkKind::ALL.len()],
 }
 
-/// Turns that one kind of work took most of.
+/// The statistics of the turns dominated by one kind of work.
 #[derive(Clone, Copy, Debug, Default)]
 struct OfKind {
     longest: Duration,
-    /// When one of them was logged last.
+    /// The time of the last stall warning.
     logged: Option<Mono>,
-    /// Long ones since then.
+    /// The number of stalls suppressed since the last warning.
     unlogged: u64,
 }
 
 impl TurnTimes {
-    /// Notes a turn that ended at `now`, and logs it if it was long.
+    /// Records a turn that ended at `now`, and logs a warning if it was a stall.
     pub fn observe(&mut self, now: Mono, took: Duration, work: &TurnWork) {
         self.all.observe(took);
         let explains = Duration::from_nanos(work.cost_ns()) >= took / EXPLAINED_PART;
@@ -61,21 +64,21 @@ impl TurnTimes {
                 work = kind,
                 units,
                 others_since_last_warning = unlogged,
-                "a turn took long: nothing else was done meanwhile"
+                "event loop stalled"
             );
         }
     }
 
-    /// Appends the histogram and the longest turns in Prometheus' text format.
+    /// Appends the histogram and the longest turns in Prometheus text format.
     pub fn render(&self, out: &mut String) {
         let name = "net_turn_seconds";
-        metrics::histogram(out, name, "Time of a turn, in which nothing else is done.", &self.all);
+        metrics::histogram(out, name, "Duration of one event loop turn.", &self.all);
         let kinds = WorkKind::ALL.into_iter().map(|kind| (kind.name(), &self.kinds[kind as usize]));
         let longest = kinds.chain([("other", &self.other)]);
         metrics::seconds_by_label(
             out,
             "net_longest_turn_seconds",
-            "The longest turn so far, by the work that took most of it.",
+            "Longest event loop turn, by dominant kind of work.",
             "work",
             longest.map(|(kind, turns)| (kind, turns.longest)),
         );
@@ -83,7 +86,8 @@ impl TurnTimes {
 }
 
 impl OfKind {
-    /// Whether a turn is to be logged; then, how many long ones were not since the last that was.
+    /// Decides whether to log a turn of duration `took`. If so, returns the number of stalls
+    /// suppressed since the last warning.
     fn is_to_be_logged(&mut self, now: Mono, took: Duration) -> Option<u64> {
         if took < STALL {
             return None;
@@ -119,7 +123,7 @@ mod tests {
         times.observe(Mono(0), ms(300), &work(WorkKind::Apply, ms(200)));
         times.observe(Mono(0), ms(70), &work(WorkKind::Apply, ms(70)));
         times.observe(Mono(0), ms(40), &work(WorkKind::Undo, ms(30)));
-        // The machine did something else meanwhile.
+        // The operating system ran something else during this turn.
         times.observe(Mono(0), ms(900), &work(WorkKind::Undo, ms(1)));
         let mut page = String::new();
         times.render(&mut page);
@@ -143,6 +147,6 @@ mod tests {
         assert_eq!(turns.is_to_be_logged(at(1), ms(50)), Some(0));
         assert_eq!(turns.is_to_be_logged(at(2), ms(400)), None);
         assert_eq!(turns.is_to_be_logged(at(10), ms(50)), None);
-        assert_eq!(turns.is_to_be_logged(at(11), ms(50)), Some(2), "two were not logged");
+        assert_eq!(turns.is_to_be_logged(at(11), ms(50)), Some(2), "two stalls were suppressed");
     }
 }

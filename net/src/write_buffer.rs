@@ -1,8 +1,9 @@
-//! The sending side of a connection.
+//! The write buffer of a connection.
 //!
-//! A turn's bytes are gathered and written with one call by the reactor itself. Only when the socket
-//! takes no more does a task get the writer and what is left; when it has written that, the writer
-//! comes back through the inbox with the count. Bytes queued meanwhile wait here.
+//! The reactor collects a turn's output and writes it with one system call. Only if the socket is
+//! full does it hand the writer and the remaining bytes to a draining task. When that task
+//! finishes, it returns the writer and the byte count through the inbox. Output queued in the
+//! meantime stays in the buffer.
 //!
 //! ```text
 //!           write                 full                  Drained
@@ -21,20 +22,21 @@ use crate::flow_control::Gate;
 use crate::inbox::{Inbox, Input, OutletId};
 use crate::platform::{Platform, Writer};
 
-/// Chunks given to one system call.
+/// The maximum number of chunks per vectored write.
 const CHUNKS_A_WRITE: usize = 64;
 
-/// Bytes on their way out of one connection.
+/// The queued output of one connection.
 #[derive(Debug)]
 pub struct Outlet<W> {
-    /// `None` while a task drains, and before a link is up.
+    /// The socket's write half. `None` while a draining task has it, and before a link is
+    /// connected.
     writer: Option<W>,
     queue: VecDeque<Bytes>,
     queued_bytes: usize,
     gate: Rc<Gate>,
 }
 
-/// The connection cannot be written to any more.
+/// A write error, after which the connection is unusable.
 #[derive(Debug)]
 pub struct Broken(pub io::Error);
 
@@ -54,12 +56,12 @@ impl<W: Writer> Outlet<W> {
         }
     }
 
-    /// Bytes waiting here; those a draining task holds are not counted.
+    /// Returns the bytes queued in the buffer, excluding any that a draining task holds.
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes
     }
 
-    /// Whether everything pushed has left.
+    /// Returns whether all output has been written to the socket.
     pub fn is_idle(&self) -> bool {
         self.queue.is_empty() && self.writer.is_some()
     }
@@ -68,22 +70,22 @@ impl<W: Writer> Outlet<W> {
         self.writer = Some(writer);
     }
 
-    /// Forgets what is queued and the writer.
+    /// Discards the queued output and the writer.
     pub fn reset(&mut self) {
         self.queue.clear();
         self.queued_bytes = 0;
         self.writer = None;
     }
 
-    /// Tells the other side that no more will come; best effort.
+    /// Shuts down the write side of the socket, on a best-effort basis.
     pub fn shut_down(&mut self) {
         if let Some(writer) = &mut self.writer {
             let _ = writer.poll_shutdown(&mut Context::from_waker(Waker::noop()));
         }
     }
 
-    /// Writes what is queued and gives the bytes that left. What the socket does not take now is
-    /// written by a task, which reports to `inbox` under `id`.
+    /// Writes the queued output and returns the number of bytes written. If the socket is full,
+    /// spawns a task that writes the rest and reports to `inbox` under `id`.
     pub fn flush<P, M>(
         &mut self,
         platform: &P,
@@ -117,8 +119,8 @@ impl<W: Writer> Outlet<W> {
     }
 }
 
-/// Writes a queue to its end, unless the gate shuts first: then what is left is lost, and its connection
-/// with it.
+/// Writes all of `queue` and returns the writer through the inbox. On a write error or shutdown,
+/// the remaining output is discarded and the connection is reported as failed.
 async fn drain<P: Platform, M>(
     mut writer: P::Writer,
     mut queue: VecDeque<Bytes>,
@@ -147,7 +149,7 @@ async fn drain<P: Platform, M>(
     });
 }
 
-/// One write of the front chunks; takes what was written off the queue.
+/// Makes one vectored write from the front of `queue`, and removes the written bytes from it.
 fn poll_write_front<W: Writer>(
     writer: &mut W,
     queue: &mut VecDeque<Bytes>,
@@ -181,7 +183,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Takes as many bytes a call as the script says, over and over; 0 stands for a full buffer.
+    /// A writer that accepts a scripted number of bytes per call, cycling through the script. 0
+    /// means that the socket is full.
     struct Stingy {
         script: Vec<usize>,
         calls: usize,

@@ -1,15 +1,19 @@
-//! The reactor end to end over loopback, driving a toy machine that speaks lines of text.
+//! End-to-end tests of the reactor over loopback, using a toy machine with a line-based protocol.
 //!
 //! ```text
-//! send ADDR TEXT     a message to a peer          log          what the machine saw, `|` between
-//! flood ADDR N SIZE  N bulk messages of SIZE      big N        N bytes
-//! disk TEXT          writes and syncs a file      tick MS      answers when the timer has fired
-//! quit               closes the connection        pause MS     reads nothing from this connection
-//! open               connections but this one
-//! anything else comes back as it is
+//! send ADDR TEXT     sends a message to a peer
+//! flood ADDR N SIZE  sends N bulk messages of SIZE bytes
+//! disk TEXT          writes and syncs a file
+//! big N              replies with N bytes
+//! tick MS            replies when the timer has fired
+//! pause MS           stops reading from this connection for MS
+//! log                lists the events seen so far, separated by `|`
+//! open               counts the other open connections
+//! quit               closes the connection
+//! anything else is echoed
 //! ```
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should say where")]
+#![allow(clippy::unwrap_used, reason = "a failing test should panic where it fails")]
 
 mod conformance;
 
@@ -64,7 +68,7 @@ struct Toy {
     writes: BTreeMap<OpId, ConnId>,
     next_op: u64,
     turns: usize,
-    /// Asks for its next turn at once, each time.
+    /// Whether the machine always requests an immediate next turn.
     busy: bool,
 }
 
@@ -92,7 +96,8 @@ impl Machine for Toy {
                 }
             }
             Event::Bytes { conn, bytes } => {
-                let mut held = self.lines.remove(&conn).expect("bytes of an open connection");
+                let mut held =
+                    self.lines.remove(&conn).expect("bytes must belong to an open connection");
                 held.extend_from_slice(&bytes);
                 while let Some(end) = held.iter().position(|byte| *byte == b'\n') {
                     let line: Vec<u8> = held.drain(..=end).collect();
@@ -102,7 +107,7 @@ impl Machine for Toy {
                 self.lines.insert(conn, held);
             }
             Event::Flushed { conn, bytes } => {
-                assert!(self.lines.contains_key(&conn), "an event of a closed connection");
+                assert!(self.lines.contains_key(&conn), "event for a closed connection");
                 self.flushed += bytes;
             }
             Event::Closed { conn } => {
@@ -260,7 +265,8 @@ fn try_start(
     start_machine(data_dir, reactor, None, neighbours, |_| Toy::default())
 }
 
-/// A toy with the certificate that an authority of `certificates/` has signed; it dials others with TLS.
+/// Starts a toy with the certificate signed by `authority` in `certificates/`. It uses TLS for
+/// outbound connections.
 fn start_encrypted(data_dir: &Path, authority: &str) -> Running {
     let file = |end: &str| {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/certificates");
@@ -324,7 +330,7 @@ impl<S: Read + Write> Client<S> {
         self.line()
     }
 
-    /// Asks until the answer is as wished.
+    /// Repeats the request until `predicate` accepts the response.
     fn ask_until(&mut self, text: &str, wished: impl Fn(&str) -> bool) -> String {
         let start = Instant::now();
         loop {
@@ -337,14 +343,15 @@ impl<S: Read + Write> Client<S> {
     }
 }
 
-/// An address nobody listens on and no outgoing connection is given: below the ephemeral range.
+/// Returns a free address below the ephemeral port range, so that no outbound connection can take
+/// it.
 fn free_port() -> String {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let offset = (std::process::id() % 1000) as u16 * 16;
     let mut ports =
         std::iter::repeat_with(|| 10_000 + offset + NEXT.fetch_add(1, Ordering::Relaxed));
     let free = ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
-    format!("127.0.0.1:{}", free.expect("the search goes on until it finds one"))
+    format!("127.0.0.1:{}", free.expect("the iterator is infinite"))
 }
 
 #[test]
@@ -401,7 +408,7 @@ fn closing_delivers_the_last_words_and_a_deaf_client_cannot_prevent_it() {
         let mut polite = toy.client();
         polite.write(&format!("big {size}\nquit\n"));
         polite.0.get_ref().peek(&mut [0]).unwrap();
-        // What comes after the end would reset a closed socket, and with it the words under way.
+        // Unread input would make a closed socket send a reset, destroying the output in flight.
         for _ in 0..1000 {
             let _ = polite.0.get_mut().write_all(b"unread\n");
         }
@@ -414,7 +421,7 @@ fn closing_delivers_the_last_words_and_a_deaf_client_cannot_prevent_it() {
     deaf.write("big 30000000\nquit\n");
     let mut other = toy.client();
     assert_eq!(other.ask("still here"), "still here");
-    // It holds its connection open and yet the machine hears that it is closed.
+    // The machine is notified of the close even though the client keeps its socket open.
     other.ask_until("open", |count| count == "0");
     let half_closed = toy.client();
     half_closed.0.get_ref().shutdown(std::net::Shutdown::Write).unwrap();
@@ -430,8 +437,8 @@ fn a_paused_connection_is_not_read_until_resumed() {
     assert_eq!(paused.ask("warm"), "warm");
     paused.write("pause 300\n");
     assert_eq!(toy.client().ask("other"), "other");
-    assert!(start.elapsed() < Duration::from_millis(250), "the pause held others up");
-    // Sent after the pause took effect, as the other client's answer shows.
+    assert!(start.elapsed() < Duration::from_millis(250), "the pause blocked other clients");
+    // This is sent after the pause took effect, as the other client's response shows.
     assert_eq!(paused.ask("late"), "late");
     assert!(start.elapsed() >= Duration::from_millis(290));
     toy.stop();
@@ -545,7 +552,7 @@ fn garbage_on_the_peer_port_ends_that_connection_only() {
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.write_all(garbage).unwrap();
         let mut rest = Vec::new();
-        // A reset is an end, too.
+        // A reset also counts as the end of the connection.
         let _ = stream.read_to_end(&mut rest);
         assert!(rest.is_empty());
     }
@@ -577,7 +584,7 @@ fn encrypted_instances_talk_where_one_authority_has_signed_for_both() {
     client.ask(&format!("send {} {large}", b.address()));
     b.client().ask_until("log", |log| log.ends_with(&format!(" says {large}")));
     assert_eq!(c.client().ask("log"), "boot");
-    // It dials with a handshake of TLS.
+    // Outbound connections start with a TLS handshake.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     client.ask(&format!("send {} hello", listener.local_addr().unwrap()));
     let mut head = [0; 2];
@@ -646,7 +653,7 @@ fn a_client_too_many_is_refused_in_its_own_protocol() {
     assert_eq!(rest[1..5], (fields.len() as u32 + 4).to_be_bytes());
     assert_eq!(&rest[5..], fields);
     drop(first);
-    // The place is free once the server has seen the end.
+    // The slot becomes free once the server has seen the disconnect.
     let start = Instant::now();
     while start.elapsed() < PATIENCE {
         let mut stream = TcpStream::connect(toy.bound.pg.as_ref().unwrap()).unwrap();
@@ -657,7 +664,7 @@ fn a_client_too_many_is_refused_in_its_own_protocol() {
             return;
         }
     }
-    panic!("the freed place was not given to another client");
+    panic!("the freed connection slot was not reused");
 }
 
 fn get(address: &str, path: &str) -> (String, String) {

@@ -76,7 +76,7 @@ def alone_and_lost(cluster):
         first.start()
         says_in_its_log(first, ["1 of 3 voters", f"--peer {first.peer} does not answer", "--peer HOST:PORT"])
         says_in_its_log(first, [first.peer, "the cluster secrets differ"])
-        says_in_its_log(stranger, ["it does not have the secret of this cluster"])
+        says_in_its_log(stranger, ["peer does not have the cluster secret"])
         waits = first.health()["waits_for"]
         check("1 of 3 voters" in waits, waits)
     for node in others:

@@ -46,7 +46,7 @@ def look(page, cluster, shots):
     assert page.title().startswith("⚠"), page.title()
     fits("one-lost")
     shown.kill()
-    expect(page.locator("#attention")).to_contain_text("No answer")
+    expect(page.locator("#attention")).to_contain_text("No response")
     assert not outside and not errors, (outside, errors)
 
 

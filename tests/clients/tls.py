@@ -100,7 +100,7 @@ def instances_talk(cluster, _good, _other):
     cluster.wait_online(3)
     for node in cluster.nodes:
         log = node.log.read_text()
-        check("no connection to a peer" not in log, log[-1000:])
+        check("peer authentication failed" not in log, log[-1000:])
 
 
 def new_certificates_need_no_restart(cluster, good, _other):

@@ -1,16 +1,19 @@
-//! The table of aggregates and their accumulators.
+//! Built-in aggregate functions and their accumulators.
 //!
-//! An accumulator takes the rows of one group and gives one value. It can also give its state as
-//! plain values and take over such a state, which is how a distributed aggregation works: each
-//! shard accumulates its rows, the states travel as rows, and one instance merges them.
+//! An accumulator consumes the rows of one group and produces one value. It can also export its
+//! partial state as plain values and merge such a state. Distributed aggregation relies on this:
+//! each shard accumulates its own rows, the partial states are sent as rows, and one instance
+//! merges them.
 //!
 //! ```text
 //!   shard 1: avg(7), avg(8)  ─ state (15, 2) ─┐
 //!   shard 2: avg(3)          ─ state (3, 1)  ─┴─ merge ─ finish ─ 6.0000000000000000
 //! ```
 //!
-//! NULL arguments are skipped, but by `count(*)` and `array_agg`. Sums of integers are exact;
-//! sums of floats depend on the order of rows in their last digits, as everywhere.
+//! NULL arguments are skipped, except by `count(*)` and `array_agg`. Integer sums are exact. As in
+//! PostgreSQL, the last digits of a floating-point sum depend on the order of the rows.
+//!
+//! See the PostgreSQL manual, "Aggregate Functions".
 
 use std::cmp::Ordering;
 
@@ -23,7 +26,7 @@ use super::statistics::{self, Moments, Statistic};
 use crate::overload::{self, Choice};
 use crate::typecheck::untyped;
 
-/// What an aggregate computes.
+/// The computation that an aggregate performs, shared by all of its overloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     CountRows,
@@ -43,25 +46,28 @@ enum Kind {
     BitAnd,
     BitOr,
     BitXor,
+    /// A statistical aggregate: variance, standard deviation, covariance or regression.
     Spread(Statistic),
-    /// The first argument is a share, the last one what is sorted.
+    /// An ordered-set aggregate. The first argument is the fraction, and the last is the sorted
+    /// value.
     PercentileCont,
     PercentileDisc,
     Mode,
     StringAgg,
     ArrayAgg,
-    /// The last argument is what is joined: an element as JSON, or a field with its key.
+    /// A JSON aggregate. The last argument is the text to append: an element rendered as JSON or,
+    /// for `JsonObject`, a key with its value.
     JsonArray,
     JsonObject,
 }
 
-/// A row of the table.
+/// One overload of a built-in aggregate function: an entry of [`AGGREGATES`].
 #[derive(Debug)]
 pub struct Aggregate {
-    /// PostgreSQL's oid in `pg_proc`: identity in plans on the wire.
+    /// The OID in `pg_proc`, which also identifies the aggregate in serialized plans.
     pub oid: u32,
     pub name: &'static str,
-    /// Types of the arguments; empty for `count(*)`; [`ANY`] takes any type.
+    /// The argument types. Empty for `count(*)`; [`ANY`] accepts every type.
     pub args: &'static [SqlType],
     pub result: SqlType,
     kind: Kind,
@@ -104,8 +110,11 @@ const INTERVAL: SqlType = SqlType::Interval;
 const JSON: SqlType = SqlType::Json;
 const JSONB: SqlType = SqlType::Jsonb;
 
-/// Every aggregate. PostgreSQL's one polymorphic `array_agg` is a row for each element type here, and so
-/// are `min` and `max` of arrays; all but the first have oids from the range it leaves to system objects made at initdb.
+/// All built-in aggregates.
+///
+/// PostgreSQL's polymorphic aggregates (`array_agg`, and `min` and `max` of arrays) have one entry
+/// per element type. The first entry has PostgreSQL's OID, and the others use OIDs from the range
+/// that PostgreSQL reserves for objects created by initdb.
 #[rustfmt::skip]
 pub static AGGREGATES: &[Aggregate] = &[
     row(2803, "count", &[], INT8, Kind::CountRows),
@@ -231,7 +240,7 @@ pub static AGGREGATES: &[Aggregate] = &[
     row(16_328, "array_agg", &[INTERVAL], SqlType::IntervalArray, Kind::ArrayAgg),
     row(16_381, "array_agg", &[JSON], SqlType::JsonArray, Kind::ArrayAgg),
     row(16_382, "array_agg", &[JSONB], SqlType::JsonbArray, Kind::ArrayAgg),
-    // Of arrays, one with a dimension more.
+    // Aggregating arrays adds one dimension.
     row(16_400, "array_agg", &[SqlType::TextArray], SqlType::TextArray, Kind::ArrayAgg),
     row(16_401, "array_agg", &[SqlType::Int4Array], SqlType::Int4Array, Kind::ArrayAgg),
     row(16_402, "array_agg", &[SqlType::Int8Array], SqlType::Int8Array, Kind::ArrayAgg),
@@ -307,7 +316,7 @@ pub static AGGREGATES: &[Aggregate] = &[
     row(6166, "bit_xor", &[INT8], INT8, Kind::BitXor),
     row(3974, "percentile_cont", &[FLOAT8, FLOAT8], FLOAT8, Kind::PercentileCont),
     row(3976, "percentile_cont", &[FLOAT8, INTERVAL], INTERVAL, Kind::PercentileCont),
-    // Of several shares, a value for each.
+    // An array of fractions yields one result per fraction.
     row(3980, "percentile_cont", &[FLOAT8S, FLOAT8], FLOAT8S, Kind::PercentileCont),
     row(3982, "percentile_cont", &[FLOAT8S, INTERVAL], SqlType::IntervalArray, Kind::PercentileCont),
     row(16_240, "percentile_disc", &[FLOAT8S, INT4], SqlType::Int4Array, Kind::PercentileDisc),
@@ -361,19 +370,20 @@ pub static AGGREGATES: &[Aggregate] = &[
     row(3270, "jsonb_object_agg", &[ANY, ANY], JSONB, Kind::JsonObject),
 ];
 
-/// Whether `name` is an aggregate, whatever its arguments.
+/// Returns whether any aggregate is called `name`, regardless of argument types.
 pub fn is_aggregate(name: &str) -> bool {
     AGGREGATES.iter().any(|a| a.name == name)
 }
 
-/// The aggregate with this oid.
+/// Returns the aggregate with the given OID, if any.
 pub fn by_oid(oid: u32) -> Option<&'static Aggregate> {
     AGGREGATES.iter().find(|a| a.oid == oid)
 }
 
-/// The aggregate for arguments of these types; `count(*)` has none.
+/// Selects the overload of aggregate `name` for the argument types `args`, which is empty for
+/// `count(*)`.
 ///
-/// Errors: as [`resolve::resolve_function`].
+/// Errors: the same as [`resolve::resolve_function`].
 pub fn resolve_aggregate(name: &str, args: &[SqlType]) -> SqlResult<&'static Aggregate> {
     if args.last() == Some(&SqlType::Unknown) {
         match name {
@@ -399,7 +409,8 @@ pub fn resolve_aggregate(name: &str, args: &[SqlType]) -> SqlResult<&'static Agg
 }
 
 impl Aggregate {
-    /// The type that argument `at`, given as `given`, is converted to.
+    /// Returns the type to which the argument at index `position` is coerced when its actual type
+    /// is `given`.
     pub fn argument_type(&self, at: usize, given: SqlType) -> SqlType {
         match self.args.get(at) {
             Some(&ANY) | None if given == SqlType::Unknown => TEXT,
@@ -411,13 +422,13 @@ impl Aggregate {
         }
     }
 
-    /// Whether the result may be another for the same rows in another order.
+    /// Returns whether the result can depend on the order of the input rows.
     pub fn depends_on_order(&self) -> bool {
         use Kind::{ArrayAgg, AverageFloat, JsonArray, JsonObject, StringAgg, SumFloat};
         matches!(self.kind, SumFloat | AverageFloat | StringAgg | ArrayAgg | JsonArray | JsonObject)
     }
 
-    /// Whether [`Accumulator::add_sum`] takes its values.
+    /// Returns whether the aggregate accepts precomputed sums through [`Accumulator::add_sum`].
     pub fn takes_sums(&self) -> bool {
         use Kind::{
             AverageInteger, AverageNumeric, CountRows, CountValues, SumInteger, SumNumeric,
@@ -428,18 +439,20 @@ impl Aggregate {
         )
     }
 
-    /// Whether only the number of its values counts, and [`Accumulator::add_sum`] needs no sum.
+    /// Returns whether the aggregate only counts its input, so that [`Accumulator::add_sum`]
+    /// ignores the sum.
     pub fn only_counts(&self) -> bool {
         matches!(self.kind, Kind::CountRows | Kind::CountValues)
     }
 
-    /// Whether its values are arrays that it makes one of.
+    /// Returns whether this is `array_agg` over arrays, which builds an array with one more
+    /// dimension.
     fn stacks_arrays(&self) -> bool {
         let takes_arrays = |ty: &SqlType| *ty != ANY && ty.element().is_some();
         self.kind == Kind::ArrayAgg && self.args.first().is_some_and(takes_arrays)
     }
 
-    /// How what it gives compares to any other value, if it is the least or the greatest one.
+    /// Returns `Less` for `min`, `Greater` for `max`, and `None` for every other aggregate.
     pub fn extreme(&self) -> Option<Ordering> {
         match self.kind {
             Kind::Min => Some(Ordering::Less),
@@ -448,22 +461,22 @@ impl Aggregate {
         }
     }
 
-    /// Whether it adds up floats in double precision: [`Accumulator::float_sum`].
+    /// Returns whether the aggregate keeps a `float8` running sum. See [`Accumulator::float_sum`].
     pub fn adds_floats(&self) -> bool {
         matches!(self.kind, Kind::SumFloat | Kind::AverageFloat) && self.result == FLOAT8
     }
 
-    /// Whether it has an order of its own: `WITHIN GROUP`.
+    /// Returns whether this is an ordered-set aggregate, which is called with `WITHIN GROUP`.
     pub fn is_ordered_set(&self) -> bool {
         matches!(self.kind, Kind::PercentileCont | Kind::PercentileDisc | Kind::Mode)
     }
 
-    /// Whether its sums are numerics.
+    /// Returns whether the aggregate computes with `numeric` rather than floating-point sums.
     fn is_exact(&self) -> bool {
         self.result == NUMERIC
     }
 
-    /// Types of the values that [`Accumulator::state`] gives.
+    /// Returns the types of the partial state that [`Accumulator::state`] exports.
     pub fn state_types(&self) -> Vec<SqlType> {
         match self.kind {
             Kind::CountRows | Kind::CountValues => vec![INT8],
@@ -483,7 +496,7 @@ impl Aggregate {
             | Kind::ArrayAgg => vec![self.result],
             Kind::Spread(_) if self.is_exact() => vec![NUMERIC, NUMERIC, INT8],
             Kind::Spread(_) => vec![FLOAT8; 6],
-            // These are never split: their rows are taken in order.
+            // Ordered-set aggregates have no partial state, because they need all rows in order.
             Kind::PercentileCont | Kind::PercentileDisc | Kind::Mode => Vec::new(),
             Kind::StringAgg => vec![self.result, self.result],
             Kind::JsonArray | Kind::JsonObject => vec![TEXT],
@@ -491,28 +504,29 @@ impl Aggregate {
     }
 }
 
-/// The state of one aggregate over one group of rows. DISTINCT, ORDER BY and FILTER are the
-/// executor's: it does not add what they leave out.
+/// The transition state of one aggregate over one group of rows.
+///
+/// The executor implements DISTINCT, ORDER BY and FILTER, and adds only the rows that pass them.
 #[derive(Clone, Debug)]
 pub struct Accumulator {
     aggregate: &'static Aggregate,
-    /// Rows (`count(*)`) or values that are not NULL.
+    /// The number of rows for `count(*)`, and otherwise the number of accumulated values.
     count: i64,
-    /// Sum of integers: 2^63 rows of 2^63 fit.
+    /// The sum of integer inputs. It cannot overflow: 2^63 values of magnitude 2^63 fit.
     integers: i128,
-    /// The value so far of every other aggregate; NULL before the first.
+    /// The running value of aggregates without a dedicated field. NULL before the first input.
     value: Datum,
-    /// `string_agg`: the values joined so far.
+    /// The text concatenated so far by `string_agg` and the JSON aggregates.
     joined: Vec<u8>,
-    /// `string_agg`: the delimiter that came with the first value, needed when merged after
-    /// others.
+    /// For `string_agg`, the delimiter passed with the first value, which is needed when this state
+    /// is merged after another. For percentiles, the fraction argument.
     delimiter: Datum,
     elements: Vec<Datum>,
-    /// Sums over floats for statistics.
+    /// The floating-point sums of a statistical aggregate.
     moments: Option<Box<Moments>>,
-    /// The sum of the squares of numerics.
+    /// The sum of squares of a statistical aggregate over `numeric` or integer input.
     squares: Datum,
-    /// Bytes of the elements.
+    /// The memory used by `elements`, in bytes.
     elements_bytes: usize,
 }
 
@@ -532,15 +546,15 @@ impl Accumulator {
         }
     }
 
-    /// Bytes of what it keeps, beside its own size.
+    /// Returns the heap memory held by the accumulator, in bytes, excluding the struct itself.
     pub fn memory_bytes(&self) -> usize {
         let beyond = |value: &Datum| value.memory_bytes() - size_of::<Datum>();
         beyond(&self.value) + beyond(&self.delimiter) + self.joined.len() + self.elements_bytes
     }
 
-    /// Takes one row's arguments, of the aggregate's types.
+    /// Accumulates one row. `args` must already have the aggregate's argument types.
     ///
-    /// Errors: 22003 for a float that overflows, 54000 for a string or array that grows too large.
+    /// Errors: 22003 on floating-point overflow, 54000 if a string or array grows too large.
     pub fn add(&mut self, args: &[Datum]) -> SqlResult<()> {
         let kind = self.aggregate.kind;
         let Some(value) = args.first() else {
@@ -579,10 +593,11 @@ impl Accumulator {
         Ok(())
     }
 
-    /// Takes the sum of so many values that are not NULL, integers or numerics: `digits × 10^-scale`.
+    /// Accumulates `count` non-NULL integer or `numeric` values at once, given their sum as
+    /// `digits × 10^-scale`.
     ///
     /// # Errors
-    /// As [`Accumulator::add`].
+    /// The same as [`Accumulator::add`].
     pub fn add_sum(&mut self, digits: i128, scale: u16, count: i64) -> SqlResult<()> {
         match self.aggregate.kind {
             Kind::CountRows | Kind::CountValues => {}
@@ -594,7 +609,8 @@ impl Accumulator {
         Ok(())
     }
 
-    /// The sum of floats so far. Before the first one that is what leaves each as it is: `-0 + 0` is 0, `-0 + -0` is -0.
+    /// Returns the running floating-point sum. Before the first value it is -0, the additive
+    /// identity: `-0 + 0` is 0 and `-0 + -0` is -0.
     pub fn float_sum(&self) -> f64 {
         match self.value {
             Datum::Float8(sum) => sum,
@@ -602,15 +618,17 @@ impl Accumulator {
         }
     }
 
-    /// Puts in its place the sum with so many values more.
+    /// Replaces the running floating-point sum with `sum`, which includes `added` more values.
     pub fn set_float_sum(&mut self, sum: f64, added: i64) {
-        assert!(self.aggregate.adds_floats(), "a sum of floats for {:?}", self.aggregate);
+        assert!(self.aggregate.adds_floats(), "{:?} has no floating-point sum", self.aggregate);
         self.value = Datum::Float8(sum);
         self.count += added;
     }
 
-    /// Takes back what a row's arguments added; false, with nothing changed, where that cannot be done. Sums of
-    /// numerics are exact when all have the same scale.
+    /// Removes a previously added row (the inverse transition of a moving aggregate). Returns false
+    /// and changes nothing if the row cannot be removed.
+    ///
+    /// A `numeric` sum matches a recomputed one only if all inputs have the same scale.
     pub fn remove(&mut self, args: &[Datum]) -> SqlResult<bool> {
         let is_null = args.first().is_some_and(Datum::is_null);
         match (self.aggregate.kind, args.first()) {
@@ -636,7 +654,7 @@ impl Accumulator {
         Ok(true)
     }
 
-    /// The state as values of [`Aggregate::state_types`].
+    /// Exports the partial state as values of [`Aggregate::state_types`].
     pub fn state(self) -> SqlResult<Vec<Datum>> {
         let integers = || match self.count {
             0 => Datum::Null,
@@ -664,10 +682,11 @@ impl Accumulator {
         })
     }
 
-    /// Merges the state of the same aggregate over rows that come after those seen so far.
+    /// Merges a partial state of the same aggregate, whose rows are treated as following the rows
+    /// already accumulated.
     pub fn merge(&mut self, state: &[Datum]) -> SqlResult<()> {
         let (Some(first), second) = (state.first(), state.get(1)) else {
-            return Err(SqlError::internal("an aggregate's state is empty"));
+            return Err(SqlError::internal("partial aggregate state is empty"));
         };
         let kind = self.aggregate.kind;
         if let (Kind::CountRows | Kind::CountValues, Datum::Int8(count)) = (kind, first) {
@@ -690,7 +709,7 @@ impl Accumulator {
                 let moments = self.moments.get_or_insert_default();
                 moments
                     .merge(state)
-                    .ok_or_else(|| SqlError::internal("not the state of a statistic"))?;
+                    .ok_or_else(|| SqlError::internal("invalid statistical aggregate state"))?;
                 self.count += *count as i64;
                 return Ok(());
             }
@@ -715,9 +734,9 @@ impl Accumulator {
         Ok(())
     }
 
-    /// The value of the group.
+    /// Returns the final value of the aggregate for the group.
     ///
-    /// Errors: 22003 for a sum that does not fit its type.
+    /// Errors: 22003 if a sum overflows the result type.
     pub fn finish(self) -> SqlResult<Datum> {
         let kind = self.aggregate.kind;
         if matches!(kind, Kind::CountRows | Kind::CountValues) {
@@ -744,7 +763,7 @@ impl Accumulator {
                 Datum::Numeric(sum) => sum.divide(&Numeric::from(self.count)).map(Datum::Numeric),
                 other => Err(self.broken(other)),
             },
-            // Its sum begins with 0, so that it is never -0.
+            // Adding 0 turns -0 into 0, because PostgreSQL starts this sum at 0.
             Kind::AverageFloat => match &self.value {
                 Datum::Float8(sum) => Ok(Datum::Float8((sum + 0.0) / self.count as f64)),
                 other => Err(self.broken(other)),
@@ -794,7 +813,8 @@ impl Accumulator {
         }
     }
 
-    /// A row of a statistic: of one value, or of two where the second one is `x`.
+    /// Accumulates one row of a statistical aggregate. With two arguments, `value` is Y and
+    /// `second` is X.
     fn add_to_spread(&mut self, value: &Datum, second: Option<&Datum>) -> SqlResult<()> {
         let float = |value: &Datum| match value {
             Datum::Float4(value) => Some(f64::from(*value)),
@@ -802,7 +822,7 @@ impl Accumulator {
             _ => None,
         };
         match (float(value), second.map(float)) {
-            // Only the rows count: sums could overflow.
+            // `regr_count` needs only the row count, and the real values could overflow the sums.
             _ if self.aggregate.kind == Kind::Spread(Statistic::RegrCount) => {
                 self.moments.get_or_insert_default().add(0.0, 0.0)
             }
@@ -828,9 +848,9 @@ impl Accumulator {
         Ok(())
     }
 
-    /// Joins a value to the value so far.
+    /// Folds `value` into the running value.
     fn combine(&mut self, value: &Datum) -> SqlResult<()> {
-        // An average of floats is summed in double precision whatever its argument.
+        // A floating-point average is summed in double precision, even for `float4` input.
         let value = match (self.aggregate.kind, value) {
             (Kind::AverageFloat, Datum::Float4(v)) => Datum::Float8(f64::from(*v)),
             (_, value) => value.clone(),
@@ -859,7 +879,7 @@ impl Accumulator {
             }
             (Kind::Min, a, b) if compare::compare(ty, b, a).is_lt() => value,
             (Kind::Max, a, b) if compare::compare(ty, b, a).is_gt() => value,
-            // Of equal values the last one, as `1.50` behind `1.5`.
+            // Among equal values the last one wins, which is visible for `1.5` and `1.50`.
             (Kind::Min | Kind::Max, a, b)
                 if ty != SqlType::Bpchar && compare::compare(ty, b, a).is_eq() =>
             {
@@ -883,7 +903,7 @@ impl Accumulator {
         Ok(())
     }
 
-    /// Appends a string, behind the delimiter unless it is the first.
+    /// Appends a string, preceded by `delimiter` unless it is the first.
     fn add_string(&mut self, value: &Datum, delimiter: &Datum) -> SqlResult<()> {
         let bytes = |datum: &Datum| match datum {
             Datum::Text(text) => Ok(text.as_bytes().to_vec()),
@@ -901,7 +921,7 @@ impl Accumulator {
         check_size(self.joined.len())
     }
 
-    /// What was joined, as the result's type.
+    /// Returns the concatenated bytes as `text` or `bytea`, or NULL if there was no input.
     fn joined(self) -> SqlResult<Datum> {
         if self.count == 0 {
             return Ok(Datum::Null);
@@ -911,10 +931,10 @@ impl Accumulator {
         }
         String::from_utf8(self.joined)
             .map(Datum::text)
-            .map_err(|_| SqlError::internal("joined text is not UTF-8"))
+            .map_err(|_| SqlError::internal("aggregated text is not valid UTF-8"))
     }
 
-    /// Appends parts of a JSON array or object to those so far.
+    /// Appends already rendered elements of a JSON array, or fields of a JSON object.
     fn add_json(&mut self, parts: Option<&Datum>) -> SqlResult<()> {
         let Some(Datum::Text(parts)) = parts else {
             return Err(self.broken(parts.unwrap_or(&Datum::Null)));
@@ -931,7 +951,7 @@ impl Accumulator {
         let aggregate = self.aggregate;
         let Datum::Text(parts) = self.joined()? else { return Ok(Datum::Null) };
         let whole = match aggregate.kind {
-            // The first element needs no line of its own.
+            // The first element must not start on a new line.
             Kind::JsonArray => format!("[{}]", parts.trim_start()),
             _ => format!("{{ {parts} }}"),
         };
@@ -939,7 +959,8 @@ impl Accumulator {
         Ok(Datum::text(whole))
     }
 
-    /// One more part of an array of arrays.
+    /// Adds one input array to `array_agg` over arrays. Fails if it is NULL, empty, or has other
+    /// dimensions than the first.
     fn add_array(&mut self, value: &Datum) -> SqlResult<()> {
         let refused = |state, message: &str| Err(SqlError::new(state, message));
         let Datum::Array(array) = value else {
@@ -955,7 +976,7 @@ impl Accumulator {
         }
     }
 
-    /// What `array_agg` gives.
+    /// Returns the result of `array_agg`.
     fn collected(self) -> SqlResult<Datum> {
         if !self.aggregate.stacks_arrays() {
             return Ok(Datum::Array(self.elements.into()));
@@ -965,7 +986,7 @@ impl Accumulator {
             _ => None,
         });
         let stacked = Array::stack(arrays)?;
-        stacked.map(Datum::Array).ok_or_else(|| SqlError::internal("arrays of several lengths"))
+        stacked.map(Datum::Array).ok_or_else(|| SqlError::internal("array dimensions do not match"))
     }
 
     fn add_elements(&mut self, elements: &[Datum]) -> SqlResult<()> {
@@ -988,10 +1009,7 @@ fn check_size(bytes: usize) -> SqlResult<()> {
 }
 
 fn too_large() -> SqlError {
-    SqlError::new(
-        basalt_base::SqlState::ProgramLimitExceeded,
-        "the result of an aggregate is too large",
-    )
+    SqlError::new(basalt_base::SqlState::ProgramLimitExceeded, "aggregate result is too large")
 }
 
 #[cfg(test)]
@@ -1004,7 +1022,8 @@ mod tests {
         SqlType::ALL.into_iter().find(|t| t.info().name == name).unwrap()
     }
 
-    /// The value over rows of texts, and over the same rows split among shards.
+    /// Aggregates `rows`, given as text, and returns the result or the error message. With `split`,
+    /// the rows are divided between two shards at that index and the partial states are merged.
     fn over(name: &str, type_name: &str, rows: &[&str], split: Option<usize>) -> String {
         let given = ty(type_name);
         let mut types = vec![given];
@@ -1048,7 +1067,7 @@ mod tests {
         }
     }
 
-    /// As PostgreSQL 15 answers; however the rows are split, the answer is the same.
+    /// The expected results are from PostgreSQL 15 and must hold for every split of the rows.
     #[test]
     fn values_of_groups() {
         for (name, ty, rows, expected) in [

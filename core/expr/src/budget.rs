@@ -1,29 +1,30 @@
-//! How much evaluation may compute before others have their turn.
+//! The step budget, which bounds the uninterruptible work of expression evaluation.
 //!
-//! An instance answers nobody while it evaluates an expression: neither clients nor peers nor a cancel
-//! request. A value may have 16 MiB and a pattern thousands of states, so one call can be text × pattern:
-//! hours. What takes longer than a few reads counts its steps here, of some nanoseconds each, and is
-//! refused where they are too many.
+//! While an instance evaluates an expression, it cannot serve clients, peers or cancel requests. A
+//! value can be 16 MiB and a pattern can have thousands of states, so a single call that costs text
+//! × pattern could run for hours. Expensive operations therefore charge steps of a few nanoseconds
+//! each, and fail once the budget is exhausted.
 //!
-//! | what | steps |
+//! | operation | steps |
 //! |---|---|
-//! | a call or a conversion | the bytes of its values; of numerics the square of their length in words |
-//! | `~` | states entered and tried, instructions of the compiled pattern |
-//! | `LIKE` | characters compared of segments with a `_`: plain ones are searched in linear time |
-//! | `= ANY (array)` | elements |
+//! | function call or cast | the bytes of its values; for `numeric`, the square of the length in words |
+//! | `~` | the NFA states visited, plus the size of the compiled pattern |
+//! | `LIKE` | the characters compared in segments with `_` (literal segments take linear time) |
+//! | `= ANY (array)` | the number of elements |
 //!
-//! The executor ends a slice behind a row whose expressions took many steps, so that a thousand rows of a
-//! million steps each are refused by nobody: the bound is on what cannot be interrupted, which is a row.
+//! The budget bounds one row, the unit that cannot be interrupted. The executor ends its time slice
+//! after an expensive row, so a thousand rows of a million steps each succeed.
 
 use std::cell::Cell;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
 use basalt_types::{Datum, Numeric};
 
-/// Steps of evaluation that nothing interrupts (54000): well below a second.
+/// The default step budget, which corresponds to well under a second. Exceeding it fails with
+/// 54000.
 pub const STEPS_MAX: u64 = 200_000_000;
 
-/// Counts the steps of evaluation.
+/// A counter of evaluation steps with a limit.
 #[derive(Debug)]
 pub struct Work {
     spent: Cell<u64>,
@@ -41,12 +42,13 @@ impl Work {
         Work { spent: Cell::new(0), limit }
     }
 
-    /// Counts steps about to be made, or just made; 54000 when they are too many.
+    /// Charges `steps`, before or after the work is done. Fails with 54000 if the total exceeds the
+    /// limit.
     pub fn spend(&self, steps: u64) -> SqlResult<()> {
         let spent = self.spent.get().saturating_add(steps);
         self.spent.set(spent);
         if spent > self.limit {
-            let message = "evaluation of an expression takes too many steps";
+            let message = "expression evaluation exceeded the step limit";
             return Err(SqlError::new(SqlState::ProgramLimitExceeded, message)
                 .with_hint("Use shorter values or a simpler pattern."));
         }
@@ -58,7 +60,7 @@ impl Work {
     }
 }
 
-/// Bytes of text and byte strings in a value, and one for each element of an array.
+/// Returns the bytes of text and `bytea` data in `value`, plus one per array element.
 fn bytes(value: &Datum) -> usize {
     match value {
         Datum::Text(text) => text.len(),
@@ -68,19 +70,20 @@ fn bytes(value: &Datum) -> usize {
     }
 }
 
-/// Steps that reading or making a value counts.
+/// Returns the steps to charge for reading or producing `value`.
 pub fn steps_of(value: &Datum) -> u64 {
     match value {
         Datum::Numeric(Numeric::Large(number)) => {
             let words = number.as_bigint_and_scale().0.bits() / 64;
-            // Products and quotients take a square of them, of steps that are short.
+            // Multiplication and division are quadratic in the length, but each step is cheap.
             words * words / 4
         }
         other => bytes(other) as u64,
     }
 }
 
-/// Refuses a value larger than a row may hold, before expressions make it grow further.
+/// Fails with 54000 if `value` exceeds the maximum value size, so that further operations cannot
+/// keep growing it.
 pub fn check_size(value: &Datum) -> SqlResult<()> {
     if bytes(value) > limits::VALUE_BYTES_MAX {
         return Err(SqlError::new(SqlState::ProgramLimitExceeded, "requested length too large"));
@@ -98,7 +101,7 @@ mod tests {
         work.spend(10).unwrap();
         let error = work.spend(1).unwrap_err();
         assert_eq!(error.state.code(), "54000");
-        assert_eq!(error.message, "evaluation of an expression takes too many steps");
+        assert_eq!(error.message, "expression evaluation exceeded the step limit");
     }
 
     #[test]

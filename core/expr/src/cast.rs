@@ -1,11 +1,11 @@
-//! Conversions between types: which are allowed where, after PostgreSQL's `pg_cast`, and what they
-//! do.
+//! Type casts: which casts are allowed in which context, following PostgreSQL's `pg_cast`, and
+//! their implementations.
 //!
-//! What dates, times, floats and bytes look like as text, and what a time with a zone is without it, depends on the
-//! session: [`depends_on_session`] says where.
+//! Some casts depend on session settings, such as the text form of dates, times, floats and
+//! `bytea`, and conversions that involve a time zone. [`depends_on_session`] identifies them.
 //!
-//! Beside the rows of the table, any type converts to text by assignment and from text explicitly,
-//! through its text form; and an array converts where its elements do.
+//! In addition to the listed casts, every type can be cast to text by assignment and from text
+//! explicitly (I/O conversion), and an array can be cast wherever its elements can.
 
 use std::sync::Arc;
 
@@ -18,19 +18,19 @@ use basalt_types::{
 
 use super::cast::CastContext::{Assignment, Explicit, Implicit};
 
-/// Where a conversion stands, which decides whether it is allowed. Each context allows what the
-/// ones before it allow.
+/// The syntactic context of a cast, which determines whether it is allowed. Each context also
+/// allows the casts of the preceding ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum CastContext {
-    /// Anywhere in an expression.
+    /// Anywhere in an expression, without cast syntax.
     Implicit,
-    /// The value of a column in INSERT or UPDATE.
+    /// An assignment to a column in INSERT or UPDATE.
     Assignment,
     /// `CAST(x AS t)` or `x::t`.
     Explicit,
 }
 
-/// Source, targets, and the first context that allows them.
+/// A source type, its target types, and the most restrictive context that allows these casts.
 type Row = (SqlType, &'static [SqlType], CastContext);
 
 const INTEGERS_FROM_NUMERIC: &[SqlType] = &[SqlType::Int2, SqlType::Int4, SqlType::Int8];
@@ -115,7 +115,8 @@ fn is_string(ty: SqlType) -> bool {
     ty.info().category == 'S'
 }
 
-/// The first context that allows the conversion; `None` if none does. A type converts to itself.
+/// Returns the most restrictive context that allows a cast from `from` to `to`, or `None` if there
+/// is no such cast. Every type casts to itself implicitly.
 pub fn cast_context(from: SqlType, to: SqlType) -> Option<CastContext> {
     if from == to || from == SqlType::Unknown {
         return Some(Implicit);
@@ -133,7 +134,7 @@ pub fn cast_context(from: SqlType, to: SqlType) -> Option<CastContext> {
     }
     match (from.element(), to.element()) {
         (Some(from), Some(to)) => cast_context(from, to),
-        // An object is an oid with a name.
+        // An object identifier type such as `regclass` is an OID that is displayed as a name.
         _ if from.is_object() && to == SqlType::Oid => Some(Implicit),
         _ if to.is_object() && is_oid_or_integer(from) => Some(Implicit),
         _ if from.is_object() && matches!(to, SqlType::Int4 | SqlType::Int8) => Some(Assignment),
@@ -143,12 +144,12 @@ pub fn cast_context(from: SqlType, to: SqlType) -> Option<CastContext> {
     }
 }
 
-/// Whether the conversion is allowed where it stands.
+/// Returns whether a cast from `from` to `to` is allowed in `context`.
 pub fn can_coerce(from: SqlType, to: SqlType, context: CastContext) -> bool {
     cast_context(from, to).is_some_and(|needed| needed <= context)
 }
 
-/// Whether a value of `from` is a value of `to` as it is, with the same bytes and meaning.
+/// Returns whether `from` is binary coercible to `to`, so that the cast leaves the datum unchanged.
 pub fn is_relabel(from: SqlType, to: SqlType) -> bool {
     let texts = [SqlType::Text, SqlType::Varchar];
     from == to
@@ -157,7 +158,8 @@ pub fn is_relabel(from: SqlType, to: SqlType) -> bool {
         || (from == SqlType::Name && to == SqlType::Text)
 }
 
-/// Whether the conversion looks at the session: its time zone, how it writes values, what time it is.
+/// Returns whether the result of the cast depends on the session's time zone, its format settings
+/// or the current time.
 pub fn depends_on_session(from: SqlType, to: SqlType) -> bool {
     let (from, to) = (from.element().unwrap_or(from), to.element().unwrap_or(to));
     if from != to && (from.subtype().is_some() || to.subtype().is_some()) {
@@ -179,15 +181,16 @@ pub fn depends_on_session(from: SqlType, to: SqlType) -> bool {
             || (has_zone(from) || has_zone(to)))
 }
 
-/// 42846.
+/// Returns the 42846 error for a cast that does not exist.
 pub fn cannot_cast(from: SqlType, to: SqlType) -> SqlError {
     let (from, to) = (from.info().sql_name, to.info().sql_name);
     SqlError::new(SqlState::CannotCoerce, format!("cannot cast type {from} to {to}"))
 }
 
-/// The value of type `from` as a value of type `to`, before its type modifier. NULL stays NULL.
+/// Casts `value` from type `from` to type `to`, without applying a type modifier. NULL stays NULL.
 ///
-/// Errors: 22003, 22P02, … of the value; 42846 where no conversion exists.
+/// Errors: 22003, 22P02 and other data exceptions for an invalid value; 42846 if there is no such
+/// cast.
 pub fn convert(
     value: Datum,
     from: SqlType,
@@ -232,7 +235,7 @@ pub fn convert(
             let inet = Inet::from_bytes(&bytes)?;
             Ok(Datum::Bytea(Inet { address: inet.network(), ..inet }.to_bytes().into()))
         }
-        // With the length of its network's part, unlike the text that clients get.
+        // Unlike the output function, the cast always includes the netmask length.
         (Datum::Bytea(bytes), to) if from == SqlType::Inet && is_string(to) => {
             text_format::parse(to, -1, &Inet::from_bytes(&bytes)?.text(SqlType::Cidr))
         }
@@ -243,7 +246,7 @@ pub fn convert(
     }
 }
 
-/// Conversions among dates and times.
+/// Casts between date and time types.
 fn convert_time(
     value: &Datum,
     from: SqlType,
@@ -251,7 +254,7 @@ fn convert_time(
     context: &TextContext<'_>,
 ) -> SqlResult<Datum> {
     let zone = &context.style.zone;
-    // A timestamp as the session's clocks show it.
+    // Converts a timestamp to local time in the session's time zone.
     let local = |micros: i64| match from {
         SqlType::TimestampTz => arithmetic::to_local(micros, zone),
         _ => Ok(micros),
@@ -321,7 +324,7 @@ fn convert_text(
     }
 }
 
-/// A scalar of `jsonb`: a number as any kind of number, or a boolean.
+/// Casts a `jsonb` number to any numeric type, or a `jsonb` boolean to `boolean`.
 fn convert_jsonb(text: &str, to: SqlType) -> SqlResult<Datum> {
     let kind = match (text.as_bytes().first(), to) {
         (Some(b't' | b'f'), SqlType::Bool) => return Ok(Datum::Bool(text == "true")),
@@ -352,7 +355,8 @@ fn int4_to_char(value: i32) -> SqlResult<Datum> {
     }
 }
 
-/// A number as another kind of number; `None` if either is none.
+/// Casts between numeric types, including OIDs. Returns `None` if the source or target is not
+/// numeric.
 fn convert_number(value: &Datum, to: SqlType) -> SqlResult<Option<Datum>> {
     let converted = match value {
         Datum::Int2(v) => convert_integer(i64::from(*v), to)?,
@@ -360,7 +364,7 @@ fn convert_number(value: &Datum, to: SqlType) -> SqlResult<Option<Datum>> {
         Datum::Int8(v) => convert_integer(*v, to)?,
         Datum::Object { oid, .. } if to == SqlType::Oid => Some(Datum::Oid(*oid)),
         Datum::Oid(v) | Datum::Object { oid: v, .. } => match to {
-            // An oid above 2^31 becomes a negative integer: the bits are kept.
+            // The bits are preserved, so an OID of 2^31 or more becomes a negative integer.
             SqlType::Int4 => Some(Datum::Int4(*v as i32)),
             SqlType::Int8 => Some(Datum::Int8(i64::from(*v))),
             _ => None,
@@ -394,7 +398,7 @@ fn convert_integer(value: i64, to: SqlType) -> SqlResult<Option<Datum>> {
     }))
 }
 
-/// Rounds half to even, as PostgreSQL's `rint`.
+/// Rounds to the nearest integer with ties to even, like PostgreSQL's use of `rint`.
 fn float_to_integer(value: f64, ty: SqlType) -> SqlResult<i64> {
     let rounded = value.round_ties_even();
     // -2^63 is exact as a double, 2^63 is the first double out of range.
@@ -427,12 +431,12 @@ fn narrow_float(value: f64) -> SqlResult<f32> {
     Ok(narrowed)
 }
 
-/// 22003.
+/// Returns the 22003 error for floating-point overflow.
 pub fn float_overflow() -> SqlError {
     SqlError::new(SqlState::NumericValueOutOfRange, "value out of range: overflow")
 }
 
-/// 22003.
+/// Returns the 22003 error for floating-point underflow.
 pub fn float_underflow() -> SqlError {
     SqlError::new(SqlState::NumericValueOutOfRange, "value out of range: underflow")
 }
@@ -455,7 +459,8 @@ mod tests {
     use super::*;
     use basalt_types::TextStyle;
 
-    /// Source type, its text, target type, the answer of `(source 'text')::target`.
+    /// Each case is a source type, its input text, a target type, and the result of
+    /// `(source 'text')::target`.
     #[test]
     fn values_convert_as_in_postgresql() {
         use SqlType::*;

@@ -1,8 +1,9 @@
-//! Expressions as bytes: how a plan fragment carries them to another instance.
+//! Binary encoding of expressions, used to send plan fragments to other instances.
 //!
-//! A node is a tag byte, its fields and its operands; a value is its type and its PostgreSQL binary
-//! form; a function is its oid. Tags are append-only. Reading bounds the depth, so that no bytes
-//! exhaust the stack, and refuses functions that this build does not know.
+//! A node is a tag byte followed by its fields and then its operands. A constant is its type and
+//! its PostgreSQL binary form, and a function is its OID. Tags are append-only. Decoding limits the
+//! nesting depth, so that no input can overflow the stack, and rejects functions that this build
+//! does not know.
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{Wire, limits};
@@ -35,7 +36,7 @@ const LIKE: u8 = 18;
 const ANY_ARRAY: u8 = 19;
 const ARRAY: u8 = 20;
 const SUBSCRIPT: u8 = 21;
-/// A CASE whose operand comes before its arms.
+/// A simple CASE, whose operand is encoded before its arms.
 const CASE_OF: u8 = 22;
 const CASE_OPERAND: u8 = 23;
 
@@ -53,13 +54,14 @@ pub fn read_type(r: &mut Reader) -> CodecResult<SqlType> {
     SqlType::read(r)
 }
 
-/// Writes a value of type `ty`, which the reader must know. Panics if the value is not of the
-/// type, which is a bug of ours.
+/// Writes a value of type `ty`. The type is not written, so the reader must know it.
+///
+/// Panics if the value is not of that type, which is an internal bug.
 pub fn write_datum(w: &mut Writer, ty: SqlType, value: &Datum) {
     w.bool(!value.is_null());
     if !value.is_null() {
         let mut bytes = Vec::new();
-        binary_format::encode(ty, value, &mut bytes).expect("a value of its own type");
+        binary_format::encode(ty, value, &mut bytes).expect("the value must match its type");
         w.bytes(&bytes);
     }
 }
@@ -70,11 +72,11 @@ pub fn read_datum(r: &mut Reader, ty: SqlType) -> CodecResult<Datum> {
         return Ok(Datum::Null);
     }
     let bytes: Bytes = r.bytes()?;
-    binary_format::decode(ty, &bytes).or(invalid("a value that is none of its type"))
+    binary_format::decode(ty, &bytes).or(invalid("invalid value for its type"))
 }
 
 impl Expr {
-    /// Writes the expression.
+    /// Appends the binary encoding of the expression to `w`.
     pub fn encode(&self, w: &mut Writer) {
         w.u8(self.tag());
         self.encode_fields(w);
@@ -83,14 +85,14 @@ impl Expr {
         }
     }
 
-    /// The expression as bytes.
+    /// Returns the binary encoding of the expression.
     pub fn to_bytes(&self) -> Bytes {
         let mut w = Writer::new();
         self.encode(&mut w);
         w.into_bytes()
     }
 
-    /// The expression of [`Expr::to_bytes`].
+    /// Decodes the output of [`Expr::to_bytes`]. Trailing bytes are an error.
     pub fn from_bytes(bytes: Bytes) -> CodecResult<Expr> {
         let mut r = Reader::new(bytes, "expression");
         let expr = Expr::decode(&mut r)?;
@@ -98,7 +100,7 @@ impl Expr {
         Ok(expr)
     }
 
-    /// Reads an expression.
+    /// Decodes one expression from `r`. Fails on malformed input or excessive nesting.
     pub fn decode(r: &mut Reader) -> CodecResult<Expr> {
         decode(r, limits::EXPR_DEPTH_MAX)
     }
@@ -132,7 +134,7 @@ impl Expr {
         }
     }
 
-    /// Everything but the operands.
+    /// Writes the fields of this node other than its tag and operands.
     fn encode_fields(&self, w: &mut Writer) {
         match self {
             Expr::Constant { value, ty } => {
@@ -204,11 +206,11 @@ fn compare_op(tag: u8) -> Option<CompareOp> {
     CompareOp::ALL.get(usize::from(tag)).copied()
 }
 
-/// Behind the tags of [`CompareOp`].
+/// The first of the four LIKE tags, which follow the tags of [`CompareOp`].
 const MATCHES: u8 = 16;
 const CALLS: u8 = 20;
 
-/// A comparison; one of the four forms of LIKE; or a function by its oid.
+/// Writes an operator's action: a comparison, one of the four forms of LIKE, or a function OID.
 fn write_action(w: &mut Writer, action: &Action) {
     match action {
         Action::Compare(op) => w.u8(*op as u8),
@@ -228,7 +230,7 @@ fn read_action(r: &mut Reader) -> CodecResult<Action> {
             Some(function) if function.args.len() == 2 && function.result == SqlType::Bool => {
                 Ok(Action::Call(function))
             }
-            _ => invalid("a function that is behind no operator"),
+            _ => invalid("function is not a boolean operator"),
         },
         tag @ MATCHES..CALLS => {
             let (negated, case_insensitive) = (tag & 1 == 1, tag & 2 == 2);
@@ -247,7 +249,7 @@ fn read_truth(r: &mut Reader) -> CodecResult<Truth> {
     }
 }
 
-/// `count` operands, one level deeper. Each takes a byte at least, which bounds the count.
+/// Decodes `count` operands. Each takes at least one byte, so the remaining input bounds `count`.
 fn operands(r: &mut Reader, count: usize, depth: usize) -> CodecResult<Vec<Expr>> {
     if count > r.left() {
         return Err(CodecError::Truncated { what: "expression", needed: count, left: r.left() });
@@ -257,7 +259,7 @@ fn operands(r: &mut Reader, count: usize, depth: usize) -> CodecResult<Vec<Expr>
 
 fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
     let Some(depth) = depth.checked_sub(1) else {
-        return invalid("an expression nested too deeply");
+        return invalid("nesting is too deep");
     };
     let one = |r: &mut Reader| decode(r, depth).map(Box::new);
     Ok(match r.u8()? {
@@ -275,7 +277,7 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
         }
         CALL => {
             let Some(function) = function::by_oid(r.u32()?) else {
-                return invalid("an unknown function");
+                return invalid("unknown function");
             };
             let count = r.varint_as()?;
             let args = operands(r, count, depth)?;
@@ -285,7 +287,7 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
                 args.len() == function.args.len()
             };
             if !fits {
-                return invalid("a call with a wrong count of arguments");
+                return invalid("wrong number of function arguments");
             }
             Expr::Call { function, args }
         }
@@ -420,7 +422,7 @@ mod tests {
             assert_eq!(Expr::decode(&mut r).unwrap(), expr);
             r.finish().unwrap();
         }
-        assert_eq!(tags.len(), usize::from(CASE_OPERAND) + 1, "every kind of node is a sample");
+        assert_eq!(tags.len(), usize::from(CASE_OPERAND) + 1, "samples must cover every node kind");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What evaluation may look at beside the expression: the row, the parameters, the session.
+//! The inputs of expression evaluation: the current row, the parameters and the session.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use super::function::Function;
 use super::regex::Patterns;
 use crate::budget::Work;
 
-/// A row that gives its values by position.
+/// A row whose column values can be read by position.
 pub trait ColumnSource {
-    /// The value of column `index`, counted as `Expr::Column` counts.
+    /// Returns the value of column `index`, numbered as in `Expr::Column`.
     fn datum(&self, index: usize) -> SqlResult<Datum>;
 }
 
@@ -39,7 +39,7 @@ impl ColumnSource for RowRef<'_> {
     }
 }
 
-/// No row: for expressions over parameters and constants only.
+/// An empty row, for evaluating expressions that reference no columns.
 #[derive(Clone, Copy, Debug)]
 pub struct NoRow;
 
@@ -50,78 +50,79 @@ impl ColumnSource for NoRow {
 }
 
 fn no_such_column(index: usize, width: usize) -> SqlError {
-    SqlError::internal(format!("column {index} of a row of {width} columns"))
+    SqlError::internal(format!("column {index} is out of range for a row of {width} columns"))
 }
 
-/// What the session's information functions answer.
+/// The session state that expressions can read, mostly through session information functions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionValues {
     pub current_user: Arc<str>,
     pub session_user: Arc<str>,
     pub database: Arc<str>,
-    /// What `version()` prints.
+    /// The result of `version()`.
     pub version: Arc<str>,
-    /// What `pg_backend_pid()` gives.
+    /// The result of `pg_backend_pid()`.
     pub backend_pid: i32,
-    /// How values become text and text becomes values.
+    /// The settings that control text input and output, such as `DateStyle` and `TimeZone`.
     pub style: TextStyle,
 }
 
-/// Functions whose answer is in the catalog or the session's settings. The layers above `expr`
-/// implement them; the table rows marked [`super::function::Body::Catalog`] end up here.
+/// The evaluator of functions that read the catalog or session settings. A higher layer implements
+/// it, and receives the calls of all functions whose body is [`super::function::Body::Catalog`].
 pub trait CatalogFunctions {
-    /// The value of `function`; the arguments have its declared types and may be NULL unless the
+    /// Evaluates `function`. The arguments have its declared types and may be NULL unless the
     /// function is strict.
     fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum>;
 }
 
-/// Why a parameter has no value: the subquery it stands for failed. CASE and its like may pass the
-/// parameter by; whoever looks at it gets the error.
+/// The deferred error of a parameter that represents a failed subquery. The error is raised only if
+/// the parameter is evaluated, because CASE and similar constructs may skip it.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// As `Expr::Param` counts.
+    /// The parameter's index, numbered as in `Expr::Param`.
     pub param: usize,
     pub error: SqlError,
 }
 
-/// Everything an expression may look at beside its row.
+/// Everything that expression evaluation can read other than the current row.
 #[derive(Clone, Copy)]
 pub struct EvalContext<'a> {
-    /// Values of `$1`…, of the types the statement gave them.
+    /// The values of `$1`, `$2` and so on, with the types that the statement assigned to them.
     pub params: &'a [Datum],
-    /// The parameters that have none.
+    /// The parameters that raise an error instead of yielding a value.
     pub failures: &'a [Failure],
-    /// Start of the transaction, microseconds since 2000-01-01 UTC: `now()`.
+    /// The transaction's start time in microseconds since 2000-01-01 UTC, returned by `now()`.
     pub transaction_time: i64,
-    /// Arrival of the statement, microseconds since 2000-01-01 UTC: `statement_timestamp()`.
+    /// The statement's arrival time in microseconds since 2000-01-01 UTC, returned by
+    /// `statement_timestamp()`.
     pub statement_time: i64,
     pub session: &'a SessionValues,
-    /// The stream of `gen_random_uuid()` and `random()`.
+    /// The random number generator for `gen_random_uuid()` and `random()`.
     pub rng: &'a RefCell<Rng>,
-    /// `None` where no catalog is at hand; its functions are then refused.
+    /// The evaluator of catalog functions. With `None`, calling one fails with 0A000.
     pub catalog: Option<&'a dyn CatalogFunctions>,
-    /// Steps of what nothing interrupts.
+    /// The step budget that bounds uninterruptible evaluation.
     pub work: &'a Work,
-    /// Regular expressions compiled so far.
+    /// The cache of compiled regular expressions.
     pub patterns: &'a Patterns,
-    /// The operand of the CASE whose condition is evaluated.
+    /// The operand of the simple CASE whose WHEN condition is being evaluated.
     pub case_operand: Option<&'a Datum>,
 }
 
 impl<'a> EvalContext<'a> {
-    /// What reading a text looks at.
+    /// Returns the context for parsing text input: the format settings and the transaction time.
     pub fn text(&self) -> TextContext<'a> {
         TextContext::new(&self.session.style, self.transaction_time)
     }
 
-    /// The session's time zone.
+    /// Returns the session's time zone.
     pub fn zone(&self) -> &'a TimeZone {
         &self.session.style.zone
     }
 }
 
-/// Runs `body` with a context that belongs to no session, for values that depend on none, and that
-/// allows so many steps.
+/// Runs `body` with a context that has no session and a budget of `steps`. Use it only for
+/// expressions that do not depend on the session.
 pub fn detached<T>(steps: u64, body: impl FnOnce(&EvalContext) -> T) -> T {
     let empty: Arc<str> = "".into();
     let session = SessionValues {
@@ -147,7 +148,7 @@ pub fn detached<T>(steps: u64, body: impl FnOnce(&EvalContext) -> T) -> T {
     })
 }
 
-/// Runs `body` with a context of known values.
+/// Runs `body` with a context of fixed test values.
 #[cfg(test)]
 pub(super) fn test_context<T>(params: &[Datum], body: impl FnOnce(&EvalContext) -> T) -> T {
     let session = SessionValues {

@@ -1,7 +1,8 @@
-//! Expressions as SQL text, as PostgreSQL's `ruleutils.c` writes them: catalogs and plans show them.
+//! Deparsing: converts expressions back to SQL text for catalogs and plans, matching the output of
+//! PostgreSQL's `ruleutils.c`.
 //!
-//! Every operator has parentheses, so that nobody needs to know what binds tighter. The *pretty* form, which psql
-//! asks for, leaves out those that change nothing:
+//! By default every operator is parenthesized, so the text does not depend on precedence. The
+//! *pretty* form, which psql requests, omits redundant parentheses:
 //!
 //! ```text
 //!   ((price > (0)::numeric) AND (state <> 'sold'::text))
@@ -14,31 +15,31 @@ use super::functions::record::FIELD_OF;
 use super::operator;
 use super::tree::{CompareOp, Expr, Truth};
 
-/// Writes expressions over a row.
+/// A converter from expressions to SQL text.
 #[derive(Clone, Copy)]
 pub struct Deparser<'a> {
-    /// The text of a column, by its position in the row.
+    /// Returns the SQL text of the column at the given position in the row.
     pub column: &'a dyn Fn(usize) -> String,
     pub style: Style,
 }
 
-/// Where an expression is shown.
+/// The layout of a deparsed expression.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Style {
     Plan,
-    /// In a definition: each arm of a CASE has a line of its own.
+    /// The layout for catalog definitions, which puts each arm of a CASE on its own line.
     Definition,
-    /// As a definition, with the parentheses that are needed.
+    /// Like `Definition`, but without redundant parentheses.
     Pretty,
 }
 
 impl Deparser<'_> {
-    /// The text of a whole expression.
+    /// Returns the SQL text of `expr`.
     pub fn text(&self, expr: &Expr) -> String {
         self.operand(expr, None)
     }
 
-    /// The text of `expr` as a part of `parent`.
+    /// Returns the SQL text of `expr` as an operand of `parent`, parenthesized if necessary.
     fn operand(&self, expr: &Expr, parent: Option<&Expr>) -> String {
         let text = self.bare(expr);
         let has_operator = operator_of(expr).is_some();
@@ -51,10 +52,10 @@ impl Deparser<'_> {
         if in_parentheses { format!("({text})") } else { text }
     }
 
-    /// The text without parentheses around it.
+    /// Returns the SQL text of `expr` without enclosing parentheses.
     fn bare(&self, expr: &Expr) -> String {
         let sub = |part: &Expr| self.operand(part, Some(expr));
-        // Operators and functions take text where varchar is given.
+        // PostgreSQL shows the implicit cast of a `varchar` operand to `text`.
         let text = |part: &Expr| match part {
             Expr::Constant { .. } | Expr::Param { .. } => sub(part),
             part if part.ty() == SqlType::Varchar => self.cast(&sub(part), "text"),
@@ -130,7 +131,7 @@ impl Deparser<'_> {
         }
     }
 
-    /// `(row).name`, for what that came to.
+    /// Returns `(row).name` if `expr` is the internal form of a field selection.
     fn field(&self, expr: &Expr) -> Option<String> {
         let (call, ty) = match expr {
             Expr::Cast { input, ty, .. } => (&**input, *ty),
@@ -186,14 +187,14 @@ impl Deparser<'_> {
         text + end + "END"
     }
 
-    /// `IN` is a comparison with an array, but for a list of one.
+    /// Deparses `IN` as a comparison with an array, or as a plain comparison for a single element.
     fn in_list(&self, input: &str, expr: &Expr, list: &[Expr], negated: bool) -> String {
         let op = if negated { CompareOp::Ne } else { CompareOp::Eq }.name();
         if let [one] = list {
             return format!("{input} {op} {}", self.operand(one, Some(expr)));
         }
         let word = if negated { "ALL" } else { "ANY" };
-        // Values that are compared with varchar have its type, and their array is converted as a whole.
+        // Values compared with a `varchar` have that type too, and their array is cast as a whole.
         let is_varchar =
             expr.children().first().is_some_and(|input| input.ty() == SqlType::Varchar);
         let texts = list.iter().map(|value| match value {
@@ -211,7 +212,7 @@ impl Deparser<'_> {
         format!("{input} {op} {word} ({array})")
     }
 
-    /// A literal that PostgreSQL reads as a value of this very type.
+    /// Returns a literal that PostgreSQL would parse as exactly the type `ty`.
     fn constant(&self, value: &Datum, ty: SqlType) -> String {
         let name = typmod::format_type(ty, -1);
         let text = match value {
@@ -233,7 +234,7 @@ impl Deparser<'_> {
     }
 }
 
-/// What an expression is between its operands, if it is more than a function, a value or a cast.
+/// The precedence class of an operator expression. Function calls, constants and casts have none.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     And,
@@ -243,7 +244,7 @@ enum Kind {
     Sum,
     /// `*`, `/` and `%`.
     Product,
-    /// A comparison with the elements of an array.
+    /// A comparison with the elements of an array: IN, ANY or ALL.
     Elements,
     Other,
 }
@@ -269,7 +270,8 @@ fn operator_of(expr: &Expr) -> Option<Kind> {
     })
 }
 
-/// Whether `expr`, an operator, needs no parentheses in `parent`: `isSimpleNode` in PostgreSQL.
+/// Returns whether the operator expression `expr` needs no parentheses inside `parent`, like
+/// PostgreSQL's `isSimpleNode`.
 fn binds_tighter(expr: &Expr, parent: &Expr) -> bool {
     let Some(of_parent) = operator_of(parent) else {
         return !matches!(parent, Expr::Cast { .. } | Expr::Subscript { .. });
@@ -284,7 +286,8 @@ fn binds_tighter(expr: &Expr, parent: &Expr) -> bool {
     }
 }
 
-/// Whether the expression is what `CASE x WHEN` compares with, perhaps converted.
+/// Returns whether `expr` is the placeholder for the operand of a simple CASE, possibly under
+/// casts.
 fn is_case_operand(expr: &Expr) -> bool {
     match expr {
         Expr::CaseOperand { .. } => true,

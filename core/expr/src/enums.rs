@@ -1,14 +1,15 @@
-//! Aggregates of enums: they see the places of the values, which are numbers, so that each aggregate stands in its table
-//! once for all enums.
+//! Aggregates over enum types. They operate on the integer ordinals of the values, so one entry in
+//! the aggregate table serves every enum type.
 
 use basalt_types::SqlType;
 
 use super::tree::Expr;
 
-/// Aggregates whose value is one of those they are given.
+/// The aggregates whose result is one of their input values.
 const OF_ONE: [&str; 4] = ["min", "max", "mode", "percentile_disc"];
 
-/// Replaces an enum argument by its places where the aggregate gives back values of the enum; their type then.
+/// Replaces the last argument with its ordinal if it is an enum and aggregate `name` returns enum
+/// values. Returns the aggregate's result type in that case, and otherwise `None`.
 pub fn aggregated(name: &str, args: &mut [Expr]) -> Option<SqlType> {
     let of_several = args.len() > 1 && args[0].ty().element().is_some();
     let last = args.last_mut()?;
@@ -24,7 +25,7 @@ pub fn aggregated(name: &str, args: &mut [Expr]) -> Option<SqlType> {
     Some(result)
 }
 
-/// Values of an enum type, or an array of them, from their places.
+/// Casts ordinals back to `ty`, which is an enum type or an array of one.
 pub fn from_places(places: Expr, ty: SqlType) -> Expr {
     converted(places, ty)
 }

@@ -1,7 +1,7 @@
-//! Evaluation: a walk over the tree, operands first, left to right.
+//! Expression evaluation: a tree walk that evaluates operands first, from left to right.
 //!
-//! AND, OR, CASE, COALESCE and IN stop as soon as their value is known, so that a guard protects
-//! what stands behind it. What may take long counts its steps: [`super::work`].
+//! AND, OR, CASE, COALESCE and IN short-circuit, so an earlier condition can guard a later operand
+//! against errors. Potentially expensive operations charge a step budget (see [`super::work`]).
 
 use std::cmp::Ordering;
 
@@ -16,8 +16,8 @@ use super::{cast, functions, like};
 use crate::budget;
 
 impl Expr {
-    /// The value over one row. Errors are deterministic: the same row, parameters and context give
-    /// the same error.
+    /// Evaluates the expression for one row. Errors are deterministic: the same row, parameters and
+    /// context produce the same error.
     pub fn eval(&self, row: &dyn ColumnSource, context: &EvalContext) -> SqlResult<Datum> {
         match self {
             Expr::Constant { value, .. } => Ok(value.clone()),
@@ -67,7 +67,7 @@ impl Expr {
             Expr::Case { .. } => self.eval_case(row, context),
             Expr::CaseOperand { .. } => match context.case_operand {
                 Some(value) => Ok(value.clone()),
-                None => Err(SqlError::internal("an operand away from its CASE")),
+                None => Err(SqlError::internal("CASE operand referenced outside its CASE")),
             },
             Expr::Coalesce { args, .. } => {
                 for arg in args {
@@ -125,8 +125,10 @@ impl Expr {
         }
     }
 
-    /// Whether a condition holds: NULL does not. Of several, the first that does not hold is the last to be looked
-    /// at: `kind = 'number' AND value::int > 5`.
+    /// Evaluates a filter condition, treating NULL as false.
+    ///
+    /// A conjunction stops at the first operand that is false or NULL, which makes guards such as
+    /// `kind = 'number' AND value::int > 5` safe.
     pub fn eval_condition(&self, row: &dyn ColumnSource, context: &EvalContext) -> SqlResult<bool> {
         let Expr::And(operands) = self else {
             return Ok(matches!(self.eval(row, context)?, Datum::Bool(true)));
@@ -169,7 +171,7 @@ impl Expr {
     }
 }
 
-/// Whether a text is LIKE a pattern; NULL where one of them is.
+/// Evaluates `text LIKE pattern` or one of its variants. Returns NULL if either operand is NULL.
 fn matches_pattern(
     text: &Datum,
     pattern: &Datum,
@@ -201,7 +203,7 @@ fn param(index: usize, context: &EvalContext) -> SqlResult<Datum> {
     }
 }
 
-/// Order of two values that are not NULL, of two comparable types.
+/// Compares two non-NULL values of comparable types.
 fn order(left: SqlType, right: SqlType, a: &Datum, b: &Datum) -> Ordering {
     compare::compare(compare::common_type(left, right), a, b)
 }
@@ -212,7 +214,7 @@ fn call(
     row: &dyn ColumnSource,
     context: &EvalContext,
 ) -> SqlResult<Datum> {
-    // The common counts without an allocation.
+    // Calls with up to two arguments avoid a heap allocation.
     match args {
         [] => apply(function, &[], context),
         [only] => apply(function, &[only.eval(row, context)?], context),
@@ -227,10 +229,11 @@ fn call(
     }
 }
 
-/// The value as one of another type, of a size that a row may hold.
+/// Casts `value`, charging the step budget. Fails if the input or result exceeds the maximum value
+/// size.
 fn convert(value: Datum, from: SqlType, to: SqlType, context: &EvalContext) -> SqlResult<Datum> {
     context.work.spend(budget::steps_of(&value))?;
-    // The elements of an array may be one value many times, whose text is not.
+    // An array can share one value among many elements, but its text form repeats that value.
     budget::check_size(&value)?;
     let converted = cast::convert(value, from, to, &context.text())?;
     context.work.spend(budget::steps_of(&converted))?;
@@ -238,7 +241,9 @@ fn convert(value: Datum, from: SqlType, to: SqlType, context: &EvalContext) -> S
     Ok(converted)
 }
 
-/// The value of a function for arguments of its declared types, of a size that a row may hold.
+/// Calls `function` with arguments of its declared types, charging the step budget. Returns NULL if
+/// the function is strict and an argument is NULL. Fails if the result exceeds the maximum value
+/// size.
 pub fn apply(
     function: &'static Function,
     args: &[Datum],
@@ -252,7 +257,7 @@ pub fn apply(
         (Body::Native(body), _) => body(args, context)?,
         (Body::Catalog, Some(catalog)) => catalog.call(function, args)?,
         (Body::Catalog, None) => {
-            let what = format!("function {}() away from the catalog", function.name);
+            let what = format!("function {}() without catalog access", function.name);
             return Err(SqlError::unsupported(what));
         }
     };
@@ -261,7 +266,7 @@ pub fn apply(
     Ok(value)
 }
 
-/// AND (`decisive` is false) or OR (`decisive` is true).
+/// Evaluates AND (`decisive` is false) or OR (`decisive` is true) in three-valued logic.
 fn junction(
     operands: &[Expr],
     decisive: bool,
@@ -322,7 +327,8 @@ fn in_list(
     Ok(if saw_null { Datum::Null } else { Datum::Bool(negated) })
 }
 
-/// Whether a condition, which may be NULL, holds for any element, or for all.
+/// Evaluates ANY, or ALL if `all` is set, by applying the three-valued predicate `holds` to the
+/// elements of `array`.
 fn any_array(
     array: &Datum,
     all: bool,
@@ -340,7 +346,8 @@ fn any_array(
     Ok(if saw_null { Datum::Null } else { Datum::Bool(all) })
 }
 
-/// The element at a subscript, or at one for each dimension; NULL outside.
+/// Returns the element at `at`, which is one subscript or an array with one subscript per
+/// dimension. Returns NULL if a subscript is out of range.
 fn element(array: &Datum, at: &Datum) -> Datum {
     let Datum::Array(array) = array else { return Datum::Null };
     let subscript = |value: &Datum| match value {
@@ -357,7 +364,8 @@ fn element(array: &Datum, at: &Datum) -> Datum {
     found.cloned().unwrap_or(Datum::Null)
 }
 
-/// An array of arrays. Where all are NULL or empty, it is empty.
+/// Builds a multidimensional array from subarrays. The result is empty if all of them are NULL or
+/// empty.
 fn nested(arrays: &[Datum]) -> SqlResult<Datum> {
     let parts = arrays.iter().filter_map(|value| match value {
         Datum::Array(part) if !part.is_empty() => Some(part),

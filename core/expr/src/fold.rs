@@ -1,4 +1,5 @@
-//! Constant folding: work that is the same for every row is done once, while planning.
+//! Constant folding: evaluates constant subexpressions once, during planning, instead of once per
+//! row.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::{Datum, SqlType};
@@ -9,22 +10,23 @@ use super::function::{Body, Volatility, by_oid};
 use super::functions::{REGEX_SUBSTRING, SIMILAR_SUBSTRING, SIMILAR_TO_ESCAPE};
 use super::tree::Expr;
 
-/// A value replaces an expression if it is at most so many bytes longer than the constants in it.
+/// The number of bytes by which a folded value may exceed the constants that it replaces.
 const GROWTH_BYTES_MAX: usize = 256;
-/// Steps of an expression that is folded; what takes more is left to the statement's run, which others can
-/// interrupt.
+/// The step budget for folding one node. More expensive work is left to execution, which can be
+/// interrupted.
 const STEPS_MAX: u64 = 100_000;
 
 impl Expr {
-    /// Replaces what depends on neither row, parameters, session nor time by its value. A part
-    /// whose evaluation fails stays as it is and fails when, and only if, it is reached.
+    /// Replaces each subexpression that does not depend on the row, parameters, session or time
+    /// with its value. A subexpression that fails is left in place, so that it raises its error
+    /// only if execution reaches it.
     #[must_use]
     pub fn fold(mut self) -> Expr {
         fold_tree(&mut self);
         self
     }
 
-    /// The value of an expression that [`Expr::fold`] made a constant.
+    /// Returns the value if the expression is a constant, for example after [`Expr::fold`].
     pub fn as_constant(&self) -> Option<&Datum> {
         match self {
             Expr::Constant { value, .. } => Some(value),
@@ -33,7 +35,7 @@ impl Expr {
     }
 }
 
-/// Whether a NULL among the operands makes it NULL, whatever the others are.
+/// Returns whether `expr` yields NULL whenever any operand is NULL.
 fn is_strict(expr: &Expr) -> bool {
     match expr {
         Expr::Call { function, .. } => function.strict,
@@ -42,13 +44,14 @@ fn is_strict(expr: &Expr) -> bool {
     }
 }
 
-/// Folds operands first. Returns whether an operation on constants that fails is left in the tree.
+/// Folds `expr` bottom-up. Returns whether the tree still contains an operation on constants that
+/// fails.
 fn fold_tree(expr: &mut Expr) -> bool {
     let mut has_failing = false;
     for child in expr.children_mut() {
         has_failing |= fold_tree(child);
     }
-    // PostgreSQL computes all constants first, so a NULL does not hide the error of one beside it.
+    // PostgreSQL evaluates all constant operands first, so a NULL does not hide a sibling's error.
     if !has_failing && is_strict(expr) && has_null_operand(expr) {
         *expr = Expr::null(expr.ty());
         return false;
@@ -58,7 +61,8 @@ fn fold_tree(expr: &mut Expr) -> bool {
     (has_failing || fails) && expr.as_constant().is_none()
 }
 
-/// Folds an operation whose operands are folded. Error: that of evaluating it, which leaves it as it is.
+/// Folds one node whose operands are already folded. If evaluation fails, returns the error and
+/// leaves the node unchanged.
 fn fold_node(expr: &mut Expr) -> SqlResult<()> {
     if !is_immutable_operation(expr) {
         return Ok(());
@@ -84,7 +88,8 @@ fn fold_node(expr: &mut Expr) -> SqlResult<()> {
     Ok(())
 }
 
-/// Whether PostgreSQL has this error while it plans. It checks domains later, and our limits are not its own.
+/// Returns whether PostgreSQL would raise `error` during planning. It checks domain constraints
+/// later, and it does not have Basalt's limits.
 fn comes_in_planning(error: &SqlError) -> bool {
     !matches!(
         error.state,
@@ -96,8 +101,9 @@ fn has_null_operand(expr: &Expr) -> bool {
     expr.children().iter().any(|operand| operand.as_constant() == Some(&Datum::Null))
 }
 
-/// Turns `substring(text, pattern, escape)` into `substring(text, similar_to_escape(pattern, escape))`, as PostgreSQL's
-/// planner does: a constant pattern is translated once, and a bad escape is an error even where the text is NULL.
+/// Rewrites `substring(text, pattern, escape)` to `substring(text, similar_to_escape(pattern,
+/// escape))`, as PostgreSQL's planner does. A constant pattern is then translated only once, and an
+/// invalid escape is an error even if the text is NULL.
 fn inline_similar_substring(expr: &mut Expr) {
     let Expr::Call { function, args } = expr else { return };
     if function.oid != SIMILAR_SUBSTRING || args.len() != 3 {
@@ -108,13 +114,13 @@ fn inline_similar_substring(expr: &mut Expr) {
         return;
     };
     let mut pattern = Expr::Call { function: translate, args: args.split_off(1) };
-    // An error comes again when the statement runs.
+    // The error can be ignored, because execution raises it again.
     let _ = fold_node(&mut pattern);
     args.push(pattern);
     *function = substring;
 }
 
-/// Whether an expression computes its value from its operands alone.
+/// Returns whether `expr` is an operation whose result depends only on its operands.
 fn is_immutable_operation(expr: &Expr) -> bool {
     match expr {
         Expr::Constant { .. }
@@ -129,15 +135,16 @@ fn is_immutable_operation(expr: &Expr) -> bool {
     }
 }
 
-/// Whether a value takes little more room than the constants it is made of: a plan is kept, and
-/// `repeat('x', 16000000)` is not to be kept in it.
+/// Returns whether `value` is small enough to replace `expr`. Plans are cached, so they should not
+/// hold the result of something like `repeat('x', 16000000)`.
 fn may_replace(value: &Datum, expr: &Expr) -> bool {
     let constants = expr.children();
     let constants = constants.iter().filter_map(|child| child.as_constant());
     value.memory_bytes() <= GROWTH_BYTES_MAX + constants.map(Datum::memory_bytes).sum::<usize>()
 }
 
-/// Drops the operands that cannot matter; a decisive constant drops all the others.
+/// Simplifies an AND or OR by dropping neutral constants. A constant equal to `decisive` replaces
+/// all operands.
 fn fold_junction(operands: &mut Vec<Expr>, decisive: bool) {
     let is = |e: &Expr, wanted: bool| e.as_constant() == Some(&Datum::Bool(wanted));
     if operands.iter().any(|e| is(e, decisive)) {
@@ -172,7 +179,8 @@ mod tests {
         assert_eq!(now.clone().fold(), now);
     }
 
-    /// What would make a plan much longer than its text is made when the statement runs.
+    /// A value that would make the plan much larger than the query text is computed at execution
+    /// time.
     #[test]
     fn long_values_are_not_folded() {
         let mut b = ExprBuilder::default();

@@ -1,7 +1,7 @@
-//! The table of functions, after PostgreSQL's `pg_proc`.
+//! The table of built-in functions, modeled on PostgreSQL's `pg_proc`.
 //!
-//! Rows stand beside the bodies, in [`super::functions`]. The functions behind operators are rows
-//! too, as in PostgreSQL: `1 + 2` is `int4pl(1, 2)`.
+//! The entries are declared next to their implementations, in [`super::functions`]. As in
+//! PostgreSQL, operators are implemented by functions in the same table: `1 + 2` is `int4pl(1, 2)`.
 
 use basalt_base::SqlResult;
 use basalt_types::{Datum, SqlType};
@@ -9,54 +9,57 @@ use basalt_types::{Datum, SqlType};
 use super::context::EvalContext;
 use super::functions;
 
-/// How the value of a function may change between calls with the same arguments.
+/// The volatility category of a function: whether its result can change between calls with the same
+/// arguments.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Volatility {
-    /// Never: may be folded.
+    /// The result never changes, so the call can be constant-folded.
     Immutable,
-    /// Not within one statement: `now()`.
+    /// The result is constant within one statement, as for `now()`.
     Stable,
-    /// Each call: `gen_random_uuid()`.
+    /// The result can change on every call, as for `gen_random_uuid()`.
     Volatile,
 }
 
-/// Computes a value from arguments of the declared types.
+/// The implementation of a built-in function. The arguments have the declared types.
 pub type NativeBody = fn(&[Datum], &EvalContext) -> SqlResult<Datum>;
 
-/// What computes a function.
+/// The way a function is evaluated.
 #[derive(Clone, Copy)]
 pub enum Body {
-    /// Computed from arguments and context.
+    /// A Rust function of the arguments and the evaluation context.
     Native(NativeBody),
-    /// Answered by [`super::context::CatalogFunctions`].
+    /// A call that is delegated to [`super::context::CatalogFunctions`].
     Catalog,
 }
 
-/// In [`Function::args`]: a value of any type, PostgreSQL's `"any"`. No function takes `unknown`.
+/// The marker in [`Function::args`] for a value of any type, PostgreSQL's `"any"`. It reuses
+/// `unknown`, which no function accepts.
 pub const ANY: SqlType = SqlType::Unknown;
-/// In [`Function::args`]: an array of any type, `anyarray`. No function takes `void`.
+/// The marker in [`Function::args`] for `anyarray`. It reuses `void`, which no function accepts.
 pub const ANY_ARRAY: SqlType = SqlType::Void;
 
-/// In [`Function::result`]: the type of the arrays among the arguments. No function gives `unknown`.
+/// The marker in [`Function::result`] for the type of the function's array arguments. It reuses
+/// `unknown`, which no function returns.
 pub const SAME_ARRAY: SqlType = SqlType::Unknown;
 
-/// A row of the table.
+/// One overload of a built-in function: the equivalent of a row in `pg_proc`.
 pub struct Function {
-    /// PostgreSQL's oid of the function: its identity in plans on the wire and in `pg_proc`.
+    /// The function's OID in `pg_proc`, which also identifies it in serialized plans.
     pub oid: u32,
     pub name: &'static str,
-    /// Types of the arguments, [`ANY`] and [`ANY_ARRAY`] among them. For a variadic function the
-    /// last one repeats, at least once.
+    /// The argument types, which may include [`ANY`] and [`ANY_ARRAY`]. For a variadic function,
+    /// the last one occurs one or more times.
     pub args: &'static [SqlType],
     pub result: SqlType,
-    /// NULL as soon as an argument is NULL, without calling the body.
+    /// Whether any NULL argument makes the result NULL without calling the body.
     pub strict: bool,
     pub variadic: bool,
     pub volatility: Volatility,
     pub body: Body,
 }
 
-/// A row of a table of functions: a strict, immutable one.
+/// Declares a strict, immutable function for a function table.
 pub(super) const fn row(
     oid: u32,
     name: &'static str,
@@ -77,7 +80,7 @@ pub(super) const fn row(
 }
 
 impl Function {
-    /// A strict, stable function that the catalog answers.
+    /// Declares a strict, stable function that is evaluated by the catalog layer.
     pub(super) const fn catalog(
         oid: u32,
         name: &'static str,
@@ -106,7 +109,7 @@ impl Function {
         self
     }
 
-    /// The body sees NULL arguments.
+    /// Marks the function as non-strict, so that its body is called with NULL arguments too.
     pub(super) const fn sees_nulls(mut self) -> Function {
         self.strict = false;
         self
@@ -130,17 +133,17 @@ impl std::fmt::Debug for Function {
     }
 }
 
-/// Every function.
+/// Returns all built-in functions.
 pub fn all() -> impl Iterator<Item = &'static Function> {
     functions::TABLES.iter().flat_map(|table| table.iter())
 }
 
-/// Every function of this name.
+/// Returns all overloads of the function `name`.
 pub fn named(name: &str) -> impl Iterator<Item = &'static Function> {
     all().filter(move |f| f.name == name)
 }
 
-/// The function with this oid.
+/// Returns the function with the given OID, if any.
 pub fn by_oid(oid: u32) -> Option<&'static Function> {
     all().find(|f| f.oid == oid)
 }
@@ -155,8 +158,8 @@ mod tests {
         let mut oids = BTreeSet::new();
         let mut signatures = BTreeSet::new();
         for f in all() {
-            assert!(oids.insert(f.oid), "{f:?} shares its oid");
-            assert!(signatures.insert((f.name, f.args)), "{f:?} {:?} is there twice", f.args);
+            assert!(oids.insert(f.oid), "{f:?} has a duplicate OID");
+            assert!(signatures.insert((f.name, f.args)), "{f:?} {:?} is declared twice", f.args);
             assert!(!f.variadic || !f.args.is_empty(), "{f:?}");
         }
     }

@@ -1,9 +1,9 @@
-//! Typed expressions and the tables of operators, functions, casts and aggregates.
+//! Typed expressions, and the tables of built-in operators, functions, casts and aggregates.
 //!
-//! A statement's text becomes an [`Expr`] in the binder, through [`ExprBuilder`]: it looks names up
-//! in the tables below by PostgreSQL's rules for types (chapter 10 of its manual), adds the implicit
-//! casts, and gives types to untyped literals and parameters. What comes out is fully typed and is
-//! evaluated over a row by [`Expr::eval`], which resolves nothing any more.
+//! The binder turns parsed SQL into an [`Expr`] through [`ExprBuilder`]. The builder resolves names
+//! by PostgreSQL's type conversion rules (chapter 10 of its manual), inserts implicit casts, and
+//! infers the types of untyped literals and parameters. The resulting tree is fully typed, so
+//! [`Expr::eval`] evaluates it over a row without any further resolution.
 //!
 //! ```text
 //!   price * 2 > $1          price is numeric, $1 untyped
@@ -15,23 +15,24 @@
 //!   └── Param 0 : numeric             $1 took the type of the other side
 //! ```
 //!
-//! | file | holds |
+//! | module | contents |
 //! |---|---|
-//! | [`tree`] | [`Expr`], its type, walks over it |
-//! | [`build`] | [`ExprBuilder`]: names and untyped parts in, typed trees out |
-//! | [`resolve`] | choice among overloaded operators and functions; common types |
-//! | [`function`], `functions`, [`operator`], [`cast`] | the tables, after `pg_proc`, `pg_operator`, `pg_cast` |
+//! | [`tree`] | [`Expr`], its type, and tree traversal |
+//! | [`build`] | type checking with [`ExprBuilder`] |
+//! | [`resolve`] | overload resolution and common types |
+//! | [`function`], `functions`, [`operator`], [`cast`] | the equivalents of `pg_proc`, `pg_operator` and `pg_cast` |
 //! | [`like`], [`regex`] | pattern matching |
-//! | [`context`] | [`EvalContext`] and [`ColumnSource`]: what evaluation may look at |
-//! | [`eval`] | evaluation, three-valued logic |
+//! | [`context`] | the inputs of evaluation: [`EvalContext`] and [`ColumnSource`] |
+//! | [`eval`] | evaluation and three-valued logic |
 //! | [`fold`] | constant folding |
-//! | [`aggregate`] | accumulators |
-//! | [`window`] | window functions that are no aggregates |
-//! | [`statistics`] | what some of them compute |
-//! | [`codec`] | expressions as bytes |
-//! | [`work`] | what bounds the time of one evaluation |
+//! | [`aggregate`] | aggregate functions and accumulators |
+//! | [`window`] | window functions other than aggregates |
+//! | [`statistics`] | statistical and ordered-set aggregates |
+//! | [`codec`] | binary encoding of expressions |
+//! | [`deparse`] | conversion back to SQL text |
+//! | [`work`] | the step budget that bounds one evaluation |
 //!
-//! Functions of a row are pure: time, user and randomness come from the context.
+//! Evaluation is deterministic: the time, the user and all randomness come from the context.
 
 pub mod aggregate;
 pub mod budget;

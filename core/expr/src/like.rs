@@ -1,23 +1,25 @@
-//! `LIKE`: `%` is any string, `_` any character, and the escape makes the next character plain.
+//! `LIKE` matching: `%` matches any string, `_` matches any character, and the escape character
+//! makes the next character literal.
 //!
-//! The `%` cut a pattern into segments. The first has to be where the text begins and the last where it
-//! ends; each of the others is looked for once, behind the one before it: its leftmost place will do, since
-//! it leaves the most text to those that follow.
+//! The pattern is split into segments at each `%`. The first segment must match at the start of the
+//! text and the last at its end. Each other segment is searched for once, after the previous one.
+//! No backtracking is needed, because the leftmost match leaves the most text for the remaining
+//! segments.
 //!
 //! ```text
-//!   %iss%s_%pi      m[iss]is[si]p[pi]      each in its leftmost place, the last at the end
+//!   %iss%s_%pi      m[iss]is[si]p[pi]      leftmost matches, with the last segment at the end
 //! ```
 //!
-//! A plain segment is found in linear time. One with a `_` is tried at each place, which is text × segment
-//! at most and counts as [`Work`].
+//! A literal segment is found in linear time. A segment with `_` is tried at every position, which
+//! costs up to text length × segment length and is charged to the [`StepBudget`].
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
 use crate::budget::Work;
 
-/// The escape that an `ESCAPE` operand names; `None` for the empty one, which means no escape.
+/// Parses the operand of `ESCAPE`. Returns `None` for the empty string, which disables escaping.
 ///
-/// Errors: 22025 for more than one character.
+/// Errors: 22025 if it has more than one character.
 pub fn escape_character(escape: &str) -> SqlResult<Option<char>> {
     let mut chars = escape.chars();
     match (chars.next(), chars.next()) {
@@ -27,8 +29,10 @@ pub fn escape_character(escape: &str) -> SqlResult<Option<char>> {
     }
 }
 
-/// Whether `text` matches. 22025 where an escape ends the pattern and text is left; 54000 where text and
-/// pattern take too many steps.
+/// Returns whether `text` matches `pattern`.
+///
+/// Errors: 22025 if the pattern ends with the escape character and unmatched text remains; 54000 if
+/// the step budget is exhausted.
 pub fn matches(text: &str, pattern: &str, escape: Option<char>, work: &Work) -> SqlResult<bool> {
     let (mut segment, mut more) = Segment::cut(pattern, escape);
     let Some(mut rest) = segment.strip(text) else { return Ok(false) };
@@ -40,24 +44,25 @@ pub fn matches(text: &str, pattern: &str, escape: Option<char>, work: &Work) -> 
         let Some(after) = segment.find(rest, work)? else { return Ok(false) };
         rest = after;
     }
-    // Nothing may follow the segment, which is in its place.
+    // The last segment has matched, so no text may remain.
     match (segment.dangling, rest.is_empty()) {
         (true, false) => Err(dangling_escape()),
         (dangling, nothing_left) => Ok(nothing_left && !dangling),
     }
 }
 
-/// What stands between two `%`.
+/// The part of a pattern between two `%` wildcards.
 #[derive(Default)]
 struct Segment {
-    /// `None` is any character.
+    /// The characters to match, with `None` for `_`.
     chars: Vec<Option<char>>,
-    /// Whether an escape with nothing behind it follows.
+    /// Whether the segment ends with an escape character that has nothing to escape.
     dangling: bool,
 }
 
 impl Segment {
-    /// The first segment of a pattern, and what follows its `%`, if there is one.
+    /// Splits off the first segment of `pattern`. Also returns the rest of the pattern after the
+    /// `%`, if there is one.
     fn cut(pattern: &str, escape: Option<char>) -> (Segment, Option<&str>) {
         let mut segment = Segment::default();
         let mut chars = pattern.chars();
@@ -75,19 +80,19 @@ impl Segment {
         (segment, None)
     }
 
-    /// What follows it at the front of a text.
+    /// Returns the rest of `text` if it starts with the segment.
     fn strip<'t>(&self, text: &'t str) -> Option<&'t str> {
         let mut rest = text.chars();
         self.chars.iter().all(|wanted| fits(*wanted, rest.next())).then_some(rest.as_str())
     }
 
-    /// Whether a text ends with it.
+    /// Returns whether `text` ends with the segment.
     fn ends(&self, text: &str) -> bool {
         let mut rest = text.chars().rev();
         self.chars.iter().rev().all(|wanted| fits(*wanted, rest.next()))
     }
 
-    /// What follows its leftmost place.
+    /// Returns the text after the leftmost match of the segment, or `None` if there is no match.
     fn find<'t>(&self, text: &'t str, work: &Work) -> SqlResult<Option<&'t str>> {
         let plain: Option<String> = self.chars.iter().copied().collect();
         if let Some(plain) = plain {
@@ -167,7 +172,7 @@ mod tests {
         assert_eq!(escape_character("ab").unwrap_err().message, "invalid escape string");
     }
 
-    /// The text is as long as a value may be, and the segment almost fits at each of its places.
+    /// The text has the maximum value size, and the segment nearly matches at every position.
     #[test]
     fn long_patterns_take_linear_time() {
         let text = "a".repeat(basalt_base::limits::VALUE_BYTES_MAX);
@@ -193,7 +198,7 @@ mod tests {
         assert_eq!(steps(needed - 1).unwrap_err().state.code(), "54000");
     }
 
-    /// The definition, word by word.
+    /// A naive reference implementation of LIKE.
     fn model(text: &[char], pattern: &[char]) -> bool {
         match pattern.split_first() {
             None => text.is_empty(),

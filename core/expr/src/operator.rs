@@ -1,7 +1,7 @@
-//! The table of operators, after PostgreSQL's `pg_operator`.
+//! The table of built-in operators, modeled on PostgreSQL's `pg_operator`.
 //!
-//! The six comparisons exist for every pair in [`COMPARABLE`] and for every array type; the others
-//! have a row each, naming the function behind them.
+//! The six comparison operators exist for every pair of types in [`COMPARABLE`] and for every array
+//! type. Each other operator has its own entry, which names the implementing function.
 
 use basalt_types::SqlType;
 
@@ -9,7 +9,7 @@ use super::function::{self, Function};
 use super::functions::range;
 use super::tree::CompareOp;
 
-/// What an operator does with its operands.
+/// The implementation of an operator: a comparison, a function call or a LIKE match.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Action {
     Compare(CompareOp),
@@ -18,7 +18,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// The name of the operator.
+    /// Returns the operator's SQL name, such as `+` or `~~`.
     pub fn name(&self) -> &'static str {
         match self {
             Action::Compare(op) => op.name(),
@@ -28,7 +28,7 @@ impl Action {
     }
 }
 
-/// The operator that a form of LIKE is.
+/// Returns the operator name of a variant of LIKE.
 pub fn like_name(negated: bool, case_insensitive: bool) -> &'static str {
     match (negated, case_insensitive) {
         (false, false) => "~~",
@@ -38,19 +38,19 @@ pub fn like_name(negated: bool, case_insensitive: bool) -> &'static str {
     }
 }
 
-/// An operator for operands of certain types.
+/// One overload of an operator, for specific operand types.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Operator {
     pub name: &'static str,
-    /// `None` for a prefix operator.
+    /// The type of the left operand, or `None` for a prefix operator.
     pub left: Option<SqlType>,
     pub right: SqlType,
     pub result: SqlType,
     pub action: Action,
 }
 
-/// Types that compare with each other without a conversion. PostgreSQL has operators between types with and without
-/// a time zone, too; here one side is converted, to the same effect.
+/// The pairs of types that can be compared without a cast. PostgreSQL also has operators between
+/// types with and without a time zone. Basalt casts one operand instead, with the same result.
 static COMPARABLE: &[(SqlType, SqlType)] = &[
     (SqlType::Bool, SqlType::Bool),
     (SqlType::Int2, SqlType::Int2),
@@ -95,10 +95,10 @@ static COMPARABLE: &[(SqlType, SqlType)] = &[
     (SqlType::TstzRange, SqlType::TstzRange),
 ];
 
-/// Types that LIKE matches on its left side; the pattern is text.
+/// The types that LIKE accepts as its left operand. The pattern is always `text`.
 const MATCHED: [SqlType; 3] = [SqlType::Text, SqlType::Name, SqlType::Bpchar];
 
-/// Name, left side, right side, oid of the function.
+/// An operator's name, left operand type, right operand type and function OID.
 type Row = (&'static str, Option<SqlType>, SqlType, u32);
 
 const INT2: Option<SqlType> = Some(SqlType::Int2);
@@ -192,8 +192,8 @@ static CALLS: &[Row] = &[
     (">>", INET, SqlType::Inet, 929), (">>=", INET, SqlType::Inet, 930), ("&&", INET, SqlType::Inet, 3551),
 ];
 
-/// Operators that PostgreSQL has over types that are supported, and this server has not: name and
-/// sides.
+/// The PostgreSQL operators on supported types that Basalt does not implement, as name and operand
+/// types.
 static LACKING: &[(&str, SqlType, SqlType)] = &[
     ("||", SqlType::Bytea, SqlType::Text),
     ("||", SqlType::Text, SqlType::Bytea),
@@ -212,7 +212,7 @@ static LACKING: &[(&str, SqlType, SqlType)] = &[
     ("~>~", SqlType::Text, SqlType::Text),
 ];
 
-/// The sides of the operators of this name that are lacking.
+/// Returns the operand types of the unimplemented operators called `name`.
 pub fn lacking(name: &str) -> impl Iterator<Item = (SqlType, SqlType)> {
     LACKING.iter().filter(move |row| row.0 == name).map(|(_, left, right)| (*left, *right))
 }
@@ -221,7 +221,7 @@ fn compare_named(name: &str) -> Option<CompareOp> {
     CompareOp::ALL.into_iter().find(|op| op.name() == name)
 }
 
-/// The form of LIKE that an operator is, as `~~*`.
+/// Returns the variant of LIKE that an operator name such as `~~*` denotes, if any.
 fn like_named(name: &str) -> Option<(&'static str, Action)> {
     let forms = [(false, false), (true, false), (false, true), (true, true)];
     let forms = forms.map(|(negated, case_insensitive)| {
@@ -230,7 +230,8 @@ fn like_named(name: &str) -> Option<(&'static str, Action)> {
     forms.into_iter().find(|(candidate, _)| *candidate == name)
 }
 
-/// Every operator of this name; those with a left side if `binary`, else the prefix ones.
+/// Returns all binary overloads of the operator `name`, or all prefix overloads if `binary` is
+/// false.
 pub fn named(name: &str, binary: bool) -> impl Iterator<Item = Operator> {
     let op = compare_named(name).filter(|_| binary);
     let like = like_named(name).filter(|_| binary);
@@ -246,12 +247,12 @@ pub fn named(name: &str, binary: bool) -> impl Iterator<Item = Operator> {
     compared.chain(matched).chain(called)
 }
 
-/// The name of the operator that a function is behind.
+/// Returns the name of the operator that `function` implements, if any.
 pub fn name_of(function: &Function) -> Option<&'static str> {
     all_calls().find(|(.., oid)| *oid == function.oid).map(|(name, ..)| name)
 }
 
-/// Operators that call a function: those of the table, and those of ranges.
+/// Returns all operators that are implemented by a function, including the range operators.
 fn all_calls() -> impl Iterator<Item = Row> {
     let of_ranges = range::TYPES.into_iter().zip(0..).flat_map(|(range, place)| {
         let value = range.subtype().unwrap_or(range);
@@ -264,7 +265,7 @@ fn all_calls() -> impl Iterator<Item = Row> {
     CALLS.iter().copied().chain(of_ranges)
 }
 
-/// A comparison of two values of one enum type, or of arrays of them.
+/// Returns the comparison operator `name` if both operands have the same enum or enum array type.
 pub fn of_enums(name: &str, left: Option<SqlType>, right: SqlType) -> Option<Operator> {
     let op = compare_named(name).filter(|_| right.is_enum() && left == Some(right))?;
     Some(bool_operator(op.name(), right, right, Action::Compare(op)))

@@ -1,14 +1,19 @@
-//! Choice among overloaded operators and functions, and common types (PostgreSQL, chapter 10).
+//! Overload resolution for operators and functions, and selection of common types (PostgreSQL
+//! manual, chapter 10, "Type Conversion").
 //!
-//! Candidates are those whose arguments the given types convert to implicitly; an untyped literal
-//! converts to anything. Among them, in this order, until one is left:
+//! The candidates are the overloads to whose argument types the given types can be cast implicitly.
+//! An untyped literal can be cast to any type. These rules are then applied in order until one
+//! candidate remains:
 //!
-//! 1. an exact match; an untyped operand of an operator counts as the other operand's type;
-//! 2. most arguments of exactly the given type;
-//! 3. most arguments of the given type or a preferred type of its category;
-//! 4. for untyped arguments: the string category if any candidate takes it, else the one category
-//!    that all take; within it a preferred type if any candidate takes one;
-//! 5. the untyped taken for the type that all the others have.
+//! 1. Take an exact match. An untyped operand of an operator is assumed to have the other operand's
+//!    type.
+//! 2. Keep the candidates with the most exactly matching argument types.
+//! 3. Keep the candidates with the most arguments of the given type or a preferred type of its
+//!    category.
+//! 4. For each untyped argument, select the string category if any candidate accepts it, and
+//!    otherwise the category that all candidates share. Within that category, favor a preferred
+//!    type.
+//! 5. If all typed arguments have the same type, assume that the untyped ones have it too.
 
 use super::cast::{self, CastContext};
 use super::function::{self, ANY, ANY_ARRAY, Function};
@@ -17,14 +22,15 @@ pub use crate::functions::unsupported::is_absent;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::SqlType;
 
-/// The operator for operands of these types; `left` is `None` for a prefix operator.
+/// Selects the overload of operator `name` for the operand types. `left` is `None` for a prefix
+/// operator.
 ///
-/// Errors: 42883 `operator does not exist: integer = text`, 42725 `operator is not unique: …`, 0A000
-/// where PostgreSQL has one.
+/// Errors: 42883 `operator does not exist: integer = text`, 42725 `operator is not unique: …`, and
+/// 0A000 for a PostgreSQL operator that is not implemented.
 pub fn resolve_operator(name: &str, left: Option<SqlType>, right: SqlType) -> SqlResult<Operator> {
-    // The parser of PostgreSQL knows one name only.
+    // PostgreSQL's parser treats `!=` as an alias of `<>`.
     let name = if name == "!=" { "<>" } else { name };
-    // An untyped operand is first taken for the type of the other one.
+    // An untyped operand is first assumed to have the type of the other operand.
     let assumed = match (left, right) {
         (Some(SqlType::Unknown), other) | (Some(other), SqlType::Unknown) => (Some(other), other),
         typed => typed,
@@ -32,7 +38,7 @@ pub fn resolve_operator(name: &str, left: Option<SqlType>, right: SqlType) -> Sq
     if let Some(comparison) = operator::of_enums(name, assumed.0, assumed.1) {
         return Ok(comparison);
     }
-    // Rule 1 alone decides nearly always, and needs no list.
+    // Fast path: rule 1 almost always decides, without building a candidate list.
     let mut all = operator::named(name, left.is_some());
     if let Some(exact) = all.find(|o| (o.left, o.right) == assumed) {
         return Ok(exact);
@@ -52,7 +58,8 @@ pub fn resolve_operator(name: &str, left: Option<SqlType>, right: SqlType) -> Sq
     }
 }
 
-/// Whether PostgreSQL has an operator for these operands that this server has not.
+/// Returns whether PostgreSQL has an operator for these operand types that Basalt does not
+/// implement.
 fn is_lacking(name: &str, left: SqlType, right: SqlType) -> bool {
     let sides = [left, right];
     let rows = operator::lacking(name).map(|(left, right)| ((), vec![left, right]));
@@ -67,7 +74,7 @@ fn operator_text(name: &str, left: Option<SqlType>, right: SqlType) -> String {
     }
 }
 
-/// 42883 for an operator; `left` is `None` for a prefix one.
+/// Returns the 42883 error for an undefined operator. `left` is `None` for a prefix operator.
 pub(super) fn no_operator(name: &str, left: Option<SqlType>, right: SqlType) -> SqlError {
     let message = format!("operator does not exist: {}", operator_text(name, left, right));
     SqlError::new(SqlState::UndefinedFunction, message).with_hint(if left.is_some() {
@@ -86,7 +93,7 @@ fn ambiguous_operator(name: &str, left: Option<SqlType>, right: SqlType) -> SqlE
     )
 }
 
-/// The function for arguments of these types.
+/// Selects the overload of function `name` for the argument types.
 ///
 /// Errors: 42883 `function foo(integer) does not exist`, 42725 `function … is not unique`.
 pub fn resolve_function(name: &str, args: &[SqlType]) -> SqlResult<&'static Function> {
@@ -99,8 +106,8 @@ pub fn resolve_function(name: &str, args: &[SqlType]) -> SqlResult<&'static Func
     }
 }
 
-/// The types a function wants for so many arguments, with `any` filled in by what is given; `None`
-/// if the count does not fit.
+/// Returns the parameter types of `function` for a call with the `given` types, expanding a
+/// variadic parameter and resolving polymorphic ones. Returns `None` if the call cannot match.
 fn expanded_arguments(function: &Function, given: &[SqlType]) -> Option<Vec<SqlType>> {
     let declared = function.args;
     let fits = if function.variadic {
@@ -130,7 +137,8 @@ fn signature(name: &str, args: &[SqlType]) -> String {
     format!("{name}({})", types.join(", "))
 }
 
-/// 42883 for a function, scalar or aggregate; 0A000 where PostgreSQL has one.
+/// Returns the 42883 error for an undefined scalar or aggregate function, or 0A000 if it is a
+/// PostgreSQL function that is not implemented.
 pub fn no_function(name: &str, args: &[SqlType]) -> SqlError {
     if is_absent(name) {
         return SqlError::unsupported(format_args!("function {name}()"));
@@ -142,7 +150,7 @@ pub fn no_function(name: &str, args: &[SqlType]) -> SqlError {
     )
 }
 
-/// 42725 for a function, scalar or aggregate.
+/// Returns the 42725 error for an ambiguous call of a scalar or aggregate function.
 pub fn ambiguous_function(name: &str, args: &[SqlType]) -> SqlError {
     let message = format!("function {} is not unique", signature(name, args));
     SqlError::new(SqlState::AmbiguousFunction, message).with_hint(
@@ -150,7 +158,7 @@ pub fn ambiguous_function(name: &str, args: &[SqlType]) -> SqlError {
     )
 }
 
-/// Outcome of a choice among candidates.
+/// The outcome of overload resolution.
 #[derive(Debug, PartialEq)]
 pub enum Choice<T> {
     None,
@@ -158,8 +166,9 @@ pub enum Choice<T> {
     Many,
 }
 
-/// Chooses by the rules at the top. `given` are the types as they are; `assumed` are the ones an
-/// exact match is looked for with.
+/// Selects among `candidates`, each paired with its parameter types, by the rules in the module
+/// documentation. `given` has the actual argument types, and `assumed` has the types to use for the
+/// exact match of rule 1.
 pub fn choose<T>(
     candidates: Vec<(T, Vec<SqlType>)>,
     given: &[SqlType],
@@ -198,7 +207,7 @@ pub fn choose<T>(
     }
 }
 
-/// Given and wanted types of the typed arguments.
+/// Pairs the actual and declared type of each argument, skipping untyped ones.
 fn pairs<'a>(
     given: &'a [SqlType],
     wanted: &'a [SqlType],
@@ -215,7 +224,7 @@ fn keep_best<T>(rest: &mut Vec<(T, Vec<SqlType>)>, score: impl Fn(&[SqlType]) ->
     rest.retain(|(_, wanted)| Some(score(wanted)) == best);
 }
 
-/// Rule 4. Leaves the candidates alone where the categories do not decide.
+/// Applies rule 4. Keeps all candidates if the type categories do not decide.
 fn keep_by_category<T>(rest: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
     let unknown = (0..given.len()).filter(|k| given[*k] == SqlType::Unknown);
     let mut wanted_categories = Vec::new();
@@ -243,7 +252,7 @@ fn keep_by_category<T>(rest: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
     }
 }
 
-/// Rule 5.
+/// Applies rule 5, but only if it leaves exactly one candidate.
 fn keep_by_assumption<T>(rest: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
     let mut known = given.iter().copied().filter(|t| *t != SqlType::Unknown);
     let Some(first) = known.next() else { return };
@@ -258,8 +267,9 @@ fn keep_by_assumption<T>(rest: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlType]) {
     }
 }
 
-/// The type that all of `types` convert to, for `construct` as errors name it: `CASE`, `COALESCE`,
-/// `VALUES`, `UNION`, `IN`, `GREATEST`, `ARRAY`. Text when all are unknown.
+/// Returns the common type to which all `types` are coerced, or `text` if all are unknown.
+/// `construct` names the syntax in errors: `CASE`, `COALESCE`, `VALUES`, `UNION`, `IN`, `GREATEST`
+/// or `ARRAY`.
 ///
 /// Errors: 42804 `CASE types integer and text cannot be matched`.
 pub fn common_type(construct: &str, types: &[SqlType]) -> SqlResult<SqlType> {
@@ -297,7 +307,7 @@ mod tests {
         }
     }
 
-    /// As PostgreSQL 15 chooses.
+    /// The expected overloads are the ones that PostgreSQL 15 selects.
     #[test]
     fn operators() {
         for (name, left, right, expected) in [

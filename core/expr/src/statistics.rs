@@ -1,12 +1,15 @@
-//! Variance, standard deviation, correlation and regression, and what stands at a place in an order.
+//! Statistical aggregates (variance, standard deviation, correlation, regression) and ordered-set
+//! aggregates (percentiles, mode).
 //!
-//! Sums of squares of floats are kept by the method of Youngs and Cramer, as in PostgreSQL, which loses few digits.
+//! As in PostgreSQL, floating-point sums of squares use the Youngs-Cramer algorithm, which is
+//! numerically stable.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::{Datum, Numeric, SqlType, compare};
 
 use super::cast::float_overflow;
 
+/// The result that a statistical aggregate computes, named after its SQL function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Statistic {
     VarPop,
@@ -27,7 +30,8 @@ pub enum Statistic {
     RegrIntercept,
 }
 
-/// Sums over pairs of floats, and over the squares and products of their distances from the averages.
+/// The running state of a statistical aggregate over pairs of floats: the count, the sums, and the
+/// sums of squares and products of the deviations from the means.
 #[derive(Clone, Debug, Default)]
 pub struct Moments {
     count: f64,
@@ -39,7 +43,7 @@ pub struct Moments {
 }
 
 impl Moments {
-    /// Errors: 22003 for a sum that overflows.
+    /// Accumulates one pair. Fails with 22003 if a sum overflows.
     pub fn add(&mut self, x: f64, y: f64) -> SqlResult<()> {
         let before = self.clone();
         self.count += 1.0;
@@ -52,7 +56,7 @@ impl Moments {
             self.yy += from_y * from_y / scale;
             self.xy += from_x * from_y / scale;
         }
-        // Where what was added is finite, so are the sums.
+        // An infinite sum is an overflow only if its inputs were finite.
         let (x_is_finite, y_is_finite) = (
             !before.x.is_infinite() && !x.is_infinite(),
             !before.y.is_infinite() && !y.is_infinite(),
@@ -72,12 +76,12 @@ impl Moments {
         Ok(())
     }
 
-    /// The sums, to be added to those of other rows.
+    /// Exports the partial state as six `float8` values for [`Moments::merge`].
     pub fn state(&self) -> Vec<Datum> {
         [self.count, self.x, self.y, self.xx, self.yy, self.xy].map(Datum::Float8).to_vec()
     }
 
-    /// Adds the sums of other rows; `None` for what are none.
+    /// Merges a partial state. Returns `None` if `state` is malformed.
     pub fn merge(&mut self, state: &[Datum]) -> Option<()> {
         let part = |at: usize| match state.get(at) {
             Some(Datum::Float8(value)) => Some(*value),
@@ -108,7 +112,8 @@ impl Moments {
         Some(())
     }
 
-    /// The value over at least one row.
+    /// Returns the value of `statistic`, or NULL if it is undefined. At least one row must have
+    /// been added.
     pub fn finish(&self, statistic: Statistic) -> Datum {
         let Moments { count, x, y, xx, yy, xy } = *self;
         let when = |holds: bool, value: f64| holds.then_some(value);
@@ -135,7 +140,8 @@ impl Moments {
     }
 }
 
-/// A variance or standard deviation of numerics, from their sum and that of their squares.
+/// Computes a variance or standard deviation of `count` numeric values from their sum and sum of
+/// squares.
 pub fn numeric_spread(
     statistic: Statistic,
     count: i64,
@@ -162,7 +168,8 @@ pub fn numeric_spread(
     }))
 }
 
-/// Errors: 22003 for a share that is none.
+/// Returns the percentile fraction, or `None` for NULL. Fails with 22003 unless it is between 0 and
+/// 1.
 fn share(fraction: &Datum) -> SqlResult<Option<f64>> {
     match fraction {
         Datum::Float8(share) if (0.0..=1.0).contains(share) => Ok(Some(*share)),
@@ -174,7 +181,8 @@ fn share(fraction: &Datum) -> SqlResult<Option<f64>> {
     }
 }
 
-/// The value below which a share of sorted values is: between two of them, if it has to be.
+/// Implements `percentile_cont`: returns the value at `fraction` of the non-empty `sorted` values,
+/// interpolating between neighbors.
 pub fn continuous_percentile(fraction: &Datum, sorted: &[Datum]) -> SqlResult<Datum> {
     let Some(share) = share(fraction)? else { return Ok(Datum::Null) };
     let place = share * (sorted.len() - 1) as f64;
@@ -186,18 +194,19 @@ pub fn continuous_percentile(fraction: &Datum, sorted: &[Datum]) -> SqlResult<Da
         (Datum::Interval(a), Datum::Interval(b)) => {
             Datum::Interval(a.plus(b.minus(*a)?.multiply(part)?)?)
         }
-        (other, _) => return Err(SqlError::internal(format!("a percentile of {other:?}"))),
+        (other, _) => return Err(SqlError::internal(format!("cannot interpolate {other:?}"))),
     })
 }
 
-/// The first of sorted values at or behind which a share of them is.
+/// Implements `percentile_disc`: returns the first of the non-empty `sorted` values whose position
+/// equals or exceeds `fraction`.
 pub fn discrete_percentile(fraction: &Datum, sorted: &[Datum]) -> SqlResult<Datum> {
     let Some(share) = share(fraction)? else { return Ok(Datum::Null) };
     let place = (share * sorted.len() as f64).ceil() as usize;
     Ok(sorted[place.saturating_sub(1)].clone())
 }
 
-/// The most frequent of sorted values; the first of several.
+/// Returns the most frequent of the `sorted` values. The first one wins a tie.
 pub fn mode(ty: SqlType, sorted: &[Datum]) -> Datum {
     let runs = sorted.chunk_by(|a, b| compare::equal(ty, a, b));
     let longest =

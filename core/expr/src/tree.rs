@@ -1,7 +1,8 @@
-//! The expression tree.
+//! The typed expression tree.
 //!
-//! Every node knows its type; operands already have the types their node expects. Comparisons are
-//! a node of their own, not calls, so that the planner can see keys and ranges in them.
+//! Every node has a type, and its operands already have the types that it expects. Comparisons are
+//! a dedicated node rather than function calls, so that the planner can extract keys and ranges
+//! from them.
 
 use std::cmp::Ordering;
 
@@ -10,7 +11,7 @@ use basalt_types::{Datum, SqlType};
 use super::function::{Function, SAME_ARRAY};
 use super::operator::Action;
 
-/// How two values are compared.
+/// A comparison operator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
 pub enum CompareOp {
@@ -23,11 +24,11 @@ pub enum CompareOp {
 }
 
 impl CompareOp {
-    /// Every operator, in the order of discriminants.
+    /// All comparison operators, in discriminant order.
     pub const ALL: [CompareOp; 6] =
         [CompareOp::Eq, CompareOp::Ne, CompareOp::Lt, CompareOp::Le, CompareOp::Gt, CompareOp::Ge];
 
-    /// Whether values in this order satisfy the operator.
+    /// Returns whether the comparison is true for operands with the given ordering.
     pub fn holds(self, order: Ordering) -> bool {
         match self {
             CompareOp::Eq => order.is_eq(),
@@ -39,7 +40,7 @@ impl CompareOp {
         }
     }
 
-    /// The operator for exchanged operands: `a < b` is `b > a`.
+    /// Returns the commutator, which applies to swapped operands: `a < b` is `b > a`.
     pub fn commuted(self) -> CompareOp {
         match self {
             CompareOp::Lt => CompareOp::Gt,
@@ -50,7 +51,7 @@ impl CompareOp {
         }
     }
 
-    /// The operator that holds exactly when this one does not (NULLs aside).
+    /// Returns the negator, which has the opposite result for non-NULL operands.
     pub fn negated(self) -> CompareOp {
         match self {
             CompareOp::Eq => CompareOp::Ne,
@@ -62,7 +63,7 @@ impl CompareOp {
         }
     }
 
-    /// The operator's name, as `<=`.
+    /// Returns the operator's SQL name, such as `<=`.
     pub fn name(self) -> &'static str {
         match self {
             CompareOp::Eq => "=",
@@ -75,7 +76,7 @@ impl CompareOp {
     }
 }
 
-/// What `IS [NOT] …` asks of a boolean.
+/// The truth value tested by `IS [NOT] TRUE | FALSE | UNKNOWN`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Truth {
     True,
@@ -97,40 +98,42 @@ pub enum Expr {
         value: Datum,
         ty: SqlType,
     },
-    /// A column of the input row, by position from 0.
+    /// A column of the input row, by zero-based position.
     Column {
         index: usize,
         ty: SqlType,
         typmod: i32,
     },
-    /// `$1` is index 0. `ty` is `Unknown` only until the builder gave it one.
+    /// A statement parameter, where `$1` has index 0. `ty` is `Unknown` only until the builder
+    /// infers it.
     Param {
         index: usize,
         ty: SqlType,
     },
-    /// A function or an operator other than the comparisons.
+    /// A call of a function, or of an operator other than a comparison.
     Call {
         function: &'static Function,
         args: Vec<Expr>,
     },
-    /// NULL when either side is. The operands' types are comparable with each other, though not
-    /// always equal: int4 with int8, date with timestamp, as PostgreSQL's cross-type operators.
+    /// A comparison, which is NULL if either operand is NULL. The operand types are comparable but
+    /// may differ, as with PostgreSQL's cross-type operators (`int4` with `int8`, `date` with
+    /// `timestamp`).
     Compare {
         op: CompareOp,
         left: Box<Expr>,
         right: Box<Expr>,
     },
-    /// Converts to `ty`, then applies `typmod` unless it is -1. `explicit` is `CAST` or `::`, which
-    /// truncates varchar(n) silently where an assignment refuses.
+    /// A cast to `ty`, followed by `typmod` unless it is -1. `explicit` marks `CAST` or `::`, which
+    /// silently truncates to `varchar(n)` where an assignment would fail.
     Cast {
         input: Box<Expr>,
         ty: SqlType,
         typmod: i32,
         explicit: bool,
     },
-    /// At least two operands, flat; all boolean.
+    /// A flattened conjunction of at least two boolean operands.
     And(Vec<Expr>),
-    /// At least two operands, flat; all boolean.
+    /// A flattened disjunction of at least two boolean operands.
     Or(Vec<Expr>),
     Not(Box<Expr>),
     IsNull {
@@ -143,22 +146,24 @@ pub enum Expr {
         truth: Truth,
         negated: bool,
     },
-    /// `IS [NOT] DISTINCT FROM`; operands comparable as in `Compare`.
+    /// `IS [NOT] DISTINCT FROM`. The operand types are comparable, as in `Compare`.
     IsDistinct {
         left: Box<Expr>,
         right: Box<Expr>,
         negated: bool,
     },
-    /// The first arm whose condition is true; `CASE x WHEN v` comes as conditions `x = v`. An operand is
-    /// evaluated once, and is [`Expr::CaseOperand`] in the conditions; absent where it costs nothing to have
-    /// it in them.
+    /// A CASE, which yields the result of the first arm whose condition is true.
+    ///
+    /// `CASE x WHEN v` is represented by conditions `x = v`. If `x` must be computed, it is stored
+    /// in `operand`, evaluated once, and referenced as [`Expr::CaseOperand`]. A constant, column or
+    /// parameter is copied into the conditions instead.
     Case {
         operand: Option<Box<Expr>>,
         arms: Vec<CaseArm>,
         otherwise: Option<Box<Expr>>,
         ty: SqlType,
     },
-    /// The operand's value, in a condition of the CASE around it.
+    /// A reference to the operand of the enclosing CASE, inside one of its conditions.
     CaseOperand {
         ty: SqlType,
     },
@@ -166,7 +171,7 @@ pub enum Expr {
         args: Vec<Expr>,
         ty: SqlType,
     },
-    /// NULL where the two are equal, else the first.
+    /// `NULLIF`: NULL if the operands are equal, and otherwise `left`.
     NullIf {
         left: Box<Expr>,
         right: Box<Expr>,
@@ -181,13 +186,14 @@ pub enum Expr {
         args: Vec<Expr>,
         ty: SqlType,
     },
-    /// `input [NOT] IN (list)`; each element comparable with the input.
+    /// `input [NOT] IN (list)`. Each element's type is comparable with the input's.
     InList {
         input: Box<Expr>,
         list: Vec<Expr>,
         negated: bool,
     },
-    /// Operands are text. `escape` is a text operand of one character or none; absent means `\`.
+    /// `[NOT] LIKE` or `ILIKE` on text operands. `escape` evaluates to at most one character, and
+    /// defaults to `\`.
     Like {
         input: Box<Expr>,
         pattern: Box<Expr>,
@@ -195,19 +201,21 @@ pub enum Expr {
         negated: bool,
         case_insensitive: bool,
     },
-    /// `left op ANY (array)`, or ALL. The operator gives a boolean.
+    /// `left op ANY (array)`, or ALL if `all` is set. The operator returns boolean.
     AnyArray {
         left: Box<Expr>,
         op: Action,
         array: Box<Expr>,
         all: bool,
     },
-    /// `ARRAY[…]`; `ty` is an array type. The elements have its element type, or are arrays of it: then they are stacked.
+    /// `ARRAY[…]` of the array type `ty`. The elements are either scalars of its element type or
+    /// subarrays, which add a dimension.
     Array {
         elements: Vec<Expr>,
         ty: SqlType,
     },
-    /// `array[subscript]`, the subscript int4, from 1; of several dimensions an int4 array. NULL outside the bounds.
+    /// `array[subscript]`, which is NULL if out of bounds. The subscript is an `int4` counting from
+    /// 1, or an `int4[]` for multiple dimensions.
     Subscript {
         array: Box<Expr>,
         subscript: Box<Expr>,
@@ -216,37 +224,38 @@ pub enum Expr {
 }
 
 impl Expr {
-    /// A constant of a known type.
+    /// Creates a constant of type `ty`.
     pub fn constant(value: Datum, ty: SqlType) -> Expr {
         Expr::Constant { value, ty }
     }
 
-    /// NULL of a type.
+    /// Creates a NULL constant of type `ty`.
     pub fn null(ty: SqlType) -> Expr {
         Expr::Constant { value: Datum::Null, ty }
     }
 
-    /// TRUE or FALSE.
+    /// Creates a boolean constant.
     pub fn bool(value: bool) -> Expr {
         Expr::Constant { value: Datum::Bool(value), ty: SqlType::Bool }
     }
 
-    /// An untyped string literal; it takes its type from where it stands.
+    /// Creates an untyped string literal, whose type is later inferred from its context.
     pub fn literal(text: &str) -> Expr {
         Expr::Constant { value: Datum::text(text), ty: SqlType::Unknown }
     }
 
-    /// A column of the input row.
+    /// Creates a reference to a column of the input row, without a type modifier.
     pub fn column(index: usize, ty: SqlType) -> Expr {
         Expr::Column { index, ty, typmod: -1 }
     }
 
-    /// Whether both give the same value, to the last digit: 1.0 and 1.00 are equal, but are shown otherwise.
+    /// Returns whether the expressions are identical, including the representation of constants.
+    /// For example, 1.0 and 1.00 are equal but not identical.
     pub fn is_same(&self, other: &Expr) -> bool {
         self == other && self.to_bytes() == other.to_bytes()
     }
 
-    /// The conjunction: nothing becomes TRUE, nested ANDs are flattened.
+    /// Builds the conjunction of `operands`, flattening nested ANDs. An empty conjunction is TRUE.
     pub fn and(operands: impl IntoIterator<Item = Expr>) -> Expr {
         let mut flat = Vec::new();
         for operand in operands {
@@ -262,7 +271,7 @@ impl Expr {
         }
     }
 
-    /// The disjunction: nothing becomes FALSE, nested ORs are flattened.
+    /// Builds the disjunction of `operands`, flattening nested ORs. An empty disjunction is FALSE.
     pub fn or(operands: impl IntoIterator<Item = Expr>) -> Expr {
         let mut flat = Vec::new();
         for operand in operands {
@@ -278,7 +287,7 @@ impl Expr {
         }
     }
 
-    /// The operands of a conjunction; any other expression is its own single operand.
+    /// Splits a conjunction into its operands. Any other expression is a single conjunct.
     pub fn conjuncts(self) -> Vec<Expr> {
         match self {
             Expr::And(operands) => operands,
@@ -286,7 +295,7 @@ impl Expr {
         }
     }
 
-    /// The type of the value.
+    /// Returns the result type.
     pub fn ty(&self) -> SqlType {
         match self {
             Expr::Constant { ty, .. }
@@ -319,7 +328,7 @@ impl Expr {
         }
     }
 
-    /// The type modifier of the value, as RowDescription reports it; -1 for none.
+    /// Returns the result's type modifier, as reported in RowDescription, or -1 if it has none.
     pub fn typmod(&self) -> i32 {
         match self {
             Expr::Column { typmod, .. } | Expr::Cast { typmod, .. } => *typmod,
@@ -335,7 +344,7 @@ impl Expr {
         }
     }
 
-    /// The direct operands, in evaluation order.
+    /// Returns the direct operands in evaluation order.
     pub fn children(&self) -> Vec<&Expr> {
         match self {
             Expr::Constant { .. }
@@ -370,7 +379,7 @@ impl Expr {
         }
     }
 
-    /// The direct operands, to be replaced in place.
+    /// Returns mutable references to the direct operands, in evaluation order.
     pub fn children_mut(&mut self) -> Vec<&mut Expr> {
         match self {
             Expr::Constant { .. }
@@ -406,14 +415,14 @@ impl Expr {
         }
     }
 
-    /// Whether its value depends on the row.
+    /// Returns whether the expression references any column of the input row.
     pub fn reads_columns(&self) -> bool {
         let mut reads = false;
         self.walk(&mut |part| reads |= matches!(part, Expr::Column { .. }));
         reads
     }
 
-    /// The columns of the row that it reads, each as often as it names it.
+    /// Returns the index of every column reference, including duplicates.
     pub fn columns(&self) -> impl Iterator<Item = usize> {
         let mut columns = Vec::new();
         self.walk(&mut |part| {
@@ -430,12 +439,12 @@ impl Expr {
         count
     }
 
-    /// Levels of nodes: 1 without operands.
+    /// Returns the height of the tree, which is 1 for a leaf.
     pub fn depth(&self) -> usize {
         1 + self.children().into_iter().map(Expr::depth).max().unwrap_or(0)
     }
 
-    /// Calls `visit` on every node, parents first.
+    /// Calls `visit` on every node in pre-order.
     pub fn walk(&self, visit: &mut dyn FnMut(&Expr)) {
         visit(self);
         for child in self.children() {
@@ -443,7 +452,7 @@ impl Expr {
         }
     }
 
-    /// Calls `change` on every node, children first.
+    /// Calls `change` on every node in post-order, allowing it to modify the node.
     pub fn rewrite(&mut self, change: &mut dyn FnMut(&mut Expr)) {
         for child in self.children_mut() {
             child.rewrite(change);
@@ -451,7 +460,7 @@ impl Expr {
         change(self);
     }
 
-    /// Whether the value depends on no column.
+    /// Returns whether the expression references no column of the input row.
     pub fn is_row_independent(&self) -> bool {
         let mut free = true;
         self.walk(&mut |e| free &= !matches!(e, Expr::Column { .. }));
@@ -459,7 +468,8 @@ impl Expr {
     }
 }
 
-/// The type modifier that all of these have, of those that are of type `ty`; else -1.
+/// Returns the type modifier of `exprs` if they all have type `ty` and the same modifier, and
+/// otherwise -1.
 fn common_typmod<'e>(ty: SqlType, exprs: impl IntoIterator<Item = &'e Expr>) -> i32 {
     let mut typmods =
         exprs.into_iter().map(|expr| if expr.ty() == ty { expr.typmod() } else { -1 });

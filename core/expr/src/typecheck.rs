@@ -1,8 +1,10 @@
-//! Builds typed trees from names and untyped parts: the binder's way into this layer.
+//! Type checking: builds typed expression trees from names and operands on behalf of the binder.
 //!
-//! Literals and parameters may come with type `Unknown`. A step that needs a type converts them:
-//! a literal is parsed then and there (so a bad one fails while binding, as in PostgreSQL), and a
-//! parameter takes that type for the whole statement, which [`ParamTypes`] remembers.
+//! Literals and parameters may have type `Unknown`. They are coerced when a construct requires a
+//! type. A literal is parsed immediately, so invalid input fails at bind time, as in PostgreSQL. A
+//! parameter takes that type for the whole statement, which [`ParamTypes`] records.
+//!
+//! See the PostgreSQL manual, "Type Conversion".
 
 mod arrays;
 mod enums;
@@ -24,20 +26,21 @@ use super::tree::{CaseArm, Expr};
 use super::{function, tree};
 use crate::overload;
 
-/// Types of a statement's parameters: declared by the client, or learned while building.
+/// The types of a statement's parameters, declared by the client or inferred during binding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ParamTypes {
     types: Vec<SqlType>,
 }
 
 impl ParamTypes {
-    /// Types declared by Parse; `Unknown` where the client left it to the server.
+    /// Starts from the types in a Parse message, with `Unknown` for each type to be inferred.
     pub fn declared(types: Vec<SqlType>) -> ParamTypes {
         ParamTypes { types }
     }
 
-    /// The types, one a parameter. 42P18 `could not determine data type of parameter $1` for one
-    /// that no use gave a type.
+    /// Returns the type of each parameter.
+    ///
+    /// Errors: 42P18 `could not determine data type of parameter $1` if a type was never inferred.
     pub fn finish(self) -> SqlResult<Vec<SqlType>> {
         match self.types.iter().position(|t| *t == SqlType::Unknown) {
             None => Ok(self.types),
@@ -48,15 +51,16 @@ impl ParamTypes {
         }
     }
 
-    /// The types as known now, `Unknown` among them.
+    /// Returns the types inferred so far, which may include `Unknown`.
     pub fn known(&self) -> &[SqlType] {
         &self.types
     }
 
-    /// Learns a type. 42P08 if the parameter already has another.
+    /// Records the inferred type of a parameter. Fails with 42P08 if it already has a different
+    /// type.
     fn learn(&mut self, index: usize, ty: SqlType) -> SqlResult<()> {
         let Some(slot) = self.types.get_mut(index) else {
-            return Err(SqlError::internal(format!("parameter {index} was never named")));
+            return Err(SqlError::internal(format!("parameter {index} was never referenced")));
         };
         if *slot == SqlType::Unknown {
             *slot = ty;
@@ -71,20 +75,21 @@ impl ParamTypes {
     }
 }
 
-/// LIKE or ILIKE, plain or NOT.
+/// The variant of a pattern match: LIKE or ILIKE, optionally negated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LikeForm {
     pub negated: bool,
     pub case_insensitive: bool,
 }
 
-/// Makes typed expressions; one per statement.
+/// A builder of typed expressions. Each statement has its own.
 #[derive(Clone, Debug, Default)]
 pub struct ExprBuilder {
     pub params: ParamTypes,
-    /// The style in which literals are read.
+    /// The format settings with which literals are parsed.
     style: TextStyle,
-    /// Parts of expressions that were written several times, as each field of a row has the row in it.
+    /// The number of expression nodes duplicated so far. For example, expanding a row value copies
+    /// the row's expression once per field.
     copied: usize,
 }
 
@@ -101,12 +106,12 @@ impl ExprBuilder {
         ExprBuilder { params, style, copied: 0 }
     }
 
-    /// Reads literals in another style from here on; gives the one before.
+    /// Sets the format settings for subsequent literals and returns the previous settings.
     pub fn change_style(&mut self, style: TextStyle) -> TextStyle {
         std::mem::replace(&mut self.style, style)
     }
 
-    /// An untyped literal as a value of a type; `typmod` is of no consequence but for an interval.
+    /// Parses an untyped literal as a value of `ty`. `typmod` affects only intervals.
     fn literal(&self, text: &str, ty: SqlType, typmod: i32) -> SqlResult<Expr> {
         let typmod = if ty == SqlType::Interval { typmod } else { -1 };
         let context = TextContext::new(&self.style, 0);
@@ -114,12 +119,13 @@ impl ExprBuilder {
         if !context.depends_on_now() {
             return Ok(Expr::Constant { value, ty });
         }
-        // `today` is the day on which the statement runs.
+        // Input such as `today` must be parsed at execution time, not at bind time.
         let input = Box::new(Expr::constant(Datum::text(text), SqlType::Text));
         Ok(Expr::Cast { input, ty, typmod: -1, explicit: true })
     }
 
-    /// `$number`, from 1. 42P02 `there is no parameter $0`.
+    /// Builds the parameter `$number`, counting from 1. Fails with 42P02 `there is no parameter $0`
+    /// if the number is out of range.
     pub fn param(&mut self, number: usize) -> SqlResult<Expr> {
         if number == 0 || number > limits::PARAMS_MAX {
             let message = format!("there is no parameter ${number}");
@@ -132,10 +138,10 @@ impl ExprBuilder {
         Ok(Expr::Param { index: number - 1, ty: types[number - 1] })
     }
 
-    /// `left name right`, for every operator that is spelled with symbols, and for `~~`, `!~~`,
-    /// `~~*`, `!~~*` (LIKE, NOT LIKE, ILIKE, NOT ILIKE).
+    /// Builds `left name right` for any symbolic operator, including `~~`, `!~~`, `~~*` and `!~~*`
+    /// (LIKE, NOT LIKE, ILIKE and NOT ILIKE).
     pub fn binary(&mut self, name: &str, left: Expr, right: Expr) -> SqlResult<Expr> {
-        // Two literals are texts, for which this is a text search.
+        // Two untyped literals resolve to `text @@ text`, which is full-text search.
         if (name, left.ty(), right.ty()) == ("@@", SqlType::Unknown, SqlType::Unknown) {
             return Err(SqlError::unsupported("operator text @@ text"));
         }
@@ -166,8 +172,8 @@ impl ExprBuilder {
         })
     }
 
-    /// A side of `||` that is not text becomes text where the other side is, as PostgreSQL's
-    /// `text || anynonarray` has it.
+    /// Casts a non-text operand of `||` to text if the other operand is text, like PostgreSQL's
+    /// `text || anynonarray`.
     fn concatenable(&mut self, left: Expr, right: Expr) -> SqlResult<(Expr, Expr)> {
         let types = [left.ty(), right.ty()];
         if types.contains(&SqlType::Jsonb)
@@ -199,8 +205,8 @@ impl ExprBuilder {
         Ok((left, right))
     }
 
-    /// An operand or argument as `wanted`, implicitly. One that is the same bytes under another
-    /// name (varchar as text) stays as it is, so that the planner sees the column.
+    /// Implicitly coerces an operand or argument to `target`. A binary-coercible expression
+    /// (`varchar` to `text`) gets no cast node, so that the planner still sees the column.
     fn argument(&mut self, expr: Expr, wanted: SqlType) -> SqlResult<Expr> {
         match expr {
             Expr::Constant { value, ty } if cast::is_relabel(ty, wanted) => {
@@ -211,7 +217,7 @@ impl ExprBuilder {
         }
     }
 
-    /// `name operand`: `-`, `+`, `~`, `@`, …
+    /// Builds the prefix operator `name operand`, such as `-`, `+`, `~` or `@`.
     pub fn unary(&mut self, name: &str, operand: Expr) -> SqlResult<Expr> {
         let operator = overload::resolve_operator(name, None, operand.ty())?;
         let operand = self.argument(operand, operator.right)?;
@@ -221,16 +227,23 @@ impl ExprBuilder {
         }
     }
 
-    /// A call of a scalar function, by its folded name. `CURRENT_TIMESTAMP`, `CURRENT_DATE`,
-    /// `CURRENT_USER` … are functions of these names in lower case; `EXTRACT(f FROM x)` is
-    /// `extract('f', x)`, `SUBSTRING(a FROM b FOR c)` is `substring(a, b, c)`, `POSITION(a IN b)`
-    /// is `position(b, a)`, `TRIM(LEADING a FROM b)` is `ltrim(b, a)`; COALESCE, NULLIF, GREATEST
-    /// and LEAST have methods of their own. The name of a type converts to it: `text(1)`.
+    /// Builds a call of the scalar function `name`, which must already be case-folded.
+    ///
+    /// Special syntax maps to ordinary calls:
+    /// - `CURRENT_TIMESTAMP`, `CURRENT_DATE`, `CURRENT_USER` and so on are functions with those
+    ///   names in lower case.
+    /// - `EXTRACT(f FROM x)` is `extract('f', x)`.
+    /// - `SUBSTRING(a FROM b FOR c)` is `substring(a, b, c)`.
+    /// - `POSITION(a IN b)` is `position(b, a)`.
+    /// - `TRIM(LEADING a FROM b)` is `ltrim(b, a)`.
+    ///
+    /// A type name is a function-style cast, as in `text(1)`. COALESCE, NULLIF, GREATEST and LEAST
+    /// have their own methods.
     pub fn call(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<Expr> {
         if let ("quote_literal" | "quote_nullable", [arg]) = (name, &mut args[..])
             && arg.ty() != SqlType::Unknown
         {
-            // They take any type.
+            // These functions accept any type.
             let value = std::mem::replace(arg, Expr::null(SqlType::Text));
             *arg = self.coerce(value, SqlType::Text, -1, CastContext::Explicit)?;
         }
@@ -240,7 +253,7 @@ impl ExprBuilder {
             return Ok(Expr::constant(value, SqlType::Regtype));
         }
         if let ("enum_range", [from, to]) = (name, &mut args[..]) {
-            // A literal has the type of the other bound.
+            // An untyped literal takes the type of the other bound.
             let ty = if from.ty().is_enum() { from.ty() } else { to.ty() };
             for bound in [from, to].into_iter().filter(|_| ty.is_enum()) {
                 *bound = self.coerce(bound.clone(), ty, -1, CastContext::Implicit)?;
@@ -262,14 +275,15 @@ impl ExprBuilder {
         };
         let counts_from_zero = types.first().is_some_and(|ty| ty.is_vector());
         let call = self.call_function(function, args)?;
-        // The bounds of an `int2vector` are one less than those of an array.
+        // Subscripts of an `int2vector` start at 0, whereas those of an array start at 1.
         if counts_from_zero && matches!(name, "array_lower" | "array_upper") {
             return self.binary("-", call, Expr::constant(Datum::Int4(1), SqlType::Int4));
         }
         Ok(call)
     }
 
-    /// `typename(x)`, where there is no function of that name.
+    /// Builds the function-style cast `typename(x)` after function lookup has failed. Returns
+    /// `error` if the call is not such a cast.
     fn type_call(&mut self, name: &str, mut args: Vec<Expr>, error: SqlError) -> SqlResult<Expr> {
         let ty = SqlType::ALL.into_iter().find(|t| t.info().name == name && t.element().is_none());
         match (ty, args.len()) {
@@ -280,7 +294,7 @@ impl ExprBuilder {
         }
     }
 
-    /// A call of a function that was already chosen; the arguments convert implicitly.
+    /// Builds a call of an already resolved function, implicitly coercing the arguments.
     pub fn call_function(
         &mut self,
         function: &'static Function,
@@ -308,8 +322,9 @@ impl ExprBuilder {
         Ok(Expr::Call { function, args: converted })
     }
 
-    /// An array whose elements say by themselves how they are shown: a timestamp does not say whether it has a
-    /// zone.
+    /// Casts a `timestamptz[]` to `text[]` and returns any other array unchanged. A timestamp datum
+    /// does not record whether its type has a time zone, so it cannot be formatted without its
+    /// type.
     fn with_zones(&mut self, array: Expr) -> SqlResult<Expr> {
         match array.ty() {
             SqlType::TimestampTzArray => {
@@ -319,16 +334,16 @@ impl ExprBuilder {
         }
     }
 
-    /// A row as a value.
+    /// Builds an anonymous record value from `fields`.
     pub fn record(&mut self, fields: Vec<Expr>) -> SqlResult<Expr> {
         let fields = fields.into_iter().map(|field| self.shown(field));
         let elements = fields.collect::<SqlResult<Vec<Expr>>>()?;
         self.call(RECORD_OF, vec![Expr::Array { elements, ty: SqlType::TextArray }])
     }
 
-    /// A value of any type as the text its output function gives.
+    /// Converts an expression of any type to the text that the type's output function produces.
     fn shown(&mut self, expr: Expr) -> SqlResult<Expr> {
-        // It is text already, with the blanks that a conversion to text drops.
+        // A `bpchar` is already text, and a cast would strip its trailing blanks.
         if expr.ty() == SqlType::Bpchar {
             return Ok(expr);
         }
@@ -341,11 +356,11 @@ impl ExprBuilder {
         self.coerce(expr, SqlType::Text, -1, CastContext::Explicit)
     }
 
-    /// `expr` as a value of `ty` with `typmod` (-1 for none), where `context` allows it.
+    /// Coerces `expr` to `ty` with `typmod` (-1 for none), if `context` allows the cast.
     ///
-    /// Errors: 42846 `cannot cast type boolean to date`, in every context; the binder words the
-    /// refusal of an assignment itself (42804), after asking [`cast::can_coerce`]. A literal that
-    /// is no value of the type fails with that type's own error.
+    /// Errors: 42846 `cannot cast type boolean to date`, in every context. For assignments, the
+    /// binder calls [`cast::can_coerce`] first and reports 42804 itself. An invalid literal fails
+    /// with the input error of the target type.
     pub fn coerce(
         &mut self,
         expr: Expr,
@@ -388,7 +403,8 @@ impl ExprBuilder {
         Ok(self.cast_node(typed, ty, typmod, explicit))
     }
 
-    /// A conversion; of a constant it is done now, unless it fails: then it fails when it is reached.
+    /// Builds a cast. A cast of a constant is folded immediately, unless it fails, in which case
+    /// the error is deferred until the cast is evaluated.
     fn cast_node(&self, input: Expr, ty: SqlType, typmod: i32, explicit: bool) -> Expr {
         if let Expr::Constant { value, ty: from } = &input {
             let context = TextContext::new(&self.style, 0);
@@ -402,8 +418,8 @@ impl ExprBuilder {
         Expr::Cast { input: Box::new(input), ty, typmod, explicit }
     }
 
-    /// The object of the catalog that a text names, or that has an oid: `'t'::regclass`. Only the catalog knows, so
-    /// that a statement asks it when it is run.
+    /// Builds a cast from a name or OID to an object identifier type, as in `'t'::regclass`. The
+    /// result is a function call, because the catalog is consulted at execution time.
     fn object(&mut self, expr: Expr, ty: SqlType) -> SqlResult<Expr> {
         let is_name = expr.ty() == SqlType::Unknown || expr.ty().info().category == 'S';
         let (function, from) = if is_name { ("in", SqlType::Text) } else { ("out", SqlType::Oid) };
@@ -415,7 +431,7 @@ impl ExprBuilder {
         Ok(Expr::Call { function, args: vec![arg] })
     }
 
-    /// `expr` as a result column: what is still untyped becomes text.
+    /// Prepares `expr` as a result column by coercing an untyped value to `text`.
     pub fn output(&mut self, expr: Expr) -> SqlResult<Expr> {
         if expr.ty() == SqlType::Unknown {
             return self.coerce(expr, SqlType::Text, -1, CastContext::Implicit);
@@ -423,7 +439,8 @@ impl ExprBuilder {
         Ok(expr)
     }
 
-    /// `expr` as a condition of `construct` (`WHERE`, `AND`, `CASE/WHEN`, `JOIN/ON`, `HAVING`, …).
+    /// Coerces `expr` to boolean as the condition of `construct` (`WHERE`, `AND`, `CASE/WHEN`,
+    /// `JOIN/ON`, `HAVING`, …).
     ///
     /// Errors: 42804 `argument of WHERE must be type boolean, not type integer`.
     pub fn condition(&mut self, construct: &str, expr: Expr) -> SqlResult<Expr> {
@@ -439,7 +456,8 @@ impl ExprBuilder {
         }
     }
 
-    /// Gives every expression the common type of all, as `construct` needs it.
+    /// Coerces all `exprs` to their common type and returns it. `construct` is used in error
+    /// messages.
     pub fn unify(&mut self, construct: &str, exprs: &mut [&mut Expr]) -> SqlResult<SqlType> {
         let types: Vec<SqlType> = exprs.iter().map(|e| e.ty()).collect();
         let common = overload::common_type(construct, &types)?;
@@ -474,7 +492,7 @@ impl ExprBuilder {
         Ok(Expr::Not(Box::new(self.condition("NOT", operand)?)))
     }
 
-    /// `operand IS [NOT] TRUE | FALSE | UNKNOWN`.
+    /// Builds `operand IS [NOT] TRUE | FALSE | UNKNOWN`.
     pub fn is_truth(
         &mut self,
         operand: Expr,
@@ -491,19 +509,19 @@ impl ExprBuilder {
         Ok(Expr::IsTruth { input, truth, negated })
     }
 
-    /// The operands of an implied `=`.
+    /// Coerces both operands as the `=` operator between them requires.
     fn equal_operands(&mut self, left: Expr, right: Expr) -> SqlResult<(Expr, Expr)> {
         let operator = overload::resolve_operator("=", Some(left.ty()), right.ty())?;
         self.operands(&operator, left, right)
     }
 
-    /// `left IS [NOT] DISTINCT FROM right`.
+    /// Builds `left IS [NOT] DISTINCT FROM right`.
     pub fn is_distinct(&mut self, left: Expr, right: Expr, negated: bool) -> SqlResult<Expr> {
         let (left, right) = self.equal_operands(left, right)?;
         Ok(Expr::IsDistinct { left: Box::new(left), right: Box::new(right), negated })
     }
 
-    /// `CASE [operand] WHEN … THEN … ELSE … END`.
+    /// Builds `CASE [operand] WHEN … THEN … ELSE … END`.
     pub fn case(
         &mut self,
         operand: Option<Expr>,
@@ -521,7 +539,7 @@ impl ExprBuilder {
             }
         };
         let mut whens = Vec::with_capacity(arms.len());
-        // PostgreSQL lets ELSE speak first about the common type.
+        // ELSE comes first, because PostgreSQL considers it first when resolving the common type.
         let mut results = vec![otherwise.unwrap_or(Expr::null(SqlType::Unknown))];
         for (when, then) in arms {
             whens.push(match &tested {
@@ -544,7 +562,7 @@ impl ExprBuilder {
 
     pub fn null_if(&mut self, left: Expr, right: Expr) -> SqlResult<Expr> {
         let (mut left, right) = self.equal_operands(left, right)?;
-        // The operator's own type is that of the value.
+        // The result has the operand type of the `=` operator, which is `text` for `varchar`.
         if left.ty() == SqlType::Varchar {
             left = self.coerce(left, SqlType::Text, -1, CastContext::Implicit)?;
         }
@@ -569,8 +587,11 @@ impl ExprBuilder {
         Ok(ty)
     }
 
-    /// `input [NOT] IN (list)`. Several constants get a type in common; a single one, and what reads a column of another
-    /// type, is compared by its own operator.
+    /// Builds `input [NOT] IN (list)`.
+    ///
+    /// Multiple constants are coerced to a common type. If the only constant, or an element that
+    /// references a column, has a different type than `input`, each element is compared with its
+    /// own operator.
     pub fn in_list(&mut self, input: Expr, list: Vec<Expr>, negated: bool) -> SqlResult<Expr> {
         let ty = input.ty();
         let is_single = list.iter().filter(|e| !e.reads_columns()).count() == 1;
@@ -592,7 +613,7 @@ impl ExprBuilder {
         Ok(Expr::InList { input: Box::new(input), list, negated })
     }
 
-    /// `IN` over elements of which each is compared by its own operator.
+    /// Builds `IN` as an OR of equalities, resolving the operator separately for each element.
     fn in_disjunction(&mut self, input: Expr, list: Vec<Expr>, negated: bool) -> SqlResult<Expr> {
         let equal = list
             .into_iter()
@@ -602,7 +623,7 @@ impl ExprBuilder {
         Ok(if negated { Expr::Not(Box::new(any)) } else { any })
     }
 
-    /// `input [NOT] LIKE | ILIKE pattern [ESCAPE escape]`.
+    /// Builds `input [NOT] LIKE | ILIKE pattern [ESCAPE escape]`.
     pub fn like(
         &mut self,
         input: Expr,
@@ -623,9 +644,9 @@ impl ExprBuilder {
         })
     }
 
-    /// `left op ANY (array)`, or ALL.
+    /// Builds `left op ANY (array)`, or `left op ALL (array)` if `all` is set.
     ///
-    /// Errors: 42809 if the right side is no array, or the operator gives no boolean.
+    /// Errors: 42809 if the right side is not an array or the operator does not return boolean.
     pub fn any_array(&mut self, left: Expr, op: &str, array: Expr, all: bool) -> SqlResult<Expr> {
         let element = match (array.ty(), array.ty().element()) {
             (_, Some(element)) => element,
@@ -653,7 +674,8 @@ impl ExprBuilder {
         Ok(Expr::AnyArray { left, op: operator.action, array, all })
     }
 
-    /// `ARRAY[elements]`. 42P18 for an empty one: cast it first.
+    /// Builds `ARRAY[elements]`. Fails with 42P18 if there are no elements, because an empty array
+    /// needs an explicit cast.
     pub fn array(&mut self, mut elements: Vec<Expr>) -> SqlResult<Expr> {
         if elements.is_empty() {
             return Err(SqlError::new(
@@ -668,7 +690,7 @@ impl ExprBuilder {
         Ok(Expr::Array { elements, ty })
     }
 
-    /// `array[subscript]`, or a part of a `jsonb`.
+    /// Builds `array[subscript]`. Values of type `jsonb` and `name` can be subscripted too.
     pub fn subscript(&mut self, array: Expr, subscript: Expr) -> SqlResult<Expr> {
         if array.ty() == SqlType::Jsonb {
             return self.jsonb_subscript(array, subscript);
@@ -690,7 +712,8 @@ impl ExprBuilder {
         Ok(Expr::Subscript { array: Box::new(array), subscript: Box::new(subscript), ty })
     }
 
-    /// `array[i][j]…`: of another number of dimensions than there are subscripts it is NULL.
+    /// Builds `array[i][j]…`, which evaluates to NULL if the number of subscripts differs from the
+    /// number of dimensions.
     pub fn subscripts(&mut self, array: Expr, mut subscripts: Vec<Expr>) -> SqlResult<Expr> {
         let several = subscripts.len() > 1 && !array.ty().is_vector();
         let Some(ty) = array.ty().element().filter(|_| several) else {
@@ -705,7 +728,7 @@ impl ExprBuilder {
         Ok(Expr::Subscript { array: Box::new(array), subscript: Box::new(subscript), ty })
     }
 
-    /// A character of a `name`, counted from 0.
+    /// Builds `name[subscript]`, which selects one character, counting from 0.
     fn name_subscript(&mut self, name: Expr, subscript: Expr) -> SqlResult<Expr> {
         let one = || Expr::constant(Datum::Int4(1), SqlType::Int4);
         let subscript = self.coerce(subscript, SqlType::Int4, -1, CastContext::Assignment)?;
@@ -732,7 +755,7 @@ mod tests {
         Expr::constant(Datum::Int4(v), SqlType::Int4)
     }
 
-    /// A value in a type, as `'text'::type`.
+    /// Returns the constant `'text'::ty`.
     fn value(ty: &str, text: &str) -> Expr {
         let ty = SqlType::ALL.into_iter().find(|t| t.info().name == ty).unwrap();
         if text == "NULL" {
@@ -760,7 +783,8 @@ mod tests {
         }
     }
 
-    /// One line of the golden script: operands `type:text` between words.
+    /// Evaluates one call from the golden script: an operator or function name and `type:text`
+    /// operands, separated by ` | `.
     fn answer(call: &str) -> String {
         let mut builder = ExprBuilder::default();
         let operand = |word: &str| {
@@ -777,7 +801,7 @@ mod tests {
                 let args = args.iter().map(|a| operand(a)).collect();
                 shown(builder.call(name, args))
             }
-            [] => panic!("an empty line"),
+            [] => panic!("empty line"),
         }
     }
 

@@ -1,4 +1,5 @@
-//! What of an expression has another value in another session, or at another time.
+//! Volatility analysis: whether an expression's value can differ between sessions, statements or
+//! evaluations.
 
 use basalt_types::SqlType;
 
@@ -7,8 +8,9 @@ use super::function::{Body, Volatility};
 use super::tree::Expr;
 
 impl Expr {
-    /// Whether this node, given its operands, may have another value elsewhere: it is a parameter, looks at the session,
-    /// the catalog or the time, or is volatile.
+    /// Returns whether this node can yield different values for the same operands: it is a
+    /// parameter, it reads the session, the catalog or the clock, or it is volatile. Operands are
+    /// not examined.
     pub fn depends_on_session(&self) -> bool {
         match self {
             Expr::Param { .. } => true,
@@ -21,19 +23,21 @@ impl Expr {
         }
     }
 
-    /// Whether this node is a call that gives another value each time.
+    /// Returns whether this node is a call of a volatile function.
     pub fn is_volatile_call(&self) -> bool {
         matches!(self, Expr::Call { function, .. } if function.volatility == Volatility::Volatile)
     }
 
-    /// Whether evaluating it more or fewer times could be noticed.
+    /// Returns whether the expression contains a volatile call, so that changing how often it is
+    /// evaluated would be observable.
     pub fn is_volatile(&self) -> bool {
         let mut is_volatile = false;
         self.walk(&mut |part| is_volatile |= part.is_volatile_call());
         is_volatile
     }
 
-    /// Whether an operand has a time zone and another one, also a time, has none: they are compared in the session's.
+    /// Returns whether the operands mix `timestamptz` with `date` or `timestamp`, which are
+    /// compared in the session's time zone.
     fn compares_with_zone(&self) -> bool {
         let types: Vec<SqlType> = self.children().into_iter().map(Expr::ty).collect();
         types.contains(&SqlType::TimestampTz)

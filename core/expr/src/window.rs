@@ -1,7 +1,8 @@
-//! The table of window functions that are no aggregates.
+//! The table of window functions other than aggregates.
 //!
-//! All see the rows of a partition in its order. Those of rank look at the peers of a row, `lag` and `lead` at a row
-//! so far away, and the last three at the row's frame.
+//! Each sees the rows of a partition in window order. The ranking functions depend on the current
+//! row's peers, `lag` and `lead` read the row at an offset, and `first_value`, `last_value` and
+//! `nth_value` read the window frame.
 
 use basalt_base::SqlResult;
 use basalt_types::SqlType;
@@ -9,6 +10,7 @@ use basalt_types::SqlType;
 use crate::overload;
 use crate::typecheck::untyped;
 
+/// A built-in window function other than an aggregate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WindowFunction {
     RowNumber,
@@ -24,13 +26,13 @@ pub enum WindowFunction {
     NthValue,
 }
 
-/// A row of the table.
+/// The signature of a window function.
 struct Signature {
     name: &'static str,
     function: WindowFunction,
-    /// How many arguments it has at least and at most.
+    /// The minimum and maximum number of arguments.
     arguments: (usize, usize),
-    /// `None`: that of the first argument.
+    /// The result type, or `None` if it is the type of the first argument.
     result: Option<SqlType>,
 }
 
@@ -65,21 +67,23 @@ impl WindowFunction {
     }
 }
 
-/// Whether `name` is a window function that is no aggregate, whatever its arguments.
+/// Returns whether `name` is a window function other than an aggregate, regardless of argument
+/// types.
 pub fn is_window_function(name: &str) -> bool {
     SIGNATURES.iter().any(|signature| signature.name == name)
 }
 
-/// The function for arguments of these types, and the type of its result.
+/// Resolves a window function call. Returns the function and its result type.
 ///
-/// Errors: 42883 for another number of arguments, 42804 for a literal that could be of any type.
+/// Errors: 42883 for an unknown name or a wrong number of arguments, 42804 if the result type would
+/// come from an untyped literal.
 pub fn resolve_window(name: &str, args: &[SqlType]) -> SqlResult<(WindowFunction, SqlType)> {
     let found = SIGNATURES.iter().find(|signature| {
         let (least, most) = signature.arguments;
         signature.name == name && (least..=most).contains(&args.len())
     });
     let signature = found.ok_or_else(|| overload::no_function(name, args))?;
-    // With a default there are two to tell the type.
+    // With three arguments, the default value can determine the type.
     if signature.result.is_none() && args.len() < 3 && args.first() == Some(&SqlType::Unknown) {
         return Err(untyped());
     }

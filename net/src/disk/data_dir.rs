@@ -1,9 +1,9 @@
-//! The data directory: made if missing, and locked so that no second process touches it.
+//! The data directory, which is created if missing and locked against use by a second process.
 //!
-//! The lock belongs to an open file, so it goes with the process however that ends.
+//! The lock is tied to an open file, so it is released however the process exits.
 //!
-//! The directory holds every row and every user's verifier: others may not look into it. One that exists
-//! keeps the permissions its owner gave it.
+//! The directory contains all rows and password verifiers, so it is created with access for its
+//! owner only. An existing directory keeps its permissions.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
@@ -11,23 +11,24 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Name of the lock file; a dot file, which the instance never sees.
+/// The name of the lock file. Dot files are hidden from the instance.
 const LOCK: &str = ".lock";
-/// A process that was just killed holds its lock until its memory is given back.
+/// How long to wait for the lock. A process that was just killed holds it until its memory has been
+/// released.
 const LOCK_PATIENCE: Duration = Duration::from_secs(5);
 const LOCK_PAUSE: Duration = Duration::from_millis(50);
-/// Permissions of the directories and files made: its owner's alone.
+/// The permissions of new directories and files, which allow access by the owner only.
 pub(super) const DIRECTORY_MODE: u32 = 0o700;
 pub(super) const FILE_MODE: u32 = 0o600;
 
-/// A data directory that this process owns.
+/// A data directory that this process has locked. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     _lock: File,
 }
 
-/// Why a data directory cannot be used.
+/// An error opening or locking a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
     #[error("data directory {} is in use by another process", .0.display())]
@@ -37,8 +38,8 @@ pub enum DataDirError {
 }
 
 impl DataDir {
-    /// Makes the directory if it is missing and locks it. Another process that has it is waited for, for some
-    /// seconds.
+    /// Creates the directory if it is missing and locks it. If another process holds the lock,
+    /// waits up to `LOCK_TIMEOUT` and then fails with `InUse`.
     pub fn lock(path: &Path) -> Result<DataDir, DataDirError> {
         DataDir::lock_within(path, LOCK_PATIENCE)
     }
@@ -68,7 +69,8 @@ impl DataDir {
         }
     }
 
-    /// Makes the directory if it is missing, for its owner alone. Those above it are not its own.
+    /// Creates the directory with owner-only permissions if it is missing. Parent directories get
+    /// default permissions.
     pub fn make(path: &Path) -> io::Result<()> {
         if let Some(above) = path.parent() {
             fs::create_dir_all(above)?;
@@ -79,7 +81,7 @@ impl DataDir {
         }
     }
 
-    /// The absolute path.
+    /// Returns the directory's absolute path.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -90,7 +92,7 @@ fn warn_if_open_to_others(path: &Path) {
     let mode = metadata.permissions().mode() & 0o777;
     if mode & !DIRECTORY_MODE != 0 {
         let (directory, mode) = (path.display(), format!("{mode:o}"));
-        tracing::warn!(%directory, mode, "others may look into the data directory; chmod it to 700");
+        tracing::warn!(%directory, mode, "data directory is accessible to other users; set its mode to 700");
     }
 }
 
@@ -115,7 +117,7 @@ mod tests {
         let first = DataDir::lock(&path).unwrap();
         let second = DataDir::lock_within(&path, Duration::ZERO);
         assert!(matches!(second, Err(DataDirError::InUse(_))));
-        // One that ends is waited for.
+        // A new owner waits for the previous one to exit.
         let next = std::thread::spawn(move || DataDir::lock(&path).is_ok());
         drop(first);
         assert!(next.join().unwrap());

@@ -1,4 +1,4 @@
-//! Disk operations, one at a time, inside one directory.
+//! Synchronous execution of disk operations within one data directory.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -15,7 +15,7 @@ use rustix::fs::FallocateFlags;
 use super::data_dir::{DIRECTORY_MODE, FILE_MODE};
 use crate::fd_limit::patiently;
 
-/// Zeros written by one call when a file is extended.
+/// The block of zeros that one write appends when a file is preallocated.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 /// The open files of one instance.
@@ -28,7 +28,7 @@ pub struct Files {
 #[derive(Debug)]
 struct OpenFile {
     file: File,
-    /// For errors: with the data directory.
+    /// The full path, for error messages.
     path: PathBuf,
 }
 
@@ -39,12 +39,12 @@ impl OpenFile {
 }
 
 impl Files {
-    /// Works inside `root`, an existing directory.
+    /// Creates an executor for operations inside `root`, which must exist.
     pub fn new(root: &Path) -> Files {
         Files { root: root.to_owned(), open: BTreeMap::new() }
     }
 
-    /// Carries out one operation.
+    /// Executes one disk operation, blocking until it completes.
     pub fn run(&mut self, op: &DiskOp) -> DiskResult {
         match op {
             DiskOp::Open { file, path, mode } => self.open(*file, path, *mode),
@@ -85,14 +85,14 @@ impl Files {
         }
     }
 
-    /// Writes without making it durable.
+    /// Writes `data` at `offset` without syncing it.
     pub fn write(&self, file: FileId, offset: u64, data: &[u8]) -> DiskResult {
         let open = self.open_file(file)?;
         open.file.write_all_at(data, offset).map_err(|error| open.failed("write", &error))?;
         Ok(DiskOk::Done)
     }
 
-    /// Makes everything written to a file durable.
+    /// Makes all data written to `file` durable, using `fdatasync`.
     pub fn sync(&self, file: FileId) -> DiskResult {
         let open = self.open_file(file)?;
         open.file.sync_data().map_err(|error| open.failed("sync", &error))?;
@@ -101,7 +101,7 @@ impl Files {
 
     fn open(&mut self, id: FileId, path: &str, mode: OpenMode) -> DiskResult {
         if self.open.contains_key(&id) {
-            return Err(refused(format!("{id:?} is open already")));
+            return Err(refused(format!("{id:?} is already open")));
         }
         let mut options = OpenOptions::new();
         options.read(true).write(true).mode(FILE_MODE);
@@ -141,8 +141,9 @@ impl Files {
         Ok(DiskOk::Read(Bytes::from(buffer)))
     }
 
-    /// Space is taken first; then zeros are written, because a sync after writing into merely reserved space
-    /// still changes metadata.
+    /// Reserves `reserve` bytes of disk space, extends the file to `len` with zeros, and syncs it.
+    /// The zeros are needed because writing to space that is only reserved makes a later sync
+    /// update metadata too.
     fn allocate(&self, id: FileId, len: u64, reserve: u64) -> DiskResult {
         let open = self.open_file(id)?;
         let file = &open.file;
@@ -165,7 +166,8 @@ impl Files {
         Ok(DiskOk::Done)
     }
 
-    /// Dot files and sockets in the directory are the shell's own and not shown.
+    /// Lists the files and subdirectories of `dir` in sorted order. Dot files and sockets belong to
+    /// the host and are omitted. A missing directory is empty.
     fn list(&self, dir: &str) -> DiskResult {
         let failed = |error: io::Error| failed("list", dir, &error);
         let path = self.path(dir)?;
@@ -193,7 +195,7 @@ impl Files {
         self.open.get(&id).ok_or_else(|| not_open(id))
     }
 
-    /// The path inside the directory; nothing leads out of it.
+    /// Resolves `path` relative to the data directory. Fails if it is absolute or contains `..`.
     fn path(&self, path: &str) -> Result<PathBuf, DiskError> {
         let inside = Path::new(path)
             .components()
@@ -201,7 +203,7 @@ impl Files {
         if inside {
             Ok(self.root.join(path))
         } else {
-            Err(refused(format!("path {path:?} leads out of the data directory")))
+            Err(refused(format!("path {path:?} is outside the data directory")))
         }
     }
 }
@@ -237,7 +239,7 @@ mod tests {
     fn read(files: &mut Files, offset: u64, len: u32) -> Bytes {
         match files.run(&DiskOp::ReadAt { file: WAL, offset, len }) {
             Ok(DiskOk::Read(bytes)) => bytes,
-            other => panic!("a read gave {other:?}"),
+            other => panic!("unexpected read result: {other:?}"),
         }
     }
 
@@ -300,7 +302,7 @@ mod tests {
         let file = root.path().join("log").metadata().unwrap();
         assert_eq!(file.len(), 1 << 16);
         assert!(file.blocks() * 512 >= 1 << 20, "{} blocks", file.blocks());
-        // However much room there is, no file is so long; and none is written before.
+        // No file system can reserve this much, and the failure must come before any write.
         let too_much = DiskOp::Allocate { file: WAL, len: 1 << 17, reserve: 1 << 62 };
         assert!(files.run(&too_much).is_err());
         assert_eq!(root.path().join("log").metadata().unwrap().len(), 1 << 16);

@@ -1,4 +1,5 @@
-//! The disk of one instance: its data directory, locked, and the threads that work on it.
+//! Disk I/O for one instance: its locked data directory and the threads that execute its disk
+//! operations.
 
 mod data_dir;
 mod files;

@@ -1,7 +1,8 @@
-//! The threads that work on a disk: one, and another one once statements write temporary files.
+//! The disk threads of an instance: a main thread, and a second one for temporary files that starts
+//! on first use.
 //!
-//! To write more than the disk takes, and to close a large file, lasts long. Whoever waits for the log does not wait for
-//! that, too.
+//! Writing large spill files and closing them can take a long time. A separate thread keeps WAL
+//! writes from queuing after that work.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,7 +18,7 @@ use crate::affinity::Cores;
 use crate::doorbell::Doorbell;
 use crate::platform::Disk;
 
-/// Works on the directory of an instance.
+/// A `Disk` that routes temporary file operations to their own thread.
 #[derive(Debug)]
 pub struct DiskThreads {
     root: PathBuf,
@@ -25,12 +26,12 @@ pub struct DiskThreads {
     cores: Option<Cores>,
     main: DiskThread,
     temporary: Option<DiskThread>,
-    /// The open files of the latter.
+    /// The open temporary files, whose operations go to the `temporary` thread.
     files: BTreeSet<FileId>,
 }
 
 impl DiskThreads {
-    /// As [`DiskThread::start`].
+    /// Starts the main disk thread. The arguments are the same as for [`DiskThread::start`].
     pub fn start(
         root: &Path,
         doorbell: Arc<Doorbell>,
@@ -41,7 +42,8 @@ impl DiskThreads {
         Ok(DiskThreads { root: root.to_owned(), doorbell, cores, main, temporary, files })
     }
 
-    /// The thread for an operation: all those on one file have the same.
+    /// Returns the thread that executes `operation`. All operations on one open file use the same
+    /// thread.
     fn thread_for(&mut self, what: &DiskOp) -> &mut DiskThread {
         let is_temporary = |path: &str| path.split('/').next() == Some(TEMPORARY_DIR);
         let is_there = match what {
@@ -65,11 +67,13 @@ impl DiskThreads {
         }
     }
 
-    /// Without it, all is left to one thread.
+    /// Starts the thread for temporary files. If that fails, the main thread handles them.
     fn start_temporary(&mut self) {
         match DiskThread::start(&self.root, self.doorbell.clone(), self.cores) {
             Ok(thread) => self.temporary = Some(thread),
-            Err(error) => tracing::warn!(%error, "temporary files have no thread of their own"),
+            Err(error) => {
+                tracing::warn!(%error, "could not start temporary file thread; using the main disk thread")
+            }
         }
     }
 }
@@ -124,7 +128,7 @@ mod tests {
             let write = DiskOp::WriteAt { file, offset: 0, data: data.clone(), then: Sync::No };
             assert_eq!(run(&mut disk, write), Ok(DiskOk::Done));
             let read = run(&mut disk, DiskOp::ReadAt { file, offset: 0, len: 10 });
-            assert_eq!(read, Ok(DiskOk::Read(data)), "without a name, too");
+            assert_eq!(read, Ok(DiskOk::Read(data)), "an unlinked file must stay readable");
             assert_eq!(run(&mut disk, DiskOp::Close { file }), Ok(DiskOk::Done));
         }
         assert!(disk.files.is_empty());

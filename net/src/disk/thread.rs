@@ -1,8 +1,8 @@
-//! The thread that waits for the disk so that the reactor does not.
+//! A background thread for blocking disk I/O, so that the reactor never waits for the disk.
 //!
-//! One thread, one queue: operations run in the order submitted, so those on one file do. Writes that
-//! ask to be durable and stand next to each other in the queue share their syncs: all are written,
-//! each file is synced once, then all are reported. While one sync runs the next batch gathers.
+//! The thread has one queue, so operations run in submission order. Consecutive durable writes are
+//! group-committed: all are written, each file is synced once, and then all are reported. The next
+//! batch accumulates while a sync is in progress.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -37,7 +37,8 @@ impl Done {
     }
 }
 
-/// A disk served by a thread. Dropping it finishes what was submitted.
+/// A `Disk` that executes operations on a dedicated thread. Dropping it waits for all submitted
+/// operations.
 #[derive(Debug)]
 pub struct DiskThread {
     requests: Option<Sender<Request>>,
@@ -46,8 +47,8 @@ pub struct DiskThread {
 }
 
 impl DiskThread {
-    /// Serves the directory `root`; rings `doorbell` after completions. With `cores` it runs on these,
-    /// whatever the thread that starts it is pinned to.
+    /// Starts a thread for the directory `root` that rings `doorbell` when operations complete.
+    /// With `cores`, the thread uses that affinity instead of inheriting the caller's.
     pub fn start(
         root: &Path,
         doorbell: Arc<Doorbell>,
@@ -61,7 +62,7 @@ impl DiskThread {
         let thread =
             std::thread::Builder::new().name("basalt-disk".to_owned()).spawn(move || {
                 if let Some(error) = cores.and_then(|cores| cores.take().err()) {
-                    tracing::warn!(%error, "the disk shares the core of its instance");
+                    tracing::warn!(%error, "could not set disk thread affinity; sharing the instance's core");
                 }
                 serve(files, &receiver, &reports);
             })?;
@@ -71,8 +72,8 @@ impl DiskThread {
 
 impl Disk for DiskThread {
     fn submit(&mut self, op: OpId, what: DiskOp) {
-        let sender = self.requests.as_ref().expect("taken only by drop");
-        sender.send((op, what)).expect("the thread ends after its sender");
+        let sender = self.requests.as_ref().expect("the sender exists until drop");
+        sender.send((op, what)).expect("the disk thread outlives its sender");
     }
 
     fn has_done(&self) -> bool {
@@ -112,7 +113,8 @@ fn serve(mut files: Files, requests: &Receiver<Request>, done: &Done) {
     }
 }
 
-/// Carries out writes, with one sync a file for those that ask for one.
+/// Executes a batch of writes, then syncs each file with a durable write once. A failed sync fails
+/// all durable writes to that file.
 fn write_all(files: &Files, writes: Vec<Request>) -> Vec<(OpId, DiskResult)> {
     let mut results = Vec::with_capacity(writes.len());
     let mut unsynced = BTreeSet::new();
@@ -156,7 +158,7 @@ mod tests {
         let file = FileId(1);
         disk.submit(OpId(0), DiskOp::Open { file, path: "a".into(), mode: OpenMode::Create });
         for number in 1..=100u64 {
-            // Every third write goes to a file that is not open and fails alone.
+            // Every third write targets a file that is not open, and must not affect the others.
             let file = if number % 3 == 0 { FileId(2) } else { file };
             let data = Bytes::from(vec![number as u8; 10]);
             let then = if number % 2 == 0 { Sync::Data } else { Sync::No };
@@ -183,13 +185,13 @@ mod tests {
             let mut numbers = 0..1024;
             assert!(
                 numbers.any(|core| Cores::only(core).unwrap().take().is_ok()),
-                "no core at all"
+                "no core is available"
             );
             let root = tempfile::tempdir().unwrap();
             let mut disk = DiskThread::start(root.path(), Arc::default(), Some(cores)).unwrap();
             disk.submit(OpId(0), DiskOp::List { dir: "".into() });
             wait_for(&mut disk, 1);
-            // Those of other tests are not bound either.
+            // The disk threads of concurrently running tests are not pinned either.
             let mut seen = 0;
             for task in std::fs::read_dir("/proc/self/task").unwrap() {
                 let Ok(status) = std::fs::read_to_string(task.unwrap().path().join("status"))

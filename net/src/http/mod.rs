@@ -1,4 +1,5 @@
-//! The HTTP port: metrics, health and the cluster page. `GET` only, one request a connection.
+//! The HTTP server for metrics, health checks and the cluster page. It supports only `GET`, with
+//! one request per connection.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -12,16 +13,16 @@ use crate::clients::accept_each;
 use crate::inbox::{Inbox, Input};
 use crate::platform::{Encryption, Platform, Writer, within, write_all};
 
-/// Connections served at once; more are closed.
+/// The maximum number of concurrent connections. Further ones are closed.
 const CONNECTIONS_MAX: usize = 64;
-/// A request head beyond this is refused.
+/// The maximum size of a request line and its headers, in bytes.
 const HEAD_BYTES_MAX: usize = 8 << 10;
-/// A whole exchange must end within this.
+/// The timeout for a whole connection, from accept to close.
 const EXCHANGE_WITHIN: Duration = Duration::from_secs(10);
 
 const PAGE: &str = include_str!("page.html");
 
-/// Accepts HTTP connections until the runtime ends.
+/// Accepts and serves HTTP connections until the runtime stops.
 pub async fn accept<P: Platform, M: 'static>(
     platform: P,
     inbox: Rc<Inbox<P, M>>,
@@ -54,8 +55,8 @@ async fn exchange<P: Platform, M>(
         match parse(&head) {
             Request::Partial if head.len() < HEAD_BYTES_MAX => {}
             Request::Get(path) => break route(&inbox, &path).await,
-            Request::OtherMethod => break Answer::text(405, "only GET is served here\n"),
-            Request::Partial | Request::Bad => break Answer::text(400, "not an HTTP request\n"),
+            Request::OtherMethod => break Answer::text(405, "only GET is supported\n"),
+            Request::Partial | Request::Bad => break Answer::text(400, "malformed HTTP request\n"),
         }
         let read = poll_fn(|context| {
             inbox.poll_read(&mut reader, context, |bytes| head.extend_from_slice(bytes))
@@ -65,7 +66,7 @@ async fn exchange<P: Platform, M>(
     if write_all(&mut writer, answer.encode()).await.is_ok() {
         let _ = poll_fn(|context| writer.poll_shutdown(context)).await;
     }
-    // Until the other side has closed, so that nothing of the answer is lost to a reset.
+    // Wait for the client to close, because a reset could discard part of the response.
     while let Ok(Some(())) = poll_fn(|context| inbox.poll_read(&mut reader, context, |_| ())).await
     {
     }
@@ -109,7 +110,7 @@ async fn route<P: Platform, M>(inbox: &Inbox<P, M>, path: &str) -> Answer {
             Some(body) => Answer { status: 200, kind: "application/json", body },
             None => Answer::stopping(),
         },
-        _ => Answer::text(404, "no such page\n"),
+        _ => Answer::text(404, "not found\n"),
     }
 }
 
@@ -138,7 +139,7 @@ impl Answer {
     }
 
     fn stopping() -> Answer {
-        Answer::text(503, "the instance is stopping\n")
+        Answer::text(503, "the instance is shutting down\n")
     }
 
     fn encode(&self) -> Bytes {

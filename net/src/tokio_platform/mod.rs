@@ -1,4 +1,4 @@
-//! [`Platform`] on tokio: a current-thread runtime and a disk thread for each instance.
+//! The production [`Platform`]: a current-thread tokio runtime and disk threads for each instance.
 
 mod socket;
 mod tls;
@@ -20,23 +20,24 @@ pub use socket::{ReadHalf, SocketListener, WriteHalf};
 pub use tls::{Tls, TlsError};
 use tokio::sync::watch;
 
-/// How long a connect may take.
+/// The timeout for connecting to a peer, including TLS.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// Tasks run between two looks at the sockets: a turn should see a whole burst.
+/// The number of tasks that run between polls of the sockets. It is large so that one turn sees a
+/// whole burst.
 const TASKS_A_POLL: u32 = 512;
 
-/// The real world, as one instance sees it.
+/// The [`Platform`] that uses the real clocks, network and disk.
 #[derive(Clone, Debug)]
 pub struct TokioPlatform {
     data_dir: Arc<PathBuf>,
-    /// Where the disk's thread runs; where its starter does if `None`.
+    /// The CPU affinity of the disk threads. With `None`, they inherit that of the starting thread.
     disk_cores: Option<Cores>,
-    /// `None`: nothing is encrypted.
+    /// The current TLS configuration, or `None` if TLS is disabled.
     tls: Option<watch::Receiver<Tls>>,
 }
 
 impl TokioPlatform {
-    /// `data_dir` must be locked by the caller for as long as the platform is used.
+    /// Creates a platform. The caller must hold the lock on `data_dir` for as long as it is used.
     pub(crate) fn new(
         data_dir: PathBuf,
         disk_cores: Option<Cores>,
@@ -50,23 +51,24 @@ impl TokioPlatform {
     }
 }
 
-/// Runs a reactor's future on this thread, as a task of a fresh runtime: a task is woken without the
-/// system call that waking a runtime's outermost future costs.
+/// Runs a reactor's future on this thread in a new runtime. The future is spawned as a task,
+/// because waking a task avoids the system call needed to wake a runtime's outermost future.
 pub fn block_on<T: 'static>(future: impl Future<Output = T> + 'static) -> io::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .event_interval(TASKS_A_POLL)
         .build_local(tokio::runtime::LocalOptions::default())?;
-    // The reactor yields by itself; tokio's budget would make writable sockets look full.
+    // The reactor yields explicitly, and tokio's cooperative budget would make writable sockets
+    // appear full.
     let task = runtime.spawn_local(tokio::task::unconstrained(future));
     runtime.block_on(task).map_err(io::Error::other)
 }
 
-/// Randomness of the system, good for keys.
+/// Returns 32 cryptographically secure random bytes from the operating system.
 pub fn fresh_seed() -> [u8; 32] {
     let mut seed = [0; 32];
     let read = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut seed));
-    read.expect("the system has a source of randomness");
+    read.expect("/dev/urandom must be readable");
     seed
 }
 

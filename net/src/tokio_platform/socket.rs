@@ -1,4 +1,4 @@
-//! TCP, plain or encrypted, and Unix sockets behind one type.
+//! Common socket types for plain TCP, TLS and Unix sockets.
 
 use std::io::{self, IoSlice};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -14,9 +14,10 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream, lo
 use super::tls::{Admitted, EncryptedWriter, Shared, Tls};
 use crate::platform::{Listener, Reader, Writer};
 
-/// Connections that wait to be accepted.
+/// The length of the kernel's queue of pending TCP connections.
 const BACKLOG: u32 = 4096;
-/// Sent bytes that are not acknowledged for so long end a peer's connection.
+/// The `TCP_USER_TIMEOUT` of outbound peer connections: how long sent data may stay unacknowledged
+/// before the connection fails.
 const PEER_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The receiving half of a socket.
@@ -35,7 +36,7 @@ pub enum WriteHalf {
     Encrypted(EncryptedWriter),
 }
 
-/// The halves of a connection.
+/// Splits a plain or encrypted connection into its read and write halves.
 pub fn halves(admitted: Admitted) -> (ReadHalf, WriteHalf) {
     match admitted {
         Admitted::Plain(stream) => {
@@ -88,7 +89,7 @@ impl Writer for WriteHalf {
     }
 }
 
-/// A listening socket. A socket file goes when its listener does.
+/// A listening TCP or Unix socket. Dropping it removes a Unix socket's file.
 #[derive(Debug)]
 pub enum SocketListener {
     Tcp(TcpListener),
@@ -96,7 +97,7 @@ pub enum SocketListener {
 }
 
 impl SocketListener {
-    /// Listens on the first address `host:port` resolves to.
+    /// Listens on the first address that `host:port` resolves to.
     pub async fn tcp(address: &str) -> io::Result<SocketListener> {
         let address = lookup_host(address).await?.next().ok_or_else(unresolved)?;
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
@@ -105,8 +106,8 @@ impl SocketListener {
         Ok(SocketListener::Tcp(socket.listen(BACKLOG)?))
     }
 
-    /// Listens on a socket file that only its owner can open. A file left by a dead process is
-    /// replaced, one that somebody answers on is not.
+    /// Listens on a Unix socket file that only its owner can open. A stale file from a dead process
+    /// is replaced, but a socket that still accepts connections fails with `AddrInUse`.
     pub fn unix(path: &Path) -> io::Result<SocketListener> {
         let address = SockAddr::unix(path)?;
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
@@ -117,7 +118,7 @@ impl SocketListener {
             std::fs::remove_file(path)?;
         }
         socket.bind(&address)?;
-        // Before `listen`, so that nobody connects before the file is closed to others.
+        // Permissions are set before `listen`, so that no other user can connect in between.
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
         socket.listen(128)?;
         socket.set_nonblocking(true)?;
@@ -134,7 +135,8 @@ impl Listener for SocketListener {
         match self {
             SocketListener::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
-                // These fail only if the client is gone already, which reading will show.
+                // These fail only if the client has already disconnected, which the first read
+                // reports.
                 let _ = stream.set_nodelay(true);
                 let _ = SockRef::from(&stream).set_keepalive(true);
                 let (reader, writer) = halves(Admitted::Plain(stream));
@@ -167,7 +169,8 @@ impl Drop for SocketListener {
     }
 }
 
-/// Connects to the first of a peer's addresses that answers.
+/// Connects to the first reachable address that `address` resolves to, using TLS if `tls` is
+/// configured for peers.
 pub async fn connect(address: &str, tls: Option<Tls>) -> io::Result<(ReadHalf, WriteHalf)> {
     let mut failure = unresolved();
     for resolved in lookup_host(address).await? {
@@ -189,5 +192,5 @@ pub async fn connect(address: &str, tls: Option<Tls>) -> io::Result<(ReadHalf, W
 }
 
 fn unresolved() -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, "the host name has no address")
+    io::Error::new(io::ErrorKind::NotFound, "host name did not resolve to any address")
 }

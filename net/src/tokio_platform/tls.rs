@@ -1,13 +1,14 @@
-//! TLS for clients and between instances, by rustls.
+//! TLS for client and peer connections, implemented with rustls.
 //!
-//! A port serves both who begins TLS and who does not, so that encryption can be introduced while a cluster runs:
+//! Every port accepts both TLS and plaintext, so encryption can be rolled out to a running cluster:
 //!
 //! ```text
-//!   PostgreSQL      SSLRequest ──►  ◄── 'S'  ClientHello …     anything else: as it is
-//!   HTTP, peers     ClientHello …                              anything else: as it is
+//!   PostgreSQL      SSLRequest ──►  ◄── 'S'  ClientHello …     anything else: plaintext
+//!   HTTP, peers     ClientHello …                              anything else: plaintext
 //! ```
-//! With authorities given, this instance dials others with TLS only, and only those whose certificate one of them has
-//! signed for the name or address that is dialled.
+//!
+//! If CA certificates are configured, outbound peer connections require TLS, and the peer's
+//! certificate must be signed by one of those CAs for the dialed name or address.
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice};
@@ -27,15 +28,15 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::platform::Encryption;
 
-/// PostgreSQL's requests for TLS and for GSSAPI encryption.
+/// PostgreSQL's SSLRequest and GSSENCRequest messages.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
-/// Between the first two looks at a request that has not come as a whole. Each pause is twice the one before.
+/// The initial delay between peeks at a partially received request. It doubles on each retry.
 const PEEK_PAUSE: Duration = Duration::from_millis(2);
-/// After a pause as long as this nobody waits for the rest.
+/// The longest such delay, after which the connection is treated as plaintext.
 const PEEK_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Certificates, key and authorities in force; cheap to clone.
+/// A TLS configuration: the certificate chain, private key and trusted CAs. It is cheap to clone.
 #[derive(Clone)]
 pub struct Tls {
     acceptor: TlsAcceptor,
@@ -48,24 +49,24 @@ impl std::fmt::Debug for Tls {
     }
 }
 
-/// Why texts in PEM cannot be used.
+/// An error loading a TLS configuration from PEM data.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    #[error("the certificate file holds no certificate")]
+    #[error("the certificate file contains no certificate")]
     NoCertificate,
-    #[error("the certificate file: {0}")]
+    #[error("invalid certificate file: {0}")]
     Certificate(rustls::pki_types::pem::Error),
-    #[error("the key file holds no private key that can be read: {0}")]
+    #[error("the key file contains no valid private key: {0}")]
     Key(rustls::pki_types::pem::Error),
-    #[error("the file of authorities: {0}")]
+    #[error("invalid CA file: {0}")]
     Authority(String),
-    #[error("certificate and key cannot be used: {0}")]
+    #[error("invalid certificate or key: {0}")]
     Unusable(#[from] rustls::Error),
 }
 
 impl Tls {
-    /// Reads PEM texts: the own certificate with those between it and its authority, its key, and the authorities that
-    /// other instances' certificates are checked by.
+    /// Loads a configuration from PEM data: this instance's certificate chain, its private key, and
+    /// optionally the CA certificates for verifying peers.
     pub fn new(
         certificates: &[u8],
         key: &[u8],
@@ -79,7 +80,7 @@ impl Tls {
         let key = PrivateKeyDer::from_pem_slice(key).map_err(TlsError::Key)?;
         #[expect(
             deprecated,
-            reason = "key exchange for the time after quantum computers takes minutes to build"
+            reason = "the provider with post-quantum key exchange takes minutes to build"
         )]
         let provider = Arc::new(ring::default_provider());
         let server = ServerConfig::builder_with_provider(provider.clone())
@@ -96,11 +97,13 @@ impl Tls {
         Ok(Tls { acceptor: TlsAcceptor::from(Arc::new(server)), connector: connector.transpose()? })
     }
 
-    /// Encrypts an accepted connection if its other side asks for that.
+    /// Performs the server side of a TLS handshake if the client requests one, and otherwise
+    /// returns the plain stream.
     pub async fn admit(&self, mut stream: TcpStream, how: Encryption) -> io::Result<Admitted> {
         let asks = match how {
             Encryption::AtOnce => {
-                // A handshake record of any version; no frame of a peer and no request begins so.
+                // These bytes start a TLS handshake record of any version, and never a peer hello
+                // or an HTTP request.
                 begins_with(&stream, &[&[0x16, 0x03]]).await?
             }
             Encryption::OnRequest => is_requested(&mut stream).await?,
@@ -112,7 +115,8 @@ impl Tls {
         Ok(Admitted::Encrypted(Shared::new(encrypted.into())))
     }
 
-    /// Encrypts a connection to the peer at `host:port`, if instances talk so.
+    /// Performs the client side of a TLS handshake with the peer at `host:port`. Returns the plain
+    /// stream if no CAs are configured.
     pub async fn dialled(&self, stream: TcpStream, address: &str) -> io::Result<Admitted> {
         let Some(connector) = &self.connector else { return Ok(Admitted::Plain(stream)) };
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
@@ -130,12 +134,13 @@ fn roots(authorities: &[u8]) -> Result<RootCertStore, TlsError> {
         roots.add(authority).map_err(|error| TlsError::Authority(error.to_string()))?;
     }
     if roots.is_empty() {
-        return Err(TlsError::Authority("it holds no certificate".to_owned()));
+        return Err(TlsError::Authority("no certificate found".to_owned()));
     }
     Ok(roots)
 }
 
-/// Whether the other side begins with one of these texts, all of one length. Nothing is taken.
+/// Returns whether the stream starts with one of `prefixes`, which must have equal lengths.
+/// Consumes nothing.
 async fn begins_with(stream: &TcpStream, texts: &[&[u8]]) -> io::Result<bool> {
     let mut head = vec![0; texts.first().map_or(0, |text| text.len())];
     let (mut before, mut pause) = (0, PEEK_PAUSE);
@@ -147,7 +152,7 @@ async fn begins_with(stream: &TcpStream, texts: &[&[u8]]) -> io::Result<bool> {
         if len == head.len() {
             return Ok(true);
         }
-        // What is there already ends the next look at once.
+        // A peek returns immediately while any data is buffered, so sleep to avoid spinning.
         if len == before {
             if pause > PEEK_PAUSE_MAX {
                 return Ok(false);
@@ -159,7 +164,8 @@ async fn begins_with(stream: &TcpStream, texts: &[&[u8]]) -> io::Result<bool> {
     }
 }
 
-/// Whether a PostgreSQL client asks for TLS, which it is then told to begin.
+/// Answers a PostgreSQL client's encryption requests, accepting TLS and declining GSSAPI. Returns
+/// whether a TLS handshake follows.
 async fn is_requested(stream: &mut TcpStream) -> io::Result<bool> {
     while begins_with(stream, &[&SSL_REQUEST, &GSS_REQUEST]).await? {
         let mut head = [0; 8];
@@ -173,13 +179,13 @@ async fn is_requested(stream: &mut TcpStream) -> io::Result<bool> {
     Ok(false)
 }
 
-/// A connection whose other side has been asked.
+/// A TCP connection after TLS negotiation.
 pub enum Admitted {
     Plain(TcpStream),
     Encrypted(Shared),
 }
 
-/// An encrypted connection: the reading and the writing task have one each.
+/// A TLS stream that is shared by a connection's read and write halves.
 #[derive(Clone, Debug)]
 pub struct Shared(Rc<RefCell<TlsStream<TcpStream>>>);
 
@@ -197,11 +203,12 @@ impl Shared {
     }
 }
 
-/// The sending half. Bytes count as written once they have left encrypted, so that no caller has to flush.
+/// The write half of a TLS stream. Bytes are reported as written only once they have been encrypted
+/// and passed to the socket, so callers never need to flush.
 #[derive(Debug)]
 pub struct EncryptedWriter {
     stream: Shared,
-    /// Taken from the front of the chunks, and not yet on their way.
+    /// The plaintext bytes that rustls has accepted but not yet flushed.
     taken: usize,
 }
 
@@ -210,7 +217,8 @@ impl EncryptedWriter {
         EncryptedWriter { stream, taken: 0 }
     }
 
-    /// After [`Poll::Pending`] the next call must have the same bytes in front.
+    /// Writes and flushes a prefix of `chunks`. After [`Poll::Pending`], the next call must start
+    /// with the same bytes.
     pub fn poll_write(
         &mut self,
         context: &mut Context<'_>,
@@ -230,7 +238,7 @@ impl EncryptedWriter {
 }
 
 impl Drop for EncryptedWriter {
-    /// As with a socket's half: the other side hears that no more will come.
+    /// Signals the end of the stream to the peer, as dropping a plain socket's write half does.
     fn drop(&mut self) {
         let _ = self.poll_shutdown(&mut Context::from_waker(Waker::noop()));
     }

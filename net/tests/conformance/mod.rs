@@ -1,4 +1,4 @@
-//! The shell on tokio keeps the promises of the seam: the examination of `basalt-core`, over real sockets.
+//! Runs the runtime conformance suite of `basalt-core` against the tokio host, over real sockets.
 
 use std::thread;
 
@@ -39,7 +39,7 @@ fn start_examiner(data_dir: &Path, listen: &str, other: &str) -> Running {
     start_machine(data_dir, config, None, Neighbours::none(), make).unwrap()
 }
 
-/// Does what the machine tells it until the exam is over.
+/// Acts as the scripted client of the conformance machine until the suite reports its result.
 fn play(address: &str) -> Result<(), String> {
     let mut puppet = Puppet::default();
     let mut buffer = vec![0; 64 << 10];
@@ -69,7 +69,7 @@ fn the_shell_passes_the_examination() {
     let examiner = start_examiner(dirs[0].path(), "127.0.0.1:0", &address);
     let back = dirs[1].path().to_owned();
     let back = thread::spawn(move || {
-        // It is told to stop, and somebody starts it again.
+        // The suite tells this instance to stop, and this thread restarts it.
         other.ended.recv_timeout(2 * PATIENCE).unwrap().unwrap();
         other.thread.join();
         start_examiner(&back, &address, "")

@@ -1,4 +1,4 @@
-//! Arrays: their bounds, and to and from text.
+//! Array functions: dimensions, searching, modification, and conversion to and from text.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -17,11 +17,12 @@ const INT4: SqlType = SqlType::Int4;
 const INT8: SqlType = SqlType::Int8;
 const BOOL: SqlType = SqlType::Bool;
 
-/// The function that shows elements. The builder makes text of those whose representation does not say how.
+/// The name of `array_to_string`. The builder first casts elements to text if they cannot be
+/// formatted without their type.
 pub(crate) const ARRAY_TO_STRING: &str = "array_to_string";
 
 pub(super) static ROWS: &[Function] = &[
-    // Functions that return sets give them as arrays.
+    // Set-returning functions return their rows as an array.
     row(1067, "generate_series", &[INT4, INT4], SqlType::Int4Array, series),
     row(1066, "generate_series", &[INT4, INT4, INT4], SqlType::Int4Array, series),
     row(1069, "generate_series", &[INT8, INT8], SqlType::Int8Array, series),
@@ -62,7 +63,7 @@ pub(super) static ROWS: &[Function] = &[
     row(16_390, "pg_options_to_table_name", &[SqlType::TextArray], SqlType::TextArray, |a, _| {
         options(a, |name, _| Some(name))
     }),
-    // Over arrays of any type, which the builder has given one type in common.
+    // Polymorphic functions. The builder has coerced their arguments to a common element type.
     row(378, "array_append", &[ANY_ARRAY, ANY], SAME_ARRAY, |a, _| extended(&a[0], &a[1], false))
         .sees_nulls(),
     row(379, "array_prepend", &[ANY, ANY_ARRAY], SAME_ARRAY, |a, _| extended(&a[1], &a[0], true))
@@ -133,7 +134,7 @@ pub(super) static ROWS: &[Function] = &[
         },
     )
     .sees_nulls(),
-    // What is filled with comes as an array of one element.
+    // The fill value is passed as a one-element array.
     row(1193, "array_fill", &[ANY_ARRAY, SqlType::Int4Array], SAME_ARRAY, |a, _| filled(a))
         .sees_nulls(),
     row(
@@ -157,7 +158,7 @@ pub(super) static ROWS: &[Function] = &[
         .sees_nulls(),
 ];
 
-/// The array that a part is assigned to: NULL is an empty one.
+/// Returns the array being assigned to, treating NULL as an empty array.
 fn changed(args: &[Datum]) -> SqlResult<Array> {
     if args[0].is_null() { Ok(Array::from([])) } else { array(args, 0).cloned() }
 }
@@ -173,7 +174,8 @@ fn assigned_subscripts(args: &[Datum], at: usize) -> SqlResult<Vec<i32>> {
     elements(args, at)?.iter().map(subscript).collect()
 }
 
-/// An array of given lengths, with the same value everywhere.
+/// Implements `array_fill`: builds an array of the given dimensions with one value in every
+/// position.
 fn filled(args: &[Datum]) -> SqlResult<Datum> {
     let null = |message: &str| SqlError::new(SqlState::NullValueNotAllowed, message);
     if args[1..].iter().any(Datum::is_null) {
@@ -194,7 +196,7 @@ fn filled(args: &[Datum]) -> SqlResult<Datum> {
         elements(args, at)?.iter().map(number).collect()
     };
     let lengths = numbers(1)?;
-    // Their number is refused before the bounds are looked at.
+    // Too many dimensions must be reported before the lower bounds are checked.
     Lengths::new(&vec![1; lengths.len()])?;
     let lower_bounds = if args.len() > 2 { numbers(2)? } else { vec![1; lengths.len()] };
     if lower_bounds.len() != lengths.len() {
@@ -206,7 +208,10 @@ fn filled(args: &[Datum]) -> SqlResult<Datum> {
     Ok(Datum::Array(Array::new(lengths, vec![value; lengths.elements()])))
 }
 
-/// The lengths of a new array. Errors: 54000 for a dimension that is negative or too long, even if another one is empty.
+/// Validates the dimensions of a new array.
+///
+/// Errors: 54000 if a dimension is negative or too long, even if another one is empty; 0A000 if a
+/// lower bound is not 1.
 fn checked_lengths(lengths: &[i64], lower_bounds: &[i64]) -> SqlResult<Lengths> {
     let fits = |number: i64| i32::try_from(number).is_ok();
     let mut product = 1;
@@ -228,8 +233,8 @@ fn checked_lengths(lengths: &[i64], lower_bounds: &[i64]) -> SqlResult<Lengths> 
     Ok(checked)
 }
 
-/// The number of the range that a value is in, where an array has the lower bounds of all but the first, in their
-/// order.
+/// Implements `width_bucket(operand, thresholds)`: returns the number of sorted thresholds that are
+/// less than or equal to the operand.
 fn bucket(args: &[Datum]) -> SqlResult<Datum> {
     let bounds = array(args, 1)?;
     if bounds.is_nested() {
@@ -245,7 +250,7 @@ fn bucket(args: &[Datum]) -> SqlResult<Datum> {
     count(bounds.partition_point(is_reached))
 }
 
-/// An array of one dimension with one more element, in front or behind; NULL has none.
+/// Prepends or appends one element to a one-dimensional array. A NULL array counts as empty.
 fn extended(list: &Datum, element: &Datum, in_front: bool) -> SqlResult<Datum> {
     let list: &[Datum] = match list {
         Datum::Array(list) if list.is_nested() => {
@@ -261,16 +266,16 @@ fn extended(list: &Datum, element: &Datum, in_front: bool) -> SqlResult<Datum> {
     Ok(Datum::Array(left.iter().chain(right).cloned().collect()))
 }
 
-/// Both arrays as one; NULL has no elements, but two of it are NULL.
+/// Concatenates two arrays. A NULL array counts as empty, but the result is NULL if both are NULL.
 fn joined(left: &Datum, right: &Datum) -> SqlResult<Datum> {
     match (left, right) {
         (Datum::Null, other) | (other, Datum::Null) => Ok(other.clone()),
         (Datum::Array(left), Datum::Array(right)) => Array::concat(left, right).map(Datum::Array),
-        _ => Err(SqlError::internal("an array is none")),
+        _ => Err(SqlError::internal("argument is not an array")),
     }
 }
 
-/// Whether two elements of one type are not distinct.
+/// Returns whether two elements of the same type are equal under IS NOT DISTINCT FROM.
 fn is_same(a: &Datum, b: &Datum) -> bool {
     match (a.is_null(), b.is_null()) {
         (false, false) => compare::equal(SqlType::Unknown, a, b),
@@ -278,27 +283,29 @@ fn is_same(a: &Datum, b: &Datum) -> bool {
     }
 }
 
-/// The elements of an array of one dimension; 0A000 where there are more, with what was asked for.
-fn list<'a>(args: &'a [Datum], what: &str) -> SqlResult<&'a [Datum]> {
+/// Returns the elements of the first argument. Fails with 0A000, naming `operation`, if the array
+/// is multidimensional.
+fn list<'a>(args: &'a [Datum], operation: &str) -> SqlResult<&'a [Datum]> {
     let array = array(args, 0)?;
     if array.is_nested() {
-        return Err(SqlError::unsupported(format_args!("{what} multidimensional arrays")));
+        return Err(SqlError::unsupported(format_args!("{operation} multidimensional arrays")));
     }
     Ok(array)
 }
 
-/// The subscripts of the elements that are the second argument.
+/// Returns the subscripts at which the first argument contains the second.
 fn places(args: &[Datum]) -> SqlResult<impl Iterator<Item = SqlResult<Datum>>> {
     let all = list(args, "searching for elements in")?;
     let found = all.iter().enumerate().filter(|(_, one)| is_same(one, &args[1]));
     Ok(found.map(|(at, _)| count(at + 1)))
 }
 
-/// The first subscript of the second argument, from the third one on.
+/// Implements `array_position`: returns the first subscript of the second argument, starting the
+/// search at the optional third argument.
 fn position(args: &[Datum]) -> SqlResult<Datum> {
     let first = match args.get(2) {
         _ if args[0].is_null() || elements(args, 0)?.is_empty() => return Ok(Datum::Null),
-        // A NULL is not looked for where there is none.
+        // A search for NULL in an array without NULLs returns before the start position is checked.
         Some(Datum::Null) if args[1].is_null() && places(args)?.next().is_none() => 1,
         Some(Datum::Null) if !array(args, 0)?.is_nested() => {
             let message = "initial position must not be null";
@@ -314,7 +321,7 @@ fn position(args: &[Datum]) -> SqlResult<Datum> {
     places(args)?.find(behind).unwrap_or(Ok(Datum::Null))
 }
 
-/// An array without so many elements at its end.
+/// Implements `trim_array`: removes the last `n` elements.
 fn trimmed(args: &[Datum]) -> SqlResult<Datum> {
     let (all, less) = (array(args, 0)?, integer(args, 1)?);
     let length = all.lengths().first().copied().unwrap_or(0);
@@ -327,7 +334,7 @@ fn trimmed(args: &[Datum]) -> SqlResult<Datum> {
     }
 }
 
-/// An element by the order of its type. NULL is not in a set of them.
+/// An array element that is ordered by its SQL type, for use in sets. It must not be NULL.
 struct Value<'a>(&'a Datum);
 
 impl PartialEq for Value<'_> {
@@ -354,14 +361,15 @@ fn values(args: &[Datum], at: usize) -> SqlResult<BTreeSet<Value<'_>>> {
     Ok(elements(args, at)?.iter().filter(|value| !value.is_null()).map(Value).collect())
 }
 
-/// Whether array `all` has each element of array `some`; NULL is in none.
-fn has_all(args: &[Datum], all: usize, some: usize) -> SqlResult<Datum> {
-    let (known, wanted) = (values(args, all)?, elements(args, some)?);
+/// Returns whether the argument at index `container` has every element of the argument at index
+/// `contained`. A NULL element is never contained.
+fn has_all(args: &[Datum], container: usize, some: usize) -> SqlResult<Datum> {
+    let (known, wanted) = (values(args, container)?, elements(args, some)?);
     let is_there = |value: &Datum| !value.is_null() && known.contains(&Value(value));
     Ok(Datum::Bool(wanted.iter().all(is_there)))
 }
 
-/// A part of each option, which is written `name=value`, or as a name alone.
+/// Maps each option, written as `name=value` or just `name`, to the part that `part` selects.
 fn options(
     args: &[Datum],
     part: for<'a> fn(&'a str, Option<&'a str>) -> Option<&'a str>,
@@ -403,14 +411,16 @@ fn subscripts(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
     Ok(Datum::Array(numbers.into()))
 }
 
-/// How long the dimension is that the second argument names; `None` if there is none.
+/// Returns the length of the dimension given by the second argument, or `None` if it does not
+/// exist.
 fn length_of(args: &[Datum]) -> SqlResult<Option<usize>> {
     let dimension = usize::try_from(integer(args, 1)? - 1).ok();
     let lengths = array(args, 0)?.lengths();
     Ok(dimension.and_then(|dimension| lengths.get(dimension).copied()))
 }
 
-/// A bound of a dimension; NULL if there is none.
+/// Returns a bound computed from the length of the requested dimension, or NULL if the dimension
+/// does not exist.
 fn bound(args: &[Datum], of_length: fn(usize) -> usize) -> SqlResult<Datum> {
     length_of(args)?.map_or(Ok(Datum::Null), |length| count(of_length(length)))
 }
@@ -450,7 +460,7 @@ fn from_text(args: &[Datum]) -> SqlResult<Datum> {
         Some(_) => Some(text(args, 2)?),
     };
     let element = |part: &str| if Some(part) == null { Datum::Null } else { Datum::text(part) };
-    // One more than an array may have, to see that there are too many.
+    // Taking one element more than the limit is enough to detect that it is exceeded.
     let enough = limits::ARRAY_ELEMENTS_MAX + 1;
     let parts: Vec<Datum> = match &args[1] {
         _ if s.is_empty() => Vec::new(),

@@ -1,8 +1,9 @@
-//! Functions that ask the catalog or the session's settings: rows only, their answers come through
-//! [`crate::expr::CatalogFunctions`].
+//! Declarations of the functions that read the catalog or session settings. They are evaluated
+//! through [`crate::expr::CatalogFunctions`].
 //!
-//! Where PostgreSQL takes `pg_node_tree`, these take `text`. The input functions of `regclass` and its relatives find
-//! an object by its name, the output functions by its oid.
+//! Parameters of type `pg_node_tree` in PostgreSQL are `text` in Basalt. The input functions of
+//! `regclass` and the other object identifier types look up an object by name, and the output
+//! functions look it up by OID.
 
 use basalt_types::SqlType;
 
@@ -66,7 +67,6 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(3352, "pg_get_partkeydef", &[OID], TEXT),
     Function::catalog(1662, "pg_get_triggerdef", &[OID], TEXT),
     Function::catalog(2730, "pg_get_triggerdef", &[OID, BOOL], TEXT),
-    // It gives rows in PostgreSQL, but none for what is no partition.
     Function::catalog(1665, "pg_get_serial_sequence", &[TEXT, TEXT], TEXT),
     Function::catalog(1348, "obj_description", &[OID], TEXT),
     Function::catalog(1215, "obj_description", &[OID, NAME], TEXT),
@@ -138,7 +138,7 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(3936, "pg_sleep_until", &[SqlType::TimestampTz], SqlType::Void).volatile(),
     Function::catalog(2171, "pg_cancel_backend", &[INT4], BOOL).volatile(),
     Function::catalog(2096, "pg_terminate_backend", &[INT4, INT8], BOOL).volatile(),
-    // In PostgreSQL it is the same function: the time to wait is 0 where it is not given.
+    // PostgreSQL has a single function, whose timeout argument defaults to 0.
     Function::catalog(16_350, "pg_terminate_backend", &[INT4], BOOL).volatile(),
     Function::catalog(2561, "pg_blocking_pids", &[INT4], SqlType::Int4Array).volatile(),
     Function::catalog(2880, "pg_advisory_lock", &[INT8], SqlType::Void).volatile(),

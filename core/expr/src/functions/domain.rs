@@ -1,4 +1,4 @@
-//! What a value of a domain must satisfy.
+//! Enforcement of domain constraints.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::{Datum, SqlType};
@@ -7,10 +7,12 @@ use super::text;
 use crate::function::{Function, row};
 
 const TEXT: SqlType = SqlType::Text;
+/// The internal function that raises a domain violation if its first argument is false.
 pub const DOMAIN_CHECK: &str = "domain_check";
 
 pub(super) static ROWS: &[Function] = &[
-    // Whether a condition holds, the domain, and its constraint: NULL for NOT NULL.
+    // The arguments are the constraint's result, the domain name, and the constraint name, which is
+    // NULL for a NOT NULL constraint.
     row(16_366, DOMAIN_CHECK, &[SqlType::Bool, TEXT, TEXT], SqlType::Bool, |a, _| checked(a))
         .sees_nulls(),
 ];
@@ -23,7 +25,8 @@ fn checked(args: &[Datum]) -> SqlResult<Datum> {
     Err(violation(text(args, 1)?, constraint))
 }
 
-/// `23514` for a value that violates a constraint of a domain; `23502` for one that is NULL.
+/// Returns the error for a value that violates a constraint of `domain`: 23514 for the named check
+/// constraint, or 23502 for NOT NULL if `constraint` is `None`.
 pub fn violation(domain: &str, constraint: Option<&str>) -> SqlError {
     match constraint {
         Some(constraint) => {

@@ -1,4 +1,5 @@
-//! Strings as codes: characters and numbers, quoting, hexadecimal, base 64, digests.
+//! String encoding functions: character codes, quoting, hexadecimal, base64, character set
+//! conversion and digests.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::{Datum, SqlType, binary_format, quote_identifier, quote_literal, text_format};
@@ -14,11 +15,10 @@ const BYTEA: SqlType = SqlType::Bytea;
 const INT4: SqlType = SqlType::Int4;
 const INT8: SqlType = SqlType::Int8;
 
-/// Oid of the function that shows a boolean as its output does, `t` or `f`: what `concat` sees.
-/// PostgreSQL has it as `boolout`.
+/// The OID of `boolout`, which formats a boolean as `t` or `f` for functions such as `concat`.
 pub(crate) const BOOL_OUTPUT: u32 = 1243;
 
-/// Bytes of a line of base 64: 76 characters.
+/// The input bytes per line of base64 output, which is 76 characters long.
 const LINE_BYTES: usize = 57;
 
 pub(super) static ROWS: &[Function] = &[
@@ -94,7 +94,7 @@ fn digest<D: Digest>(bytes: &[u8]) -> Datum {
     Datum::Bytea(D::digest(bytes).to_vec().into())
 }
 
-/// `2202E` for a place outside of a value of this length.
+/// Converts index `at` to an offset. Fails with 2202E unless it is in `0..length`.
 fn place(at: i64, length: usize) -> SqlResult<usize> {
     usize::try_from(at).ok().filter(|at| *at < length).ok_or_else(|| {
         let message = format!("index {at} out of valid range, 0..{}", length as i64 - 1);
@@ -102,13 +102,13 @@ fn place(at: i64, length: usize) -> SqlResult<usize> {
     })
 }
 
-/// 32 hexadecimal digits.
+/// Returns the MD5 digest as 32 hexadecimal digits.
 fn md5(bytes: &[u8]) -> Datum {
     let digest = <md5::Md5 as md5::Digest>::digest(bytes);
     Datum::text(digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
 }
 
-/// The encodings that text is converted from and to.
+/// The character encodings that the `convert` functions support.
 enum Encoding {
     Utf8,
     Latin1,
@@ -167,12 +167,13 @@ fn chr(code: i64) -> SqlResult<Datum> {
     }
 }
 
-/// `20 MB`: a count of bytes in the unit that leaves it below 10,240, to the nearest.
+/// Formats a byte count like `20 MB`, rounded in the smallest unit that keeps the number below
+/// 10,240.
 fn size_pretty(bytes: i64) -> String {
     if bytes.unsigned_abs() < 10 * 1_024 {
         return format!("{bytes} bytes");
     }
-    // Counted in halves of the unit, for the rounding.
+    // Counting in half units allows rounding to the nearest unit.
     let mut halves = bytes / 512;
     let mut unit = "kB";
     for larger in ["MB", "GB", "TB", "PB"] {
@@ -185,7 +186,7 @@ fn size_pretty(bytes: i64) -> String {
     format!("{} {unit}", (halves + if halves < 0 { -1 } else { 1 }) / 2)
 }
 
-/// Below the first unit with what is behind the point.
+/// Implements `pg_size_pretty(numeric)`. The fractional part is shown only if the unit is bytes.
 fn numeric_size_pretty(bytes: &Datum) -> SqlResult<Datum> {
     let text = text_format::to_string(SqlType::Numeric, bytes);
     let whole = text.split('.').next().unwrap_or("").parse::<i64>();
@@ -207,7 +208,8 @@ fn encode(value: &[u8], format: &str) -> SqlResult<Datum> {
             shown.trim_start_matches("\\x").to_owned()
         }
         "base64" => {
-            // Lines of 76 characters, as MIME has them; each full one ends, the last one too.
+            // Lines have 76 characters, as in MIME. Every full line ends with a newline, even the
+            // last.
             let line = |bytes: &[u8]| match bytes.len() {
                 LINE_BYTES => STANDARD.encode(bytes) + "\n",
                 _ => STANDARD.encode(bytes),

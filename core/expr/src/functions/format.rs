@@ -1,7 +1,8 @@
-//! `format(text, …)`, PostgreSQL's sprintf: `%[n$][-][width]` and one of `s`, `I`, `L`.
+//! The `format(text, …)` function, PostgreSQL's equivalent of `sprintf`.
 //!
-//! `%s` shows a value, `%I` an identifier, `%L` a literal; both of these have quotes where they need them. A width may be
-//! `*`, the next argument, or `*n$`.
+//! A format specifier is `%[n$][-][width]` followed by a type: `s` for a plain string, `I` for an
+//! SQL identifier (quoted if necessary) or `L` for a quoted SQL literal. The width may be `*`,
+//! which takes it from the next argument, or `*n$`, which takes it from argument `n`.
 
 use std::iter::Peekable;
 use std::str::Chars;
@@ -39,15 +40,16 @@ fn format(args: &[Datum]) -> SqlResult<Datum> {
     Ok(Datum::text(result))
 }
 
-/// The arguments behind the first one.
+/// A cursor over the arguments that follow the format string.
 struct Values<'a> {
     args: &'a [Datum],
-    /// The position of the one that was last taken.
+    /// The index of the most recently consumed argument.
     last: usize,
 }
 
 impl<'a> Values<'a> {
-    /// The text of this one, or of the next; `None` for NULL.
+    /// Returns the text of the argument at `position`, or of the next argument if no position is
+    /// given. Returns `None` for NULL.
     fn take(&mut self, position: Option<usize>) -> SqlResult<Option<&'a str>> {
         self.last = position.unwrap_or(self.last + 1);
         match self.args.get(self.last) {
@@ -58,7 +60,7 @@ impl<'a> Values<'a> {
     }
 }
 
-/// What stands behind a `%`.
+/// Parses the format specifier after a `%` and appends the formatted argument to `result`.
 fn specifier(
     rest: &mut Peekable<Chars<'_>>,
     values: &mut Values<'_>,
@@ -112,7 +114,7 @@ fn specifier(
     Ok(())
 }
 
-/// The number that comes next, if one does.
+/// Consumes a decimal number, or returns `None` if the next character is not a digit.
 fn digits(rest: &mut Peekable<Chars<'_>>) -> SqlResult<Option<usize>> {
     let mut number = None;
     while let Some(digit) = rest.peek().and_then(|c| c.to_digit(10)) {
@@ -133,7 +135,8 @@ fn numbered_from_one(position: Option<usize>) -> SqlResult<usize> {
     })
 }
 
-/// A width that an argument gives; a negative one means the left side.
+/// Parses a width given as an argument. NULL means 0, and a negative width means left
+/// justification.
 fn width_of(value: Option<&str>) -> SqlResult<i64> {
     let Some(value) = value else { return Ok(0) };
     value.parse::<i32>().map(i64::from).map_err(|_| {

@@ -1,5 +1,5 @@
-//! `hashtext` and `hashtextextended`: Bob Jenkins' `lookup3`, seeded as PostgreSQL does it. Applications make keys for
-//! advisory locks of them, and of servers of both kinds the same ones.
+//! `hashtext` and `hashtextextended`: Bob Jenkins' `lookup3`, seeded as in PostgreSQL. Applications
+//! derive advisory lock keys from these hashes, so they must match PostgreSQL's exactly.
 
 use basalt_types::{Datum, SqlType};
 
@@ -20,7 +20,7 @@ pub(super) static ROWS: &[Function] = &[
 
 type State = [u32; 3];
 
-/// 64 bits, of which the lower half is the hash of 32 bits if the seed is 0.
+/// Returns the 64-bit hash of `bytes`. With a seed of 0, the low 32 bits are the 32-bit hash.
 fn hash(bytes: &[u8], seed: u64) -> u64 {
     let start = 0x9e37_79b9_u32.wrapping_add(bytes.len() as u32).wrapping_add(3_923_095);
     let mut state = [start; 3];
@@ -34,7 +34,7 @@ fn hash(bytes: &[u8], seed: u64) -> u64 {
         add(&mut state, block);
         mix(&mut state);
     }
-    // The lowest byte of the last word belongs to the length.
+    // The low byte of the last word is reserved for the length.
     let rest = blocks.remainder();
     let mut last = [0; 12];
     let (words, end) = rest.split_at(rest.len().min(8));

@@ -1,4 +1,4 @@
-//! Parts of `inet` and `cidr`.
+//! Functions and containment operators of the `inet` and `cidr` types.
 
 use basalt_base::SqlResult;
 use basalt_types::inet::Inet;
@@ -30,7 +30,8 @@ pub(super) static ROWS: &[Function] = &[
     }),
 ];
 
-/// Whether the network of one argument is a part of another's, or also that one.
+/// Returns whether the argument at index `inner` is a subnet of the argument at index `outer`.
+/// Equal networks match only if `or_equal` is set.
 fn is_within(args: &[Datum], part: usize, whole: usize, or_same: bool) -> SqlResult<bool> {
     let at = |at: usize| Inet::from_bytes(bytes(args, at)?);
     let (part, whole) = (at(part)?, at(whole)?);

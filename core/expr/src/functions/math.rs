@@ -1,9 +1,12 @@
-//! Numbers: the operators on them and the mathematical functions.
+//! Arithmetic operators and mathematical functions.
 //!
-//! Integers fail on overflow (22003) and on division by zero (22012). Floats fail where a finite
-//! computation becomes infinite or a non-zero one becomes zero, as in PostgreSQL. `power`, `exp`,
-//! `ln` and `cbrt` of floats use the platform's mathematical library, whose last digit may differ
-//! between platforms; that cannot make replicas differ, because the log carries computed rows.
+//! Integer operations fail on overflow (22003) and division by zero (22012). As in PostgreSQL,
+//! floating-point operations fail if finite operands produce infinity (overflow) or nonzero
+//! operands produce zero (underflow).
+//!
+//! The floating-point `power`, `exp`, `ln` and `cbrt` use the platform's math library, so their
+//! last digit can differ between platforms. Replicas cannot diverge because of this, since the log
+//! contains the computed rows.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::numeric::{bucket_error, division_by_zero, out_of_range};
@@ -181,7 +184,7 @@ pub(super) static ROWS: &[Function] = &[
     row(2557, "bool", &[INT4], SqlType::Bool, |a, _| Ok(Datum::Bool(integer(a, 0)? != 0))),
 ];
 
-/// The integer types, by the name errors give them and the way back to a value.
+/// An SQL integer type, with its name for error messages and its conversion to a datum.
 trait Width: TryFrom<i64> {
     const TYPE_NAME: &'static str;
     fn datum(self) -> Datum;
@@ -208,7 +211,8 @@ impl Width for i64 {
     }
 }
 
-/// The result in its width, or 22003.
+/// Converts `result` to the integer type `W`. Fails with 22003 if it is `None` (overflow) or out of
+/// range.
 fn fit<W: Width>(result: Option<i64>) -> SqlResult<Datum> {
     match result.map(W::try_from) {
         Some(Ok(value)) => Ok(value.datum()),
@@ -262,12 +266,13 @@ fn lcm<W: Width>(args: &[Datum]) -> SqlResult<Datum> {
     fit::<W>(i64::try_from(multiple).ok())
 }
 
-/// The shift's count; the machine's own masking of large counts is what PostgreSQL shows.
+/// Returns the shift count. Large counts are later masked to the operand's width, matching the
+/// hardware behavior that PostgreSQL exposes.
 fn shift_count(args: &[Datum]) -> SqlResult<u32> {
     Ok(integer(args, 1)? as u32)
 }
 
-/// Shifts in 32 bits, as C does with a 16-bit operand, then cuts.
+/// Shifts a `smallint` in 32 bits, following C's integer promotion, and truncates the result.
 fn shift2(args: &[Datum], op: fn(i32, u32) -> i32) -> SqlResult<Datum> {
     Ok(Datum::Int2(op(integer(args, 0)? as i32, shift_count(args)?) as i16))
 }
@@ -280,7 +285,7 @@ fn shift8(args: &[Datum], op: fn(i64, u32) -> i64) -> SqlResult<Datum> {
     Ok(Datum::Int8(op(integer(args, 0)?, shift_count(args)?)))
 }
 
-/// Refuses division by zero; NaN divided by zero is NaN.
+/// Fails on division by zero, except that NaN divided by zero is NaN.
 fn check_divisor(args: &[Datum]) -> SqlResult<()> {
     if float(args, 1)? == 0.0 && !float(args, 0)?.is_nan() {
         return Err(division_by_zero());
@@ -288,7 +293,8 @@ fn check_divisor(args: &[Datum]) -> SqlResult<()> {
     Ok(())
 }
 
-/// `may_vanish`: a zero result of operands that are not zero is an underflow.
+/// Applies `op` in double precision and checks for overflow. With `may_underflow`, a zero result
+/// from nonzero operands is an error too.
 fn float8(args: &[Datum], op: fn(f64, f64) -> f64, may_vanish: bool) -> SqlResult<Datum> {
     let (a, b) = (float(args, 0)?, float(args, 1)?);
     let result = op(a, b);
@@ -307,7 +313,7 @@ fn check_float(infinite: bool, zero: bool, a: f64, b: f64, may_vanish: bool) -> 
     if infinite && !a.is_infinite() && !b.is_infinite() {
         return Err(float_overflow());
     }
-    // Dividing by infinity is zero in earnest.
+    // Division by infinity yields an exact zero, not an underflow.
     if may_vanish && zero && a != 0.0 && b != 0.0 && !b.is_infinite() {
         return Err(float_underflow());
     }
@@ -353,7 +359,7 @@ fn float_power(args: &[Datum]) -> SqlResult<Datum> {
     Ok(Datum::Float8(result))
 }
 
-/// Overflow and underflow of a result whose arguments were finite.
+/// Checks `result` for overflow and underflow, provided that the arguments were `finite`.
 fn check_finite(result: f64, finite: bool, may_be_zero: bool) -> SqlResult<()> {
     if finite && result.is_infinite() {
         return Err(float_overflow());
@@ -386,10 +392,10 @@ fn float_log(args: &[Datum], log: fn(f64) -> f64) -> SqlResult<Datum> {
     Ok(Datum::Float8(log(value)))
 }
 
-/// Uniform in 0 ≤ x < 1, 53 bits.
+/// Returns a uniformly distributed value in [0, 1) with 53 random bits.
 fn random(context: &EvalContext) -> SqlResult<Datum> {
     let Ok(mut rng) = context.rng.try_borrow_mut() else {
-        return Err(SqlError::internal("the random stream is in use"));
+        return Err(SqlError::internal("random number generator is already borrowed"));
     };
     Ok(Datum::Float8((rng.next_u64() >> 11) as f64 / (1u64 << 53) as f64))
 }
@@ -435,7 +441,7 @@ fn float_bucket(args: &[Datum]) -> SqlResult<Datum> {
     let bucket = match (below, above) {
         (true, _) => 0,
         (_, true) => i64::from(count) + 1,
-        // Halved, so that bounds far apart do not overflow.
+        // The values are halved so that the difference of distant bounds cannot overflow.
         _ => {
             let part = (value / 2.0 - low / 2.0) / (high / 2.0 - low / 2.0);
             ((f64::from(count) * part) as i64).min(i64::from(count) - 1) + 1

@@ -1,4 +1,5 @@
-//! The functions, by what they work on: each module holds its rows of the table and their bodies.
+//! The built-in scalar and set-returning functions, grouped by data type. Each module declares its
+//! entries of the function table and implements them.
 
 mod array;
 mod catalog;
@@ -33,7 +34,7 @@ use basalt_types::{Array, Datum, Numeric};
 
 use super::function::Function;
 
-/// Every row of the table of functions.
+/// The function tables of all modules.
 pub(super) static TABLES: &[&[Function]] = &[
     math::ROWS,
     trigonometry::ROWS,
@@ -68,13 +69,12 @@ pub(super) static TABLES: &[&[Function]] = &[
     size::ROWS,
 ];
 
-/// An argument of a representation that its declared type does not have: a broken invariant of
-/// ours.
+/// Returns the internal error for an argument whose datum does not match its declared type.
 fn unexpected(args: &[Datum], at: usize) -> SqlError {
-    SqlError::internal(format!("argument {at} of a function is {:?}", args.get(at)))
+    SqlError::internal(format!("function argument {at} has unexpected value {:?}", args.get(at)))
 }
 
-/// An integer of any width, or an oid.
+/// Returns the argument at index `at`, which is an integer of any width or an OID.
 fn integer(args: &[Datum], at: usize) -> SqlResult<i64> {
     match args.get(at) {
         Some(Datum::Int2(v)) => Ok(i64::from(*v)),
@@ -85,7 +85,7 @@ fn integer(args: &[Datum], at: usize) -> SqlResult<i64> {
     }
 }
 
-/// A float of either width.
+/// Returns the argument at index `at`, which is a `float4` or `float8`.
 fn float(args: &[Datum], at: usize) -> SqlResult<f64> {
     match args.get(at) {
         Some(Datum::Float4(v)) => Ok(f64::from(*v)),
@@ -157,12 +157,12 @@ fn array(args: &[Datum], at: usize) -> SqlResult<&Array> {
     }
 }
 
-/// All elements, of whatever dimension.
+/// Returns the elements of the array argument at index `at`, flattened across all dimensions.
 fn elements(args: &[Datum], at: usize) -> SqlResult<&[Datum]> {
     array(args, at).map(|array| &**array)
 }
 
-/// A length as `integer`.
+/// Converts a length to an `integer` datum. Fails with 22003 if it does not fit.
 fn count(length: usize) -> SqlResult<Datum> {
     match i32::try_from(length) {
         Ok(length) => Ok(Datum::Int4(length)),
@@ -170,7 +170,8 @@ fn count(length: usize) -> SqlResult<Datum> {
     }
 }
 
-/// Refuses a value that would be too large, before it is made.
+/// Fails with 54000 if a value of `bytes` bytes would exceed the size limit. Call it before
+/// allocating the value.
 fn check_length(bytes: usize) -> SqlResult<()> {
     if bytes > limits::VALUE_BYTES_MAX {
         return Err(SqlError::new(SqlState::ProgramLimitExceeded, "requested length too large"));

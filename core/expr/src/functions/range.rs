@@ -1,4 +1,4 @@
-//! Functions and operators of ranges, a row for each of their types.
+//! Range functions and operators, with one overload per range type.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::range::{Bound, Range, Relation};
@@ -10,10 +10,11 @@ use crate::function::{Function, row};
 const TEXT: SqlType = SqlType::Text;
 const BOOL: SqlType = SqlType::Bool;
 
-/// PostgreSQL has these for `anyrange` under one oid; here each type has a hundred from this one on.
+/// The first OID of the range functions. PostgreSQL has one polymorphic `anyrange` function for
+/// each, whereas Basalt gives every range type a block of 100 OIDs starting at this one.
 pub const FIRST_OID: u32 = 15_000;
 
-/// The range types by their place among the oids.
+/// The range types, in the order of their OID blocks.
 pub const TYPES: [SqlType; 6] = [
     SqlType::Int4Range,
     SqlType::Int8Range,
@@ -23,7 +24,8 @@ pub const TYPES: [SqlType; 6] = [
     SqlType::TstzRange,
 ];
 
-/// Operators between the types of a range and its values: name, whether each side is a range, place of the function.
+/// The range operators. Each entry is the name, whether the left and the right operand are ranges
+/// (rather than elements), and the function's offset in the OID block.
 pub const OPERATORS: [(&str, bool, bool, u32); 13] = [
     ("@>", true, true, 7),
     ("@>", true, false, 8),
@@ -129,7 +131,8 @@ fn shown(subtype: SqlType, range: &Range) -> Datum {
     Datum::text(range.to_text(subtype, TextStyle::plain()))
 }
 
-/// A range between two values, of which NULL is none, with bounds as `[)` says.
+/// Implements a range constructor. A NULL bound is unbounded, and the optional third argument gives
+/// the inclusivity (default `[)`).
 fn made(subtype: SqlType, args: &[Datum]) -> SqlResult<Datum> {
     let flags = match args.get(2) {
         None => "[)",
@@ -154,17 +157,18 @@ fn made(subtype: SqlType, args: &[Datum]) -> SqlResult<Datum> {
     Ok(shown(subtype, &Range::new(subtype, lower, upper)?))
 }
 
-/// A part of the lower and the upper bound; NULL where there is none.
+/// Returns the bound value that `select` picks from the lower and upper bounds, or NULL if the
+/// range is empty or unbounded on that side.
 fn bound(
     subtype: SqlType,
     args: &[Datum],
-    part: fn((Bound, Bound)) -> Option<Datum>,
+    select: fn((Bound, Bound)) -> Option<Datum>,
 ) -> SqlResult<Datum> {
     let bounds = range(subtype, args, 0)?.0;
-    Ok(bounds.and_then(|bounds| part((bounds.lower, bounds.upper))).unwrap_or(Datum::Null))
+    Ok(bounds.and_then(|bounds| select((bounds.lower, bounds.upper))).unwrap_or(Datum::Null))
 }
 
-/// Whether the lower and the upper bound are of a kind; those of an empty range are of none.
+/// Applies `predicate` to the lower and upper bounds. The result is false for an empty range.
 fn has(subtype: SqlType, args: &[Datum], is_it: fn((Bound, Bound)) -> bool) -> SqlResult<Datum> {
     let bounds = range(subtype, args, 0)?.0;
     Ok(Datum::Bool(bounds.is_some_and(|bounds| is_it((bounds.lower, bounds.upper)))))

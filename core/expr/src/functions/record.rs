@@ -1,4 +1,4 @@
-//! Rows as values: `ROW(1, 'a')`. A value of `record` is the text that its output function gives.
+//! Row values such as `ROW(1, 'a')`. A `record` datum is stored as the text of its output function.
 
 use basalt_base::SqlResult;
 use basalt_types::{Datum, SqlType, composite};
@@ -6,10 +6,10 @@ use basalt_types::{Datum, SqlType, composite};
 use super::{elements, integer, text};
 use crate::function::{Function, row};
 
-/// Makes a record of the texts of its fields.
+/// The internal function that builds a record from the text of its fields.
 pub const RECORD_OF: &str = "record_of";
 
-/// A field of a value of a composite type, as text.
+/// The internal function that returns one field of a composite value as text.
 pub const FIELD_OF: &str = "record_field";
 
 pub(super) static ROWS: &[Function] = &[

@@ -1,7 +1,7 @@
-//! The functions of regular expressions, those behind `~` and `SIMILAR TO` among them.
+//! Regular expression functions, including the implementations of `~` and `SIMILAR TO`.
 //!
-//! Patterns are compiled once for a statement ([`Patterns`](crate::expr::regex::Patterns)). Positions count characters
-//! from 1.
+//! Each pattern is compiled once per statement and cached in `RegexCache`. SQL-level positions
+//! count characters from 1.
 
 use std::ops::ControlFlow;
 use std::rc::Rc;
@@ -22,11 +22,11 @@ const BOOL: SqlType = SqlType::Bool;
 const INT4: SqlType = SqlType::Int4;
 const ARRAY: SqlType = SqlType::TextArray;
 
-/// The oid of `substring(text, regular expression)`.
+/// The OID of `substring(text, regular expression)`.
 pub(crate) const REGEX_SUBSTRING: u32 = 2073;
-/// The oid of `substring(text, pattern, escape)`.
+/// The OID of `substring(text, pattern, escape)`.
 pub(crate) const SIMILAR_SUBSTRING: u32 = 2074;
-/// The oid of `similar_to_escape(pattern, escape)`.
+/// The OID of `similar_to_escape(pattern, escape)`.
 pub(crate) const SIMILAR_TO_ESCAPE: u32 = 1986;
 
 #[rustfmt::skip]
@@ -49,7 +49,7 @@ pub(super) static ROWS: &[Function] = &[
     row(3397, "regexp_match", &[TEXT, TEXT, TEXT], ARRAY, regexp_match),
     row(2767, "regexp_split_to_array", &[TEXT, TEXT], ARRAY, regexp_split),
     row(2768, "regexp_split_to_array", &[TEXT, TEXT, TEXT], ARRAY, regexp_split),
-    // Of these the array holds the rows of the set.
+    // Set-returning functions, which return their rows as an array.
     row(2763, "regexp_matches", &[TEXT, TEXT], ARRAY, regexp_matches),
     row(2764, "regexp_matches", &[TEXT, TEXT, TEXT], ARRAY, regexp_matches),
     row(2765, "regexp_split_to_table", &[TEXT, TEXT], ARRAY, regexp_split),
@@ -94,7 +94,8 @@ fn is_match(args: &[Datum], case_insensitive: bool, context: &EvalContext) -> Sq
     regex.is_match(text(args, 0)?, context.work).map(Datum::Bool)
 }
 
-/// The flags of a list of letters, and whether `g` was among them. 22023 for another letter.
+/// Parses flag letters. Returns the flags and whether `g` was given. Fails with 22023 for an
+/// unknown letter.
 fn parse_flags(letters: &str) -> SqlResult<(Flags, bool)> {
     let (mut flags, mut is_global) = (Flags::default(), false);
     for (at, letter) in letters.char_indices() {
@@ -110,7 +111,7 @@ fn parse_flags(letters: &str) -> SqlResult<(Flags, bool)> {
     Ok((flags, is_global))
 }
 
-/// The flags in an argument that may be left out, for a function that has no use for `g`.
+/// Parses the optional flags argument at index `at` of a function that does not allow `g`.
 fn flags_at(args: &[Datum], at: usize, function: &str) -> SqlResult<Flags> {
     if args.len() <= at {
         return Ok(Flags::default());
@@ -128,7 +129,8 @@ fn flags_at(args: &[Datum], at: usize, function: &str) -> SqlResult<Flags> {
     }
 }
 
-/// An integer argument with a least value, and what it is where it is left out.
+/// Returns the optional integer argument at index `at`, or `default` if it is omitted. Fails with
+/// 22023 if it is less than `min`.
 fn number_at(args: &[Datum], at: usize, name: &str, least: i64, default: i64) -> SqlResult<usize> {
     let value = if args.len() > at { integer(args, at)? } else { default };
     match usize::try_from(value) {
@@ -137,13 +139,14 @@ fn number_at(args: &[Datum], at: usize, name: &str, least: i64, default: i64) ->
     }
 }
 
-/// The byte at which a character begins, counted from 1; `None` behind the end.
+/// Returns the byte offset of character `position`, counting from 1. The position just past the
+/// last character is valid, and any later one returns `None`.
 fn byte_of(s: &str, position: usize) -> Option<usize> {
     let ends = std::iter::once(s.len());
     s.char_indices().map(|(at, _)| at).chain(ends).nth(position - 1)
 }
 
-/// Calls `visit` with each match from a byte on, until it breaks.
+/// Calls `visit` for each match from byte offset `from` until it returns `Break`.
 fn each_match<'r>(
     regex: &'r Regex,
     s: &'r str,
@@ -160,7 +163,7 @@ fn each_match<'r>(
             break;
         }
         if is_empty {
-            // The same would be found again.
+            // Skip one character, because the same empty match would otherwise be found again.
             match s[from..].chars().next() {
                 Some(c) => from += c.len_utf8(),
                 None => break,
@@ -170,7 +173,8 @@ fn each_match<'r>(
     Ok(())
 }
 
-/// The `n`-th match from a byte on, counted from 1.
+/// Applies `extract` to the `n`th match (counting from 1) from byte offset `from`. Returns `None`
+/// if there are fewer matches.
 fn nth_match<T>(
     regex: &Regex,
     s: &str,
@@ -195,7 +199,8 @@ fn part(s: &str, span: Option<Span>) -> Datum {
     span.map_or(Datum::Null, |span| Datum::text(&s[span]))
 }
 
-/// What the groups took, or the whole match where there are none.
+/// Returns the captured substrings as an array, or the whole match if the pattern has no capture
+/// groups.
 fn parts(
     regex: &Regex,
     matches: &Matches<'_>,
@@ -243,7 +248,7 @@ fn regexp_split(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let regex = context.patterns.get(text(args, 1)?, flags)?;
     let (mut pieces, mut start, mut last_end) = (Vec::new(), 0, 0);
     each_match(&regex, s, 0, context, |_, found| {
-        // An empty match at either end or behind another match parts nothing.
+        // An empty match at either end of the string, or right after another match, does not split.
         if found.start < s.len() && found.end > last_end {
             pieces.push(Datum::text(&s[start..found.start]));
             start = found.end;
@@ -273,7 +278,7 @@ fn regexp_replace_from(args: &[Datum], context: &EvalContext) -> SqlResult<Datum
     replace(args, start, n, flags, context)
 }
 
-/// Replaces the `n`-th match, or all for 0, from a character on.
+/// Replaces the `n`th match, or every match if `n` is 0, searching from character `start`.
 fn replace(
     args: &[Datum],
     start: usize,
@@ -302,7 +307,8 @@ fn replace(
     Ok(Datum::text(result))
 }
 
-/// Appends a replacement: `\1` is a group, `\&` the match, `\\` a backslash.
+/// Appends the expanded replacement: `\1` is a capture group, `\&` the whole match and `\\` a
+/// backslash.
 fn fill(template: &str, s: &str, found: Span, groups: &[Option<Span>], result: &mut String) {
     let mut rest = template;
     while let Some((before, after)) = rest.split_once('\\') {
@@ -344,7 +350,8 @@ fn regexp_count(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     count(found)
 }
 
-/// The `n`-th match, or what a group took of it.
+/// Returns the span of the `n`th match, or of the requested capture group in it, for `regexp_instr`
+/// and `regexp_substr`.
 fn nth_part(
     args: &[Datum],
     function: &str,
@@ -385,7 +392,8 @@ fn regexp_substr(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     Ok(part(text(args, 0)?, nth_part(args, "regexp_substr", 4, context)?))
 }
 
-/// What the first group took of the first match, or the whole where there is none.
+/// Implements `substring(text, pattern)`: returns the first capture group of the first match, or
+/// the whole match if the pattern has no groups.
 fn substring(s: &str, pattern: &str, context: &EvalContext) -> SqlResult<Datum> {
     let regex = context.patterns.get(pattern, Flags::default())?;
     let found = nth_match(&regex, s, 0, 1, context, |matches, found| match regex.groups() {

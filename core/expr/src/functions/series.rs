@@ -1,4 +1,4 @@
-//! `generate_series` over timestamps and `numeric`, as arrays of their rows.
+//! `generate_series` for timestamps and `numeric`. The rows are returned as an array.
 
 use basalt_base::SqlResult;
 use basalt_types::array::check_count;

@@ -1,4 +1,4 @@
-//! Who asks, where, and what: the session's information functions, and random values.
+//! Session and system information functions, and UUID generation.
 
 use std::sync::Arc;
 
@@ -27,34 +27,35 @@ pub(super) static ROWS: &[Function] = &[
     row(1597, "pg_encoding_to_char", &[INT4], NAME, |a, _| Ok(Datum::text(encoding_name(integer(a, 0)?)))).stable(),
     row(1264, "pg_char_to_encoding", &[NAME], INT4, |a, _| Ok(Datum::Int4(encoding_number(text(a, 0)?)))).stable(),
     row(3432, "gen_random_uuid", &[], SqlType::Uuid, |_, c| random_uuid(c)).volatile(),
-    // Of PostgreSQL's extension uuid-ossp.
+    // These come from PostgreSQL's uuid-ossp extension.
     row(16_393, "uuid_generate_v4", &[], SqlType::Uuid, |_, c| random_uuid(c)).volatile(),
     row(16_394, "uuid_nil", &[], SqlType::Uuid, |_, _| Ok(Datum::Uuid([0; 16]))),
     row(1081, "format_type", &[SqlType::Oid, INT4], TEXT, format_type).sees_nulls().stable(),
     row(1349, "oidvectortypes", &[SqlType::OidVector], TEXT, type_names).stable(),
-    // Transactions have no numbers that could run out.
+    // The age is always 0, because Basalt has no transaction ID wraparound.
     row(1181, "age", &[SqlType::Xid], INT4, |_, _| Ok(Datum::Int4(0))).stable(),
-    // No table is a partition.
+    // The result is always empty, because no table is a partition.
     row(3425, "pg_partition_ancestors", &[SqlType::Oid], SqlType::OidArray, |_, _| Ok(Datum::Array([].into()))),
     row(440, "num_nonnulls", &[ANY], INT4, |a, _| super::count(a.iter().filter(|v| !v.is_null()).count())).sees_nulls().variadic(),
     row(438, "num_nulls", &[ANY], INT4, |a, _| super::count(a.iter().filter(|v| v.is_null()).count())).sees_nulls().variadic(),
 ];
 
-/// Number 6 is UTF8 in PostgreSQL's list; no database here has another.
+/// Returns the name of a PostgreSQL encoding number, or an empty string for anything but 6 (UTF8),
+/// the only supported encoding.
 fn encoding_name(encoding: i64) -> &'static str {
     if encoding == 6 { "UTF8" } else { "" }
 }
 
-/// -1 for what is no encoding.
+/// Returns PostgreSQL's number for the encoding `name`, or -1 unless it is UTF8.
 fn encoding_number(name: &str) -> i32 {
     let is_utf8 = ["UTF8", "UTF-8"].iter().any(|utf8| name.eq_ignore_ascii_case(utf8));
     if is_utf8 { 6 } else { -1 }
 }
 
-/// Version 4: random but for the version and variant bits.
+/// Returns a version 4 UUID, which is random except for the version and variant bits.
 fn random_uuid(context: &EvalContext) -> SqlResult<Datum> {
     let Ok(mut rng) = context.rng.try_borrow_mut() else {
-        return Err(SqlError::internal("the random stream is in use"));
+        return Err(SqlError::internal("random number generator is already borrowed"));
     };
     let mut uuid = [0; 16];
     rng.fill(&mut uuid);
@@ -63,7 +64,8 @@ fn random_uuid(context: &EvalContext) -> SqlResult<Datum> {
     Ok(Datum::Uuid(uuid))
 }
 
-/// What the catalog calls a type that a user made.
+/// Looks up the name of a user-defined type in the catalog. Returns `None` if there is no such type
+/// or no catalog.
 fn user_type(oid: u32, context: &EvalContext) -> SqlResult<Option<Arc<str>>> {
     let (Some(catalog), Some(function)) = (context.catalog, named("regtypeout").next()) else {
         return Ok(None);
@@ -74,7 +76,7 @@ fn user_type(oid: u32, context: &EvalContext) -> SqlResult<Option<Arc<str>>> {
     }
 }
 
-/// `oidvectortypes(types)`: `integer, text`.
+/// Implements `oidvectortypes(types)`, which returns a list such as `integer, text`.
 fn type_names(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let Datum::Array(types) = &args[0] else { return Ok(Datum::Null) };
     let mut names = Vec::new();
@@ -100,7 +102,7 @@ fn format_type(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
         }));
     };
     let modifier = given.and_then(|m| i32::try_from(m).ok()).unwrap_or(-1);
-    // Without a modifier at all, `char` is shown by the name that means any length.
+    // With a NULL type modifier, PostgreSQL shows `bpchar` as `character`.
     let plain = given.is_none() && ty == SqlType::Bpchar;
     let shown = if plain { "character".to_owned() } else { typmod::format_type(ty, modifier) };
     Ok(Datum::text(shown))

@@ -1,4 +1,5 @@
-//! How many bytes a value takes, as PostgreSQL would store it: `pg_column_size`, `pg_size_bytes`.
+//! Size functions: `pg_column_size`, which estimates the size of a value as PostgreSQL would store
+//! it, and `pg_size_bytes`.
 
 use basalt_base::SqlResult;
 use basalt_types::{Datum, Numeric, SqlType};
@@ -6,13 +7,14 @@ use basalt_types::{Datum, Numeric, SqlType};
 use super::{invalid_parameter, text};
 use crate::function::{ANY, Function, row};
 
-/// It sees its argument as it is, where other functions of any type see a text.
+/// The name of `pg_column_size`. It receives its argument unchanged, whereas other functions that
+/// accept any type receive text.
 pub const COLUMN_SIZE: &str = "pg_column_size";
 
-/// Values up to this length have a header of one byte, longer ones of four.
+/// The maximum length of a value with a one-byte header. Longer values have a four-byte header.
 const SHORT_BYTES_MAX: usize = 126;
-/// Bytes that describe an array: dimensions, where the elements begin, their type; and for each dimension its length
-/// and first subscript.
+/// The bytes of an array's fixed header: the number of dimensions, the data offset and the element
+/// type. Each dimension adds `ARRAY_DIMENSION` bytes for its length and lower bound.
 const ARRAY_HEADER: usize = 12;
 const ARRAY_DIMENSION: usize = 8;
 const NUMERIC_HEADER: usize = 2;
@@ -40,7 +42,7 @@ fn column_size(value: &Datum) -> usize {
         Datum::Bytea(bytes) => with_header(bytes.len()),
         Datum::Numeric(number) => with_header(NUMERIC_HEADER + 2 * groups(number)),
         Datum::Array(array) => {
-            // Elements with a length of their own have the long header, and begin at a multiple of four.
+            // Variable-length elements have a four-byte header and are aligned to four bytes.
             let element = |element: &Datum| match element {
                 Datum::Text(text) => (text.len() + 4).next_multiple_of(4),
                 Datum::Bytea(bytes) => (bytes.len() + 4).next_multiple_of(4),
@@ -55,7 +57,8 @@ fn column_size(value: &Datum) -> usize {
     }
 }
 
-/// Groups of four digits, counted from the point, without zeros at the ends.
+/// Returns the number of base-10000 digits that PostgreSQL stores for `number`. The groups are
+/// aligned at the decimal point, and leading and trailing zero groups are omitted.
 fn groups(number: &Numeric) -> usize {
     let Some(number) = number.to_big_decimal() else { return 0 };
     let text = number.normalized().abs().to_plain_string();
@@ -63,7 +66,7 @@ fn groups(number: &Numeric) -> usize {
     let whole = whole.trim_start_matches('0').len().div_ceil(4);
     let zeros = fraction.len() - fraction.trim_start_matches('0').len();
     let skipped = if whole == 0 { zeros / 4 } else { 0 };
-    // Groups of zeros before the point are not kept where nothing follows.
+    // An integer's trailing zero groups are not stored.
     let empty = match fraction {
         "" => (text.len() - text.trim_end_matches('0').len()) / 4,
         _ => 0,
@@ -71,7 +74,7 @@ fn groups(number: &Numeric) -> usize {
     whole.saturating_sub(empty) + fraction.len().div_ceil(4) - skipped
 }
 
-/// `1.5 GB` in bytes.
+/// Implements `pg_size_bytes`: converts a size such as `1.5 GB` to bytes.
 fn size_bytes(shown: &str) -> SqlResult<Datum> {
     let text = shown.trim();
     let is_number = |c: char| c.is_ascii_digit() || matches!(c, '.' | '+' | '-');

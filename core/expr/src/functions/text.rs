@@ -1,7 +1,7 @@
-//! Strings and byte strings: cutting, joining, searching, padding.
+//! String and `bytea` functions: substrings, concatenation, searching and padding.
 //!
-//! Positions count characters from 1. Case conversion is character by character, as PostgreSQL's:
-//! a character whose other case is several characters stays as it is.
+//! Positions count characters from 1. As in PostgreSQL, case conversion maps one character at a
+//! time, so a character whose other case has several characters is left unchanged.
 
 use std::collections::BTreeMap;
 
@@ -94,7 +94,7 @@ fn single(mut mapped: impl Iterator<Item = char>, original: char) -> char {
     }
 }
 
-/// Lower case, character by character.
+/// Converts `s` to lower case, one character at a time.
 pub(crate) fn lower(s: &str) -> String {
     s.chars().map(|c| single(c.to_lowercase(), c)).collect()
 }
@@ -115,12 +115,14 @@ fn initcap(s: &str) -> String {
         .collect()
 }
 
-/// `char(n)` as its length counts: without trailing blanks.
+/// Returns the first argument without trailing blanks, which do not count toward the length of a
+/// `char(n)`.
 fn trimmed(args: &[Datum]) -> SqlResult<&str> {
     Ok(basalt_types::compare::trimmed(text(args, 0)?))
 }
 
-/// Start (from 0) and length of `substring(x, start [, length])` in a string of any length.
+/// Returns the zero-based start and the length for `substring(x, start [, length])`. They are not
+/// clamped to the string's length.
 fn substring_range(args: &[Datum]) -> SqlResult<(usize, usize)> {
     let start = integer(args, 1)?;
     let end = if args.len() > 2 {
@@ -137,7 +139,7 @@ fn substring_range(args: &[Datum]) -> SqlResult<(usize, usize)> {
     };
     let first = start.max(1);
     let length = end.saturating_sub(first).max(0);
-    // Both are positive here, and no string is longer than usize.
+    // Neither value is negative, and no string is longer than `usize::MAX`.
     Ok(((first - 1) as usize, length as usize))
 }
 
@@ -153,7 +155,8 @@ fn substring_bytes(args: &[Datum]) -> SqlResult<Datum> {
     Ok(Datum::Bytea(part.into()))
 }
 
-/// How much of the front `overlay` keeps, and how much it skips before the rest.
+/// Returns the length of the prefix that `overlay` keeps and the offset at which the original
+/// string resumes.
 fn overlaid(args: &[Datum], placed: usize) -> SqlResult<(usize, usize)> {
     let start = integer(args, 2)?;
     if start <= 0 {
@@ -201,7 +204,7 @@ fn trim_bytes(args: &[Datum], at_start: bool, at_end: bool) -> SqlResult<Datum> 
 
 fn trim(args: &[Datum], at_start: bool, at_end: bool) -> SqlResult<Datum> {
     let set = if args.len() > 1 { text(args, 1)? } else { " " };
-    // In order, so that a long set is not searched from its start for each character.
+    // The set is sorted so that each character needs only a binary search.
     let mut set: Vec<char> = set.chars().collect();
     set.sort_unstable();
     let in_set = |c: char| set.binary_search(&c).is_ok();
@@ -215,7 +218,8 @@ fn trim(args: &[Datum], at_start: bool, at_end: bool) -> SqlResult<Datum> {
     Ok(Datum::text(rest))
 }
 
-/// The characters that `left` and `right` keep: `n`, or all but `-n`.
+/// Returns the number of characters that `left` and `right` keep: `n`, or all but `-n` if `n` is
+/// negative.
 fn kept(s: &str, n: i64) -> usize {
     let total = s.chars().count() as i64;
     let kept = if n < 0 { (total + n).max(0) } else { n.min(total) };
@@ -231,7 +235,7 @@ fn left(args: &[Datum]) -> SqlResult<Datum> {
 fn right(args: &[Datum]) -> SqlResult<Datum> {
     let s = text(args, 0)?;
     let total = s.chars().count();
-    // The least integer has no negation, and PostgreSQL leaves nothing out for it.
+    // The smallest integer cannot be negated, and PostgreSQL returns the whole string for it.
     let count = integer(args, 1)?;
     let kept = if count == i64::from(i32::MIN) { total } else { kept(s, count) };
     let part: String = s.chars().skip(total - kept).collect();
@@ -274,14 +278,14 @@ fn translate(args: &[Datum]) -> SqlResult<Datum> {
     let mut map: BTreeMap<char, Option<char>> = BTreeMap::new();
     for c in from.chars() {
         let becomes = to.next();
-        // The first of a character's places counts.
+        // If a character is repeated in `from`, its first occurrence wins.
         map.entry(c).or_insert(becomes);
     }
     let mapped = s.chars().filter_map(|c| map.get(&c).copied().unwrap_or(Some(c)));
     Ok(Datum::text(mapped.collect::<String>()))
 }
 
-/// Position of `part` in `s`, from 1; 0 if it is not there.
+/// Returns the character position of `part` in `s`, counting from 1, or 0 if it does not occur.
 fn position(s: &str, part: &str) -> SqlResult<Datum> {
     match s.find(part) {
         Some(at) => count(s[..at].chars().count() + 1),
@@ -312,7 +316,7 @@ fn split_part(args: &[Datum]) -> SqlResult<Datum> {
     Ok(Datum::text(found.unwrap_or("")))
 }
 
-/// The builder has converted the arguments to text.
+/// Concatenates the non-NULL arguments, which the builder has already converted to text.
 fn concat(args: &[Datum]) -> SqlResult<Datum> {
     let parts: Vec<&str> = (0..args.len()).filter_map(|k| text(args, k).ok()).collect();
     join(&parts)

@@ -1,9 +1,12 @@
 //! Trigonometric and hyperbolic functions of `double precision`.
 //!
-//! Those that take or give degrees are exact where mathematics is: `sind(30)` is 0.5. Each is computed in the first
-//! quadrant only and scaled by its own value at 30, 45 or 60 degrees. Arguments out of a function's domain give
-//! 22003, infinities among them; NaN gives NaN. The last digit may differ between platforms, which cannot make
-//! replicas differ: the log carries computed rows.
+//! The variants in degrees return exact results for special angles: `sind(30)` is 0.5. To achieve
+//! this, each is computed in the first quadrant only and scaled by its own value at 30, 45 or 60
+//! degrees.
+//!
+//! An argument outside a function's domain, which may exclude infinity, fails with 22003. NaN
+//! yields NaN. The last digit can differ between platforms, but replicas cannot diverge, because
+//! the log contains the computed rows.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::{Datum, SqlType};
@@ -79,28 +82,29 @@ fn radians(degrees: f64) -> SqlResult<Datum> {
     Ok(Datum::Float8(result))
 }
 
-/// Sine of 0 to 30 degrees.
+/// Returns the sine of an angle from 0 to 30 degrees, exact at 30.
 fn sine_to_30(x: f64) -> f64 {
     (x * RADIANS_PER_DEGREE).sin() / (30.0 * RADIANS_PER_DEGREE).sin() / 2.0
 }
 
-/// Cosine of 0 to 60 degrees.
+/// Returns the cosine of an angle from 0 to 60 degrees, exact at 60.
 fn cosine_to_60(x: f64) -> f64 {
     let short_of_one = |x: f64| 1.0 - (x * RADIANS_PER_DEGREE).cos();
     1.0 - short_of_one(x) / short_of_one(60.0) / 2.0
 }
 
-/// Sine of 0 to 90 degrees.
+/// Returns the sine of an angle from 0 to 90 degrees.
 fn sine_in_quadrant(x: f64) -> f64 {
     if x <= 30.0 { sine_to_30(x) } else { cosine_to_60(90.0 - x) }
 }
 
-/// Cosine of 0 to 90 degrees.
+/// Returns the cosine of an angle from 0 to 90 degrees.
 fn cosine_in_quadrant(x: f64) -> f64 {
     if x <= 60.0 { cosine_to_60(x) } else { sine_to_30(90.0 - x) }
 }
 
-/// An angle in the first quadrant, and whether the sine and the cosine of the original are negative.
+/// Reduces an angle in degrees to the first quadrant. Also returns whether the sine and the cosine
+/// of the original angle are negative.
 fn first_quadrant(x: f64) -> (f64, bool, bool) {
     let x = x % 360.0;
     let (x, below) = (x.abs(), x < 0.0);
@@ -110,7 +114,7 @@ fn first_quadrant(x: f64) -> (f64, bool, bool) {
 }
 
 fn signed(value: f64, negative: bool) -> f64 {
-    // Zero has no sign here.
+    // The result is never negative zero.
     if negative && value != 0.0 { -value } else { value }
 }
 
@@ -132,7 +136,7 @@ fn tand(x: f64) -> f64 {
 
 fn cotd(x: f64) -> f64 {
     if x == 0.0 {
-        // Of the sign that the zero has.
+        // The infinity takes the sign of the zero.
         return 1.0 / x;
     }
     let (x, sine, cosine) = first_quadrant(x);
@@ -150,7 +154,7 @@ fn asind(x: f64) -> f64 {
     signed(angle, x < 0.0)
 }
 
-/// Degrees of an arc tangent, exact at eighths of the circle.
+/// Converts the result of an arctangent to degrees, exactly at multiples of 45.
 fn eighths(radians: f64) -> f64 {
     radians / 1f64.atan() * 45.0
 }

@@ -1,9 +1,9 @@
-//! Functions that PostgreSQL 15 has and Basalt does not, by name: a call of one asks for a missing feature (0A000), where
-//! another unknown name is a mistake (42883).
+//! The names of PostgreSQL 15 functions that Basalt does not implement. Calling one reports an
+//! unsupported feature (0A000), whereas any other unknown name is an undefined function (42883).
 
 static NAMES: &str = include_str!("unsupported.txt");
 
-/// Whether PostgreSQL alone has functions of this name.
+/// Returns whether `name` is a PostgreSQL function that Basalt does not implement.
 pub fn is_absent(name: &str) -> bool {
     NAMES.split_ascii_whitespace().any(|absent| absent == name)
 }
@@ -19,7 +19,7 @@ mod tests {
             let is_there = function::named(name).next().is_some()
                 || aggregate::is_aggregate(name)
                 || window::is_window_function(name);
-            assert!(!is_there, "{name} can be called");
+            assert!(!is_there, "{name} is implemented but listed as unsupported");
         }
     }
 }

@@ -1,15 +1,17 @@
-//! What each group took of a match.
+//! Capture groups: determines the substring of a match that each group captures.
 //!
-//! PostgreSQL shares a match out from left to right: each part takes as much or as little as its quantifier wants, as
-//! long as the rest can match what is left. A pattern is cut into the parts that matter to this:
+//! PostgreSQL divides a match among subexpressions from left to right. Each takes the longest or
+//! shortest substring, according to its greediness, that still lets the rest of the pattern match
+//! the remaining text. The pattern is therefore split into the subexpressions that affect captures:
 //!
 //! ```text
 //!   x*(a|ab)(c|bcd)d*   on "xxabcd"      x*  ·  (a|ab)  ·  (c|bcd)  ·  d*
 //!                                        xx     ab         c           d
 //! ```
 //!
-//! What stands between groups and wants the same is one part. A repeated group keeps its last turn: `(x){2,5}` is
-//! `x{1,4}(x)`, and only of `(x)*` and `(x)?` the turns are taken one by one.
+//! Adjacent atoms without groups and with the same greediness form one subexpression. A repeated
+//! group captures its last iteration, so `(x){2,5}` is treated as `x{1,4}(x)`. Only repetitions
+//! that allow zero iterations, such as `(x)*` and `(x)?`, are matched one iteration at a time.
 
 mod back_references;
 
@@ -22,7 +24,7 @@ use super::nfa::{Automata, Direction, Positions, Text};
 use super::parse::{Node, Preference};
 use crate::budget::Work;
 
-/// A part of a pattern.
+/// A subexpression of a pattern, as a node in the tree that assigns captures.
 #[derive(Debug)]
 pub struct Piece {
     automata: Automata,
@@ -32,16 +34,16 @@ pub struct Piece {
 
 #[derive(Debug)]
 enum Kind {
-    /// Without groups that matter.
+    /// A subexpression that needs no further division, because it captures nothing.
     Plain,
     Group(usize, Box<Piece>),
     Either(Vec<Piece>),
     Chain(Vec<Piece>),
-    /// Any number of turns, up to a greatest.
+    /// A repetition with a minimum of zero and an optional maximum.
     Turns(Box<Piece>, Option<u32>),
-    /// Turns of a part with back references, each of which has to be verified.
+    /// A repetition that contains back references, so each iteration must be verified.
     VerifiedTurns(Box<Piece>, Count),
-    /// Copies of the text that a group took.
+    /// A back reference, which matches repetitions of the text that a group captured.
     BackReference {
         group: usize,
         ignores_case: bool,
@@ -49,25 +51,26 @@ enum Kind {
     },
 }
 
-/// How often a quantifier repeats a part; `max` absent is any number.
+/// The bounds of a quantifier. A `max` of `None` is unbounded.
 #[derive(Clone, Copy, Debug)]
 struct Count {
     min: u32,
     max: Option<u32>,
 }
 
-/// What parts of a pattern have in common with their neighbours, or not.
+/// The properties that determine whether a subexpression can be merged with its neighbors.
 #[derive(Clone, Copy, Debug, Default)]
 struct Traits {
     prefers: Option<Preference>,
-    /// Some parts within want more, others less.
+    /// Whether the subexpression contains both greedy and non-greedy parts.
     is_mixed: bool,
     has_groups: bool,
     has_back_references: bool,
 }
 
 impl Traits {
-    /// Combines the traits of two parts. The first preference is that of both.
+    /// Combines the properties of two subexpressions. The first one that has a preference
+    /// determines the greediness.
     fn and(self, other: Traits) -> Traits {
         let differ = self.prefers.zip(other.prefers).is_some_and(|(a, b)| a != b);
         Traits {
@@ -119,7 +122,7 @@ impl Piece {
 
     fn chain(node: &Rc<Node>, nodes: &[Rc<Node>]) -> Piece {
         let mut pieces: Vec<Piece> = Vec::new();
-        // Neighbours without groups that want the same, up to here.
+        // The current run of adjacent atoms without groups and with the same greediness.
         let (mut plain, mut plain_traits) = (Vec::new(), Traits::default());
         for part in nodes {
             let piece = Piece::repeated(part);
@@ -151,7 +154,7 @@ impl Piece {
         Piece::of(node, Kind::Chain(pieces), traits)
     }
 
-    /// A part of a sequence, with its quantifier.
+    /// Builds the subexpression for one element of a sequence, including its quantifier.
     fn repeated(node: &Rc<Node>) -> Piece {
         let Node::Repeat { node: inner, min, max, prefers } = &**node else {
             return Piece::new(node);
@@ -192,25 +195,27 @@ impl Piece {
         Piece::of(node, Kind::Chain(vec![before, piece]), traits)
     }
 
-    /// Whether the shortest match is wanted, not the longest.
+    /// Returns whether the subexpression is non-greedy and so prefers the shortest match.
     pub fn prefers_short(&self) -> bool {
         self.traits.prefers == Some(Preference::Shorter)
     }
 
-    /// Where the part may end within the span, if it begins with it.
+    /// Returns the positions in `span` at which the subexpression can end if it starts at
+    /// `span.start`.
     fn ends(&self, text: Text<'_>, span: &Span, work: &Work) -> SqlResult<Positions> {
         let from = Positions::only(span.start);
         self.automata.of(Direction::Forward)?.reach(text, span, &from, work)
     }
 
-    /// Picks the end that the part prefers, among those that are allowed.
+    /// Returns the preferred (longest or shortest) position among the `ends` that are `allowed`.
     fn choose(&self, ends: &Positions, allowed: &Positions) -> SqlResult<usize> {
         let mut ends = ends.iter().filter(|at| allowed.contains(*at));
         let chosen = if self.prefers_short() { ends.next() } else { ends.next_back() };
-        chosen.ok_or_else(|| SqlError::internal("a part of a pattern does not match its share"))
+        chosen.ok_or_else(|| SqlError::internal("subexpression does not match its span"))
     }
 
-    /// Notes what each group takes where this part matches exactly the span.
+    /// Records in `groups` the span that each group captures, given that this subexpression matches
+    /// exactly `span`.
     pub fn split(
         &self,
         text: Text<'_>,
@@ -233,12 +238,12 @@ impl Piece {
                         return branch.split(text, span, groups, work);
                     }
                 }
-                Err(SqlError::internal("no alternative of a pattern matches its share"))
+                Err(SqlError::internal("no alternative matches the span"))
             }
             Kind::Chain(pieces) => split_chain(pieces, text, span, groups, work),
             Kind::Turns(piece, max) => self.split_turns(piece, *max, text, span, groups, work),
             Kind::VerifiedTurns(..) | Kind::BackReference { .. } => {
-                Err(SqlError::internal("a back reference that was not verified"))
+                Err(SqlError::internal("back reference was not verified"))
             }
         }
     }
@@ -253,12 +258,12 @@ impl Piece {
         work: &Work,
     ) -> SqlResult<()> {
         if span.is_empty() {
-            // A part that wants little takes no turn for nothing.
+            // A non-greedy subexpression matches the empty string with zero iterations.
             let is_one =
                 !piece.prefers_short() && piece.ends(text, &span, work)?.contains(span.end);
             return if is_one { piece.split(text, span, groups, work) } else { Ok(()) };
         }
-        // Where so many more turns, or fewer, reach the end.
+        // `within[n]` holds the positions from which at most `n` more iterations reach the end.
         let mut within = vec![Positions::only(span.end)];
         match max {
             None => {
@@ -312,7 +317,8 @@ fn split_chain(
     Ok(())
 }
 
-/// For each piece of a chain, where it may end so that those behind it match the rest of the span.
+/// Returns, for each subexpression of a concatenation, the positions at which it can end so that
+/// the following ones match the rest of `span`.
 fn allowed_ends(
     pieces: &[Piece],
     text: Text<'_>,
@@ -322,7 +328,7 @@ fn allowed_ends(
     let mut allowed = vec![Positions::only(span.end)];
     for piece in pieces[1..].iter().rev() {
         let backward = piece.automata.of(Direction::Backward)?;
-        let ends = allowed.last().expect("there is the end");
+        let ends = allowed.last().expect("the list starts with the end of the span");
         allowed.push(backward.reach(text, span, ends, work)?);
     }
     allowed.reverse();

@@ -1,11 +1,11 @@
-//! Sets of characters, as PostgreSQL has them with a UTF-8 locale.
+//! Character classes, matching PostgreSQL's in a UTF-8 locale.
 
 use std::sync::OnceLock;
 
 use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, HirKind};
 
-/// Classes that brackets have between colons, in the syntax of `regex-syntax`. A digit of another script is a letter;
-/// blanks that forbid a line break are none.
+/// The named classes of bracket expressions (`[:alpha:]`), in the syntax of `regex-syntax`.
+/// Non-ASCII digits count as letters, and no-break spaces do not count as white space.
 const NAMED: &[(&str, &str)] = &[
     ("alpha", r"[[\p{Alphabetic}\p{Nd}]--[0-9]]"),
     ("digit", "[0-9]"),
@@ -25,7 +25,7 @@ const NAMED: &[(&str, &str)] = &[
 const SPACE: &str =
     r"[\t-\r \u{1680}\u{2000}-\u{2006}\u{2008}-\u{200A}\u{2028}\u{2029}\u{205F}\u{3000}]";
 
-/// The class of this name, made when it is first used.
+/// Returns the class called `name`, which is built on first use.
 pub fn named(name: &str) -> Option<ClassUnicode> {
     static MADE: [OnceLock<ClassUnicode>; NAMED.len()] = [const { OnceLock::new() }; NAMED.len()];
     let at = NAMED.iter().position(|(known, _)| *known == name)?;
@@ -33,19 +33,20 @@ pub fn named(name: &str) -> Option<ClassUnicode> {
 }
 
 fn written(pattern: &str) -> ClassUnicode {
-    let hir = regex_syntax::parse(pattern).expect("the table has valid classes");
+    let hir = regex_syntax::parse(pattern).expect("named classes must be valid");
     match hir.into_kind() {
         HirKind::Class(Class::Unicode(class)) => class,
         other => panic!("{pattern} is {other:?}"),
     }
 }
 
+/// Returns the class of the characters from `low` to `high`, inclusive.
 pub fn of(low: char, high: char) -> ClassUnicode {
     ClassUnicode::new([ClassUnicodeRange::new(low, high)])
 }
 
-/// Adds the other case of every character: of single ones as `lower` and `upper` have it, of ranges by Unicode's
-/// folding.
+/// Makes `class` case-insensitive. A class of single characters uses the mappings of `lower` and
+/// `upper`, and a class with ranges uses Unicode simple case folding.
 pub fn any_case(mut class: ClassUnicode) -> ClassUnicode {
     let singles: Vec<char> =
         class.ranges().iter().filter(|range| range.len() == 1).map(|range| range.start()).collect();

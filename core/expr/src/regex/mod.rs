@@ -1,24 +1,27 @@
-//! Regular expressions as PostgreSQL has them: `~`, `regexp_replace` and its family, `SIMILAR TO`.
+//! PostgreSQL-compatible regular expressions, for `~`, the `regexp_…` functions and `SIMILAR TO`.
 //!
-//! PostgreSQL's "advanced" expressions (manual 9.7.3) differ from those of the `regex` crate in syntax and, more, in
-//! what a match is: the leftmost one, and of those the longest or the shortest, as the first quantifier wants it. So
-//! patterns are parsed here and run by the automata of `regex-automata`:
+//! PostgreSQL's advanced regular expressions (manual section 9.7.3) differ from the `regex` crate
+//! in syntax and, more importantly, in semantics: the match is the leftmost one, and among those
+//! the longest or shortest, as the first quantifier prefers. This module therefore has its own
+//! parser, and runs the result on the automata of `regex-automata`:
 //!
 //! ```text
-//!   pattern ──[parse]──► Node ──► lazy DFA        [search]: is there a match, and from where to where
-//!                          └────► Piece tree      [groups]: what each parenthesis took of it
-//!                                   └──► NFA sets [reach]: where a part may end or begin
+//!   pattern ──[parse]──► Node ──► lazy DFA        [search]: whether and where the pattern matches
+//!                          └────► Subexpr tree    [groups]: the span of each capture group
+//!                                   └──► NFA sets [reach]: where a subexpression can start or end
 //! ```
 //!
-//! Only back references backtrack ([`groups`]). The DFA takes a step a byte. Where it gives up, and for the groups, sets of NFA states are
-//! stepped over the text, which counts as [`Work`]. An ASCII text, which most are, is matched by an automaton without
-//! the thousands of other letters that `\w` has.
+//! Only back references need backtracking ([`groups`]). The DFA takes one step per byte. When it
+//! gives up, and for capture groups, the NFA is simulated, which is charged to the [`StepBudget`].
+//! ASCII text, the common case, uses a smaller automaton that omits the thousands of non-ASCII
+//! letters in `\w`.
 //!
-//! What a lookahead or lookbehind finds are places of the text, found before the rest of the pattern is looked for: its
-//! automata then pass them as they pass the begin of a word. DFAs cannot, so that such a pattern is stepped.
+//! The positions at which each lookahead or lookbehind holds are computed before the main search.
+//! The NFA then tests them like any other zero-width assertion. A DFA cannot do this, so patterns
+//! with lookarounds always use NFA simulation.
 //!
-//! Left out, and refused by name (0A000): more than six lookarounds, basic and extended syntax (flags
-//! `b` and `e`), collating elements with names.
+//! These features are rejected with 0A000: more than six lookarounds, basic and extended syntax
+//! (flags `b` and `e`), and named collating elements.
 
 mod captures;
 mod class;
@@ -42,25 +45,25 @@ use nfa::{LookAround, Positions, Text};
 use parse::Parsed;
 use search::Search;
 
-/// Patterns that a statement keeps compiled; one more, and all are forgotten.
+/// The maximum number of compiled patterns per statement. The cache is cleared when it is full.
 const KEPT_MAX: usize = 32;
 
-/// How a pattern is read, besides what it says itself in front.
+/// The options of a pattern. Embedded options at the start of the pattern override them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Flags {
-    /// `i`
+    /// `i`: matching ignores case.
     pub case_insensitive: bool,
     /// `n`, `p`: neither `.` nor `[^…]` matches a newline.
     pub newline_stops: bool,
-    /// `n`, `w`: `^` and `$` match at newlines, too.
+    /// `n`, `w`: `^` and `$` also match at newlines.
     pub newline_anchors: bool,
-    /// `x`: white space and comments do not count.
+    /// `x`: white space and comments are ignored.
     pub expanded: bool,
-    /// `q`: every character stands for itself.
+    /// `q`: the pattern is a literal string.
     pub literal: bool,
 }
 
-/// 2201B.
+/// Returns the 2201B error for an invalid regular expression.
 fn invalid(what: &str) -> SqlError {
     let message = format!("invalid regular expression: {what}");
     SqlError::new(SqlState::InvalidRegularExpression, message)
@@ -70,14 +73,14 @@ fn too_complex() -> SqlError {
     invalid("regular expression is too complex")
 }
 
-/// Bytes of a text, from and to.
+/// A range of byte offsets in the subject text.
 pub type Span = Range<usize>;
 
-/// A compiled pattern.
+/// A parsed regular expression. Its automata are built on first use.
 #[derive(Debug)]
 pub struct Regex {
     parsed: Parsed,
-    /// For texts of ASCII only.
+    /// The smaller matcher for text that is entirely ASCII.
     ascii: OnceCell<SqlResult<Matcher>>,
     any: OnceCell<SqlResult<Matcher>>,
 }
@@ -102,7 +105,7 @@ impl Matcher {
         Ok(Matcher { search, tree, arounds: arounds.collect() })
     }
 
-    /// Where each lookaround holds.
+    /// Returns, for each lookaround, the positions in `string` at which it holds.
     fn look_around(&self, string: &str, work: &Work) -> SqlResult<Vec<Positions>> {
         let mut found = Vec::with_capacity(self.arounds.len());
         for around in &self.arounds {
@@ -114,13 +117,15 @@ impl Matcher {
 }
 
 impl Regex {
-    /// Errors: 2201B for a malformed pattern, 0A000 for a form that is left out.
+    /// Parses `pattern`.
+    ///
+    /// Errors: 2201B if it is malformed, 0A000 if it uses an unsupported feature.
     pub fn new(pattern: &str, flags: Flags) -> SqlResult<Regex> {
         let parsed = parse::parse(pattern, flags)?;
         Ok(Regex { parsed, ascii: OnceCell::new(), any: OnceCell::new() })
     }
 
-    /// How many parentheses capture.
+    /// Returns the number of capture groups.
     pub fn groups(&self) -> usize {
         self.parsed.groups
     }
@@ -134,9 +139,9 @@ impl Regex {
         matcher.as_ref().map_err(SqlError::clone)
     }
 
-    /// Whether the pattern matches anywhere in the text.
+    /// Returns whether the pattern matches anywhere in `text`.
     ///
-    /// Errors: 54000 where text and pattern take too many steps; 2201B for a pattern that is too complex.
+    /// Errors: 54000 if the step budget is exhausted; 2201B if the pattern is too complex.
     pub fn is_match(&self, text: &str, work: &Work) -> SqlResult<bool> {
         let matcher = self.matcher(text)?;
         if matcher.tree.has_back_references() {
@@ -146,7 +151,7 @@ impl Regex {
         matcher.search.is_match(Text { string: text, arounds: &arounds }, work)
     }
 
-    /// Looks for matches in a text, one behind the other.
+    /// Prepares a search for successive matches in `text`.
     pub fn matches<'r>(&'r self, text: &'r str) -> SqlResult<Matches<'r>> {
         let matcher = self.matcher(text)?;
         let (arounds, starts) = (OnceCell::new(), OnceCell::new());
@@ -154,21 +159,22 @@ impl Regex {
     }
 }
 
-/// The matches of a pattern in a text.
+/// The state of a search for successive matches of a pattern in one text.
 pub struct Matches<'r> {
     regex: &'r Regex,
     matcher: &'r Matcher,
     text: &'r str,
-    /// See [`Matcher::look_around`].
+    /// The cached result of [`Matcher::evaluate_lookarounds`].
     arounds: OnceCell<Vec<Positions>>,
-    /// Where matches begin, if that had to be found out for all of them.
+    /// The start positions of all matches, computed once if the DFA gives up.
     starts: OnceCell<Positions>,
 }
 
 impl Matches<'_> {
-    /// The first match that begins at `from` or behind. What is before `from` counts for `^` and the like.
+    /// Returns the first match that starts at or after byte offset `from`. Assertions such as `^`
+    /// still see the text before `from`.
     ///
-    /// Errors: 54000 where text and pattern take too many steps.
+    /// Errors: 54000 if the step budget is exhausted.
     pub fn next(&self, mut from: usize, work: &Work) -> SqlResult<Option<Span>> {
         let (Matcher { search, tree, .. }, text) = (self.matcher, self.whole(work)?);
         while let Some(candidate) = search.find(text, from, &self.starts, work)? {
@@ -195,7 +201,8 @@ impl Matches<'_> {
         Ok(Text { string: self.text, arounds })
     }
 
-    /// What each group took of a match; `None` for one that took no part. Errors as [`Matches::next`].
+    /// Returns the span that each group captured in the match `found`, with `None` for a group that
+    /// did not participate. Errors are the same as for [`Matches::next`].
     pub fn groups(&self, found: &Span, work: &Work) -> SqlResult<Vec<Option<Span>>> {
         let mut spans = vec![None; self.regex.groups()];
         self.matcher.tree.verify(self.whole(work)?, found.clone(), &mut spans, work)?;
@@ -203,14 +210,16 @@ impl Matches<'_> {
     }
 }
 
-/// The patterns that a statement has used, so that a constant one is compiled once for all rows.
+/// A per-statement cache of compiled patterns, so that a constant pattern is compiled once rather
+/// than once per row.
 #[derive(Debug, Default)]
 pub struct Patterns {
     kept: RefCell<BTreeMap<(Flags, String), Rc<Regex>>>,
 }
 
 impl Patterns {
-    /// The compiled pattern. Errors as [`Regex::new`].
+    /// Returns the compiled pattern, compiling it if it is not cached. Errors are the same as for
+    /// [`Regex::new`].
     pub fn get(&self, pattern: &str, flags: Flags) -> SqlResult<Rc<Regex>> {
         let key = (flags, pattern.to_owned());
         let mut kept = self.kept.borrow_mut();

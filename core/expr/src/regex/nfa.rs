@@ -1,8 +1,9 @@
-//! Where parts of a pattern may begin and end: sets of NFA states stepped over a text.
+//! NFA simulation: computes the positions at which a subexpression can start or end, by advancing a
+//! set of NFA states over the text.
 //!
 //! ```text
-//!   part b+ of a text "abbc", from position 1:   forward ends {2, 3}
-//!   the same, to positions {3}:                  backward starts {1, 2}
+//!   b+ on "abbc", starting at position 1:   forward ends {2, 3}
+//!   b+ on "abbc", ending at position 3:     backward starts {1, 2}
 //! ```
 
 use std::cell::OnceCell;
@@ -16,10 +17,10 @@ use super::parse::{Around, MARKS, Node};
 use super::{Span, too_complex};
 use crate::budget::Work;
 
-/// Bytes of an automaton. One that reads `\w` backward takes 38 KB.
+/// The maximum size of one NFA in bytes. For scale, a reverse NFA for `\w` takes 38 KB.
 pub const AUTOMATON_BYTES_MAX: usize = 8 << 20;
 
-/// A text, and the places in it where each lookaround of the pattern holds.
+/// The text being searched, with the positions at which each lookaround of the pattern holds.
 #[derive(Clone, Copy)]
 pub struct Text<'t> {
     pub string: &'t str,
@@ -27,9 +28,10 @@ pub struct Text<'t> {
 }
 
 impl Text<'_> {
-    /// The places where a lookaround holds, which may have those in it that are known already.
+    /// Returns the positions at which `lookaround` holds. The lookarounds nested in it must already
+    /// have been evaluated.
     ///
-    /// Errors: 54000 where that takes too many steps.
+    /// Errors: 54000 if the step budget is exhausted.
     pub fn places_of(self, around: &LookAround, work: &Work) -> SqlResult<Positions> {
         let whole = 0..self.string.len();
         let mut all = Positions::none_of(&whole, work)?;
@@ -45,7 +47,8 @@ impl Text<'_> {
     }
 }
 
-/// A lookaround: what it looks for ends where it holds if it looks behind, and begins there if ahead.
+/// A compiled lookaround constraint. A lookbehind holds where its pattern's matches end, and a
+/// lookahead holds where they start.
 #[derive(Debug)]
 pub struct LookAround {
     automata: Automata,
@@ -60,7 +63,7 @@ impl LookAround {
     }
 }
 
-/// Places between the bytes of a part of a text.
+/// A set of byte offsets within a span of the text, stored as a bitmap.
 #[derive(Clone, Debug)]
 pub struct Positions {
     first: usize,
@@ -68,7 +71,7 @@ pub struct Positions {
 }
 
 impl Positions {
-    /// None of the places from the start of a span to its end.
+    /// Returns an empty set that can hold the offsets from `span.start` to `span.end`, inclusive.
     pub fn none_of(span: &Span, work: &Work) -> SqlResult<Positions> {
         work.spend(span.len() as u64 / 8)?;
         Ok(Positions { first: span.start, bits: vec![0; span.len() / 64 + 1] })
@@ -88,7 +91,7 @@ impl Positions {
         self.bits.get(at / 64).is_some_and(|bits| bits >> (at % 64) & 1 == 1)
     }
 
-    /// Adds those of another set, which are among the places of this one.
+    /// Adds all offsets of `other`, which must lie within this set's span.
     pub fn add(&mut self, other: &Positions) {
         other.iter().for_each(|at| self.insert(at));
     }
@@ -103,14 +106,14 @@ impl Positions {
     }
 }
 
-/// The direction in which an automaton reads.
+/// The direction in which an automaton scans the text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Direction {
     Forward,
     Backward,
 }
 
-/// The automata of a part of a pattern, each made when it is first needed.
+/// The forward and reverse NFAs of a subexpression, each built on first use.
 #[derive(Debug)]
 pub struct Automata {
     node: Rc<Node>,
@@ -133,14 +136,14 @@ impl Automata {
     }
 }
 
-/// A part of a pattern, to be stepped over a text.
+/// The NFA of a subexpression for one scan direction.
 #[derive(Debug)]
 pub struct Automaton {
     nfa: NFA,
     direction: Direction,
 }
 
-/// The automaton of a part. 2201B for one that would be too large.
+/// Compiles `node` to an NFA. Fails with 2201B if it would be too large.
 pub fn nfa(node: &Node, direction: Direction) -> SqlResult<NFA> {
     let config = Config::new()
         .which_captures(WhichCaptures::None)
@@ -154,10 +157,11 @@ impl Automaton {
         Ok(Automaton { nfa: nfa(node, direction)?, direction })
     }
 
-    /// The places within a span where the part ends that began at one of `from`; backward, those where it begins
-    /// that ends there.
+    /// Returns the positions in `span` at which a match can end if it starts at one of `from`. A
+    /// reverse automaton returns the positions at which a match can start if it ends at one of
+    /// `from`.
     ///
-    /// Errors: 54000 where that takes too many steps.
+    /// Errors: 54000 if the step budget is exhausted.
     pub fn reach(
         &self,
         text: Text<'_>,
@@ -177,7 +181,7 @@ impl Automaton {
         Ok(found)
     }
 
-    /// Whether the part matches anywhere in a text.
+    /// Returns whether the subexpression matches anywhere in `text`.
     pub fn is_anywhere(&self, text: Text<'_>, work: &Work) -> SqlResult<bool> {
         let mut found = false;
         self.run(text, &(0..text.string.len()), (&|_| true, None), work, &mut |_| {
@@ -187,7 +191,9 @@ impl Automaton {
         Ok(found)
     }
 
-    /// Calls `found` with each place in turn, until it says false. No match begins behind `last`, if that is known.
+    /// Scans `span` and calls `found` at each position where a match completes, until it returns
+    /// false. Matches start at the positions that `begins` accepts, and `last` is the final such
+    /// position, if known.
     fn run(
         &self,
         text: Text<'_>,
@@ -236,7 +242,7 @@ impl Automaton {
         Ok(())
     }
 
-    /// Adds a state, and all it leads to without a byte.
+    /// Adds `state` and its epsilon closure at position `at` to `states`.
     fn enter(&self, state: StateID, text: Text<'_>, at: usize, states: &mut States) {
         states.open.push(state);
         while let Some(id) = states.open.pop() {
@@ -249,7 +255,7 @@ impl Automaton {
                 State::Capture { next, .. } => states.open.push(*next),
                 State::Match { .. } => states.is_match = true,
                 State::Look { look, next } => {
-                    // An automaton that reads backward has its ends the other way round.
+                    // A reverse NFA has its assertions mirrored.
                     let backward = self.direction == Direction::Backward;
                     let look = if backward { look.reversed() } else { *look };
                     let around = MARKS.iter().position(|(_, mark)| *mark == look);
@@ -267,11 +273,11 @@ impl Automaton {
     }
 }
 
-/// A set of states, in the order they were added.
+/// A set of NFA states in insertion order.
 struct States {
     list: Vec<StateID>,
     present: Vec<bool>,
-    /// States still to be entered.
+    /// The work stack for computing the epsilon closure.
     open: Vec<StateID>,
     is_match: bool,
 }
@@ -289,7 +295,7 @@ impl States {
         self.is_match = false;
     }
 
-    /// False if it was there.
+    /// Adds a state. Returns false if it was already present.
     fn add(&mut self, id: StateID) -> bool {
         if std::mem::replace(&mut self.present[id.as_usize()], true) {
             return false;

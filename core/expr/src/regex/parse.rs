@@ -1,4 +1,4 @@
-//! The syntax of PostgreSQL's advanced regular expressions (manual 9.7.3).
+//! The parser for PostgreSQL's advanced regular expressions (manual section 9.7.3).
 
 use std::rc::Rc;
 
@@ -9,45 +9,48 @@ use regex_syntax::hir::{Class, ClassUnicode, Hir, Look, Repetition};
 use super::class::{any_case, named, of};
 use super::{Flags, invalid, too_complex};
 
-/// Bytes of a pattern.
+/// The maximum length of a pattern in bytes.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
-/// Atoms, and ranges of their classes by the dozen.
+/// The maximum size of a pattern. Each atom counts as 1, plus 1 per `RANGES_PER_SIZE` ranges in its
+/// character class.
 const SIZE_MAX: usize = 20_000;
 const RANGES_PER_SIZE: usize = 16;
-/// Nesting of groups.
+/// The maximum nesting depth of groups.
 const DEPTH_MAX: usize = 100;
-/// PostgreSQL's bound on the code of a character.
+/// PostgreSQL's maximum for a character code in an escape.
 const CODE_MAX: u32 = 0x7fff_fffe;
-/// PostgreSQL's bound on `{m,n}`.
+/// PostgreSQL's maximum for the bounds in `{m,n}`.
 const REPEAT_MAX: u32 = 255;
 
-/// How much a quantifier takes, if it has the choice.
+/// The greediness of a quantifier.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Preference {
     Longer,
     Shorter,
 }
 
-/// A part of a pattern.
+/// A node in the syntax tree of a pattern.
 #[derive(Clone, Debug)]
 pub enum Node {
-    /// One character of these.
+    /// One character from a class.
     Chars(ClassUnicode),
-    /// A place between two characters.
+    /// A zero-width assertion, such as `^` or a word boundary.
     Look(Look),
-    /// A place where one of the [`Parsed::arounds`] holds.
+    /// A lookaround constraint, as an index into [`ParsedRegex::lookarounds`].
     Around(usize),
     Sequence(Vec<Rc<Node>>),
     Alternatives(Vec<Rc<Node>>),
-    /// Parentheses that keep what they took, counted from 0.
+    /// A capture group, numbered from 0.
     Group(usize, Rc<Node>),
-    /// The text that a group took, once more. Automata match `like` in its place, which accepts that text and others.
+    /// A back reference to the text that `group` captured. The automata match `approximation`
+    /// instead, which accepts a superset of that text.
     BackReference {
         group: usize,
         ignores_case: bool,
         like: Rc<Node>,
     },
-    /// `max` absent is any number; no preference is that of the node.
+    /// A quantified node. A `max` of `None` is unbounded, and without `prefers` the greediness is
+    /// that of `node`.
     Repeat {
         node: Rc<Node>,
         min: u32,
@@ -56,7 +59,7 @@ pub enum Node {
     },
 }
 
-/// `(?=…)`, `(?!…)`, `(?<=…)` or `(?<!…)`: what begins at a place, or ends there, or does not.
+/// A lookahead or lookbehind constraint: `(?=…)`, `(?!…)`, `(?<=…)` or `(?<!…)`.
 #[derive(Clone, Debug)]
 pub struct Around {
     pub node: Rc<Node>,
@@ -64,8 +67,9 @@ pub struct Around {
     pub is_negated: bool,
 }
 
-/// Places that no pattern of PostgreSQL asks for, in the place of those that a lookaround finds: `regex-automata` has no
-/// others. Each as its parser and as its automata call it.
+/// The assertions that stand in for lookarounds, which `regex-automata` does not support. No
+/// PostgreSQL syntax produces them, so they are free for this use. Each pair is the same assertion
+/// in `regex-syntax` and in `regex-automata`.
 pub const MARKS: [(Look, Place); 6] = [
     (Look::StartCRLF, Place::StartCRLF),
     (Look::EndCRLF, Place::EndCRLF),
@@ -75,18 +79,18 @@ pub const MARKS: [(Look, Place); 6] = [
     (Look::WordEndHalfUnicode, Place::WordEndHalfUnicode),
 ];
 
-/// What a pattern is read as.
+/// The result of parsing a pattern.
 #[derive(Debug)]
 pub struct Parsed {
     pub node: Rc<Node>,
-    /// How many parentheses capture.
+    /// The number of capture groups.
     pub groups: usize,
-    /// The lookarounds; inner ones come before those around them.
+    /// The lookaround constraints. A nested one comes before the one that contains it.
     pub arounds: Vec<Around>,
 }
 
 impl Node {
-    /// The node as `regex-automata` takes it.
+    /// Converts the node to the intermediate representation that `regex-automata` compiles.
     pub fn hir(&self) -> Hir {
         let all = |nodes: &[Rc<Node>]| nodes.iter().map(|node| node.hir()).collect();
         match self {
@@ -103,7 +107,7 @@ impl Node {
         }
     }
 
-    /// The pattern for texts that have no other characters than those of ASCII.
+    /// Returns an equivalent pattern for ASCII-only text, which compiles to a smaller automaton.
     pub fn in_ascii(&self) -> Rc<Node> {
         let all = |nodes: &[Rc<Node>]| nodes.iter().map(|node| node.in_ascii()).collect();
         Rc::new(match self {
@@ -133,7 +137,8 @@ impl Node {
         })
     }
 
-    /// A pattern that matches, at any place, every text that this one matches at some place.
+    /// Returns a pattern without assertions or captures that matches, in any context, every string
+    /// that this one matches in some context.
     fn anywhere(&self) -> Rc<Node> {
         let all = |nodes: &[Rc<Node>]| nodes.iter().map(|node| node.anywhere()).collect();
         Rc::new(match self {
@@ -142,7 +147,8 @@ impl Node {
             Node::Sequence(nodes) => Node::Sequence(all(nodes)),
             Node::Alternatives(nodes) => Node::Alternatives(all(nodes)),
             Node::Group(_, node) => return node.anywhere(),
-            // Any text: copies of copies would nest without a bound.
+            // A nested back reference matches any text, because copies of copies could grow without
+            // bound.
             Node::BackReference { .. } => {
                 let node = Rc::new(Node::Chars(of('\0', char::MAX)));
                 Node::Repeat { node, min: 0, max: None, prefers: None }
@@ -154,7 +160,7 @@ impl Node {
     }
 }
 
-/// The parts of a pattern.
+/// Parses `pattern` into a syntax tree. Fails with 2201B if it is malformed or too complex.
 pub fn parse(pattern: &str, flags: Flags) -> SqlResult<Parsed> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(too_complex());
@@ -177,7 +183,8 @@ pub fn parse(pattern: &str, flags: Flags) -> SqlResult<Parsed> {
     }
 }
 
-/// `***=`, `***:` and `(?flags)` in front of a pattern.
+/// Applies the prefixes `***=`, `***:` and `(?flags)`. Returns the rest of the pattern and the
+/// updated flags.
 fn directives(pattern: &str, mut flags: Flags) -> SqlResult<(&str, Flags)> {
     if flags.literal {
         return Ok((pattern, flags));
@@ -203,7 +210,8 @@ fn directives(pattern: &str, mut flags: Flags) -> SqlResult<(&str, Flags)> {
 }
 
 impl Flags {
-    /// Applies a letter; false if there is no such flag. 0A000 for the other syntaxes.
+    /// Applies one flag letter. Returns false if it is unknown, and fails with 0A000 for the basic
+    /// and extended syntaxes.
     pub fn set(&mut self, letter: char) -> SqlResult<bool> {
         match letter {
             'b' => return Err(SqlError::unsupported("a basic regular expression")),
@@ -227,21 +235,21 @@ struct Parser {
     chars: Vec<char>,
     at: usize,
     flags: Flags,
-    /// See [`SIZE_MAX`].
+    /// The size of the pattern so far, limited by [`SIZE_MAX`].
     size: usize,
-    /// The pattern and the size of each group; `None` until its parenthesis closes.
+    /// The pattern and size of each capture group, or `None` while the group is still open.
     groups: Vec<Option<(Rc<Node>, usize)>>,
     arounds: Vec<Around>,
-    /// Within a lookaround, where no parentheses capture.
+    /// Whether the parser is inside a lookaround, where parentheses do not capture.
     in_around: bool,
 }
 
-/// What an escape stands for.
+/// The meaning of a backslash escape.
 enum Escape {
     Char(char),
     Class(ClassUnicode),
     Look(Look),
-    /// The number of a group, counted from 0.
+    /// A back reference to a group, numbered from 0.
     BackReference(usize),
 }
 
@@ -267,7 +275,7 @@ impl Parser {
         found
     }
 
-    /// Passes over comments, and white space that does not count.
+    /// Skips comments and, in expanded syntax, white space.
     fn skip(&mut self) -> SqlResult<()> {
         loop {
             if self.accept("(?#") {
@@ -308,7 +316,7 @@ impl Parser {
             }
             let atom = self.atom(depth)?;
             self.skip()?;
-            // A place is not repeated.
+            // A zero-width assertion cannot be quantified.
             let is_place = matches!(*atom, Node::Look(_) | Node::Around(_));
             nodes.push(if is_place { atom } else { self.quantified(atom)? });
         }
@@ -452,7 +460,8 @@ impl Parser {
         })
     }
 
-    /// `\1` is a back reference; so is a longer number, if there are that many groups; others are octal.
+    /// Parses an escape that starts with a digit. A single nonzero digit is a back reference, as is
+    /// a longer number if there are that many groups. Anything else is an octal character code.
     fn number_escape(&mut self) -> SqlResult<Escape> {
         self.at -= 1;
         let digits = self.chars[self.at..].iter().take_while(|c| c.is_ascii_digit()).take(255);
@@ -468,12 +477,12 @@ impl Parser {
         if u32::from(value) <= 0xff {
             return Ok(Escape::Char(value));
         }
-        // One digit too many.
+        // Three octal digits exceed one byte, so only two belong to the escape.
         self.at = start;
         self.code(8, 1, 2).map(Escape::Char)
     }
 
-    /// A character by its number.
+    /// Parses a character code of `min_digits` to `max_digits` digits in `radix`.
     fn code(&mut self, radix: u32, least: usize, most: usize) -> SqlResult<char> {
         let (mut value, mut count) = (0u32, 0);
         while let Some(digit) = self.peek().and_then(|c| c.to_digit(radix)).filter(|_| count < most)
@@ -485,11 +494,12 @@ impl Parser {
         if count < least || value > CODE_MAX {
             return Err(invalid("invalid escape \\ sequence"));
         }
-        // A code that Unicode does not have is in no text, and this noncharacter hardly is.
+        // An invalid code point can never match, so a noncharacter, which is unlikely to occur,
+        // replaces it.
         Ok(char::from_u32(value).unwrap_or(char::MAX))
     }
 
-    /// The atom with the quantifier behind it.
+    /// Parses the optional quantifier after the atom `node`.
     fn quantified(&mut self, node: Rc<Node>) -> SqlResult<Rc<Node>> {
         let (min, max, is_fixed) = match self.peek() {
             Some('*') => (0, None, false),
@@ -498,7 +508,7 @@ impl Parser {
             Some('{') if self.chars.get(self.at + 1).is_some_and(char::is_ascii_digit) => {
                 self.at += 1;
                 let bounds = self.bounds()?;
-                // Behind the brace.
+                // `bounds` consumed the closing brace, which the shared code below skips again.
                 self.at -= 1;
                 bounds
             }
@@ -509,7 +519,8 @@ impl Parser {
         Ok(Rc::new(Node::Repeat { node, min, max, prefers: (!is_fixed).then_some(prefers) }))
     }
 
-    /// `m}`, `m,}` or `m,n}`, and whether it was the first.
+    /// Parses `m}`, `m,}` or `m,n}`. Returns the minimum, the maximum, and whether the form was
+    /// `m}`.
     fn bounds(&mut self) -> SqlResult<(u32, Option<u32>, bool)> {
         let min = self.number()?;
         let (max, is_fixed) = match self.accept(",") {
@@ -545,7 +556,7 @@ impl Parser {
         Ok(value)
     }
 
-    /// A bracket expression, behind its `[`.
+    /// Parses a bracket expression whose `[` has been consumed.
     fn bracket(&mut self) -> SqlResult<ClassUnicode> {
         let negated = self.accept("^");
         let mut class = ClassUnicode::empty();
@@ -609,7 +620,8 @@ impl Parser {
         }
     }
 
-    /// A collating element or equivalence class: a character is the only one of its own.
+    /// Parses a collating element or equivalence class. Only a single character is supported, and
+    /// it is equivalent only to itself.
     fn collating(&mut self, end: &str) -> SqlResult<char> {
         match self.next() {
             Some(c) if self.accept(end) => Ok(c),

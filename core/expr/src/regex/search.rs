@@ -1,4 +1,4 @@
-//! Whether and where a pattern matches, by lazy DFAs.
+//! Finds whether and where a pattern matches, using lazy DFAs with a fallback to NFA simulation.
 
 use std::cell::{OnceCell, RefCell};
 
@@ -14,23 +14,24 @@ use super::parse::Node;
 use super::{Span, too_complex};
 use crate::budget::Work;
 
-/// Bytes of DFA states that are kept while a text is read.
+/// The capacity of each lazy DFA's state cache, in bytes.
 const CACHE_BYTES: usize = 1 << 20;
-/// A DFA that was emptied so often gives up where its states serve few bytes each.
+/// A lazy DFA gives up once its cache has been cleared this many times and it scans fewer than
+/// `BYTES_PER_STATE` bytes per new state.
 const CACHE_CLEARS: usize = 3;
 const BYTES_PER_STATE: usize = 10;
 
-/// The automata of a whole pattern.
+/// The automata that locate matches of a whole pattern.
 #[derive(Debug)]
 pub struct Search {
     automata: Automata,
     prefers_short: bool,
-    /// Whether the pattern looks around, which the DFAs below cannot.
+    /// Whether the pattern has lookarounds, which the DFAs cannot evaluate.
     looks_around: bool,
-    /// Finds where the leftmost match begins.
+    /// The DFA pair that finds the start of the leftmost match.
     leftmost: Regex,
     leftmost_cache: RefCell<regex::Cache>,
-    /// Finds where matches end that begin at a place.
+    /// The DFA that finds the end of a match with a known start.
     ends: DFA,
     ends_cache: RefCell<Cache>,
 }
@@ -49,7 +50,7 @@ fn dfa(nfa: NFA, kind: MatchKind, prefilter: Option<Prefilter>) -> SqlResult<DFA
 }
 
 impl Search {
-    /// 2201B for a pattern that is too complex.
+    /// Builds the automata for `node`. Fails with 2201B if the pattern is too complex.
     pub fn new(
         node: &std::rc::Rc<Node>,
         prefers_short: bool,
@@ -84,7 +85,8 @@ impl Search {
         }
     }
 
-    /// The first match from `from` on. `starts` keeps where matches begin, if the DFAs gave up on that.
+    /// Returns the first match at or after byte offset `from`. If the DFAs give up, the start
+    /// positions of all matches are computed once and cached in `starts`.
     pub fn find(
         &self,
         text: Text<'_>,
@@ -146,14 +148,15 @@ impl Search {
                 if self.prefers_short { ends.next() } else { ends.next_back() }
             }
         };
-        end.ok_or_else(|| SqlError::internal("a match that begins and does not end"))
+        end.ok_or_else(|| SqlError::internal("regular expression match has no end"))
     }
 }
 
-/// A DFA cannot look around, would have needed too many states, or met a word boundary beside a character that is not ASCII.
+/// The failure of a lazy DFA: the pattern has lookarounds, the DFA needed too many states, or it
+/// met a word boundary next to a non-ASCII character.
 struct GaveUp;
 
-/// How much a DFA had read at some time.
+/// A snapshot of a DFA cache's counters, for measuring the bytes scanned by a search.
 struct Read {
     bytes: usize,
     clears: usize,
@@ -164,9 +167,9 @@ impl Read {
         Read { bytes: cache.search_total_len(), clears: cache.clear_count() }
     }
 
-    /// Steps of what was read since; a byte is less than one.
+    /// Returns the steps to charge for the bytes scanned since the snapshot, at 8 bytes per step.
     fn until(&self, cache: &Cache) -> u64 {
-        // Clearing a cache forgets what was read before.
+        // Clearing the cache resets its byte counter.
         let known = if self.clears == cache.clear_count() { self.bytes } else { 0 };
         1 + cache.search_total_len().saturating_sub(known) as u64 / 8
     }

@@ -1,15 +1,19 @@
-//! The patterns of `SIMILAR TO` and of `substring(x SIMILAR p ESCAPE e)` as regular expressions.
+//! Translation of the patterns of `SIMILAR TO` and `substring(x SIMILAR p ESCAPE e)` to regular
+//! expressions.
 //!
-//! | SQL | here |
+//! | SQL pattern | regular expression |
 //! |---|---|
 //! | `%`, `_` | `.*`, `.` |
 //! | `(` | `(?:` |
-//! | the escape and a character | `\` and it |
-//! | `a e" b e" c`, with the escape `e` | `^(?:a){1,1}?(b){1,1}(?:c)$`: `b` is what substring gives, and `a` the least it can |
+//! | the escape character followed by `c` | `\c` |
+//! | `a e" b e" c`, with the escape `e` | `^(?:a){1,1}?(b){1,1}(?:c)$`: `substring` returns `b`, and `a` is non-greedy |
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
-/// Errors: 22025 for an escape of several characters; 2200C for more than two separators.
+/// Translates a `SIMILAR TO` pattern to an anchored regular expression. An empty `escape` disables
+/// escaping.
+///
+/// Errors: 22025 if `escape` has more than one character; 2200C for more than two separators.
 pub fn similar_to_regex(pattern: &str, escape: &str) -> SqlResult<String> {
     let mut escape = escape.chars();
     let (escape, None) = (escape.next(), escape.next()) else {
@@ -62,7 +66,7 @@ fn too_many() -> SqlError {
 mod tests {
     use super::*;
 
-    /// As `similar_to_escape` of PostgreSQL 15 answers.
+    /// The expected results are from PostgreSQL 15's `similar_to_escape`.
     #[test]
     fn patterns_become_regular_expressions() {
         for (pattern, escape, expected) in [

@@ -18,7 +18,7 @@ fn answer(text: &str, pattern: &str) -> String {
     }
 }
 
-/// As PostgreSQL 15 answers `text ~ pattern`.
+/// The expected results are PostgreSQL 15's for `text ~ pattern`.
 #[test]
 fn patterns() {
     for (text, pattern, expected) in [
@@ -99,7 +99,8 @@ fn patterns() {
     assert!(is_match(&Regex::new("ÄB\\D", flags).unwrap(), "xäbx"));
 }
 
-/// Where the first match is, counted from 1, and what the groups took of it.
+/// Describes the first match as its start and end positions (from 1) and its captures, or `-` if
+/// there is none.
 fn found(text: &str, pattern: &str) -> String {
     let regex = match Regex::new(pattern, Flags::default()) {
         Ok(regex) => regex,
@@ -118,8 +119,8 @@ fn found(text: &str, pattern: &str) -> String {
     format!("{} {} {shown}", span.start + 1, span.end + 1)
 }
 
-/// Patterns made at random, with the answers of PostgreSQL 15: where `regexp_instr` begins and ends, and what
-/// `regexp_match` gives.
+/// The golden file has randomly generated patterns with PostgreSQL 15's results: the start and end
+/// from `regexp_instr`, and the captures from `regexp_match`.
 #[test]
 fn matches_and_groups_are_those_of_postgresql() {
     let script = include_str!("../golden/regex.txt");
@@ -160,7 +161,7 @@ fn hard_patterns_stay_cheap() {
 #[test]
 fn steps_are_bounded() {
     let text = format!("é{}", "a".repeat(1_000));
-    // A word boundary beside é is more than the DFA knows.
+    // A word boundary next to a non-ASCII character makes the DFA give up.
     let regex = regex("\\y((a?){250}){4}b");
     let steps = |limit: u64| {
         let work = Work::new(limit);
@@ -191,7 +192,7 @@ fn a_statement_compiles_a_pattern_once() {
 }
 
 proptest! {
-    /// The same letter with an accent makes another automaton do the work.
+    /// Replacing `a` with `é` switches from the ASCII matcher to the Unicode one, which must agree.
     #[test]
     fn texts_of_any_letters_match_alike(
         text in "[ab ]{0,8}",

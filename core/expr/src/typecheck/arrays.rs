@@ -1,7 +1,8 @@
-//! Functions and operators over arrays of any type: `array_append`, `||`, `@>`, slices, ….
+//! Type checking of polymorphic array functions and operators: `array_append`, `||`, `@>`, slices
+//! and so on.
 //!
-//! Arrays and elements among the arguments are given one type in common, which is that of the result, too:
-//! `array_append(integer[], numeric)` gives `numeric[]`.
+//! Array and element arguments are coerced to a common element type, which also determines the
+//! result type. For example, `array_append(integer[], numeric)` returns `numeric[]`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::SqlType;
@@ -11,7 +12,7 @@ use super::{CastContext, ExprBuilder, cast};
 use crate::tree::Expr;
 use crate::{function, overload};
 
-/// What an argument is.
+/// The role of an argument of a polymorphic array function.
 #[derive(Clone, Copy, PartialEq)]
 enum Part {
     Array,
@@ -22,13 +23,16 @@ enum Part {
 
 use Part::{Array, Element, Number, Numbers};
 
-/// A slice is a call of this function, with the first and the last subscript of each dimension.
+/// The internal function that implements an array slice. It takes the array and the lower and upper
+/// bounds of each dimension.
 pub const SLICE: &str = "array_slice";
-/// What `SET a[1][2] = x` makes of the array, with all subscripts.
+/// The internal function that implements `SET a[1][2] = x`. It takes the array, the subscripts and
+/// the new element, and returns the updated array.
 pub const SET_ELEMENT: &str = "array_set_element";
-/// What `SET a[1:2] = b` makes of it, with the first and the last subscript of each dimension.
+/// The internal function that implements `SET a[1:2] = b`. It takes the array, the lower and upper
+/// bounds of each dimension and the new elements, and returns the updated array.
 pub const SET_SLICE: &str = "array_set_slice";
-/// In place of a first and of a last subscript that were left out.
+/// The sentinel values for an omitted lower and upper slice bound, as in `a[:]`.
 pub const BOUND_OMITTED: (i32, i32) = (i32::MIN, i32::MAX);
 
 const FUNCTIONS: &[(&str, &[Part])] = &[
@@ -47,7 +51,7 @@ const FUNCTIONS: &[(&str, &[Part])] = &[
     (SET_SLICE, &[Array, Numbers, Numbers, Array]),
 ];
 
-/// The function behind an operator between two arrays of one type.
+/// The operators between two arrays of the same type, each with its implementing function.
 const COMPARISONS: [(&str, &str); 3] =
     [("@>", "arraycontains"), ("<@", "arraycontained"), ("&&", "arrayoverlap")];
 
@@ -56,7 +60,8 @@ fn is_array(ty: SqlType) -> bool {
 }
 
 impl ExprBuilder {
-    /// A call of a function over arrays; its arguments again for another function.
+    /// Builds a call of a polymorphic array function. Returns the arguments in the inner `Err` if
+    /// `name` is not such a function.
     pub(super) fn array_call(
         &mut self,
         name: &str,
@@ -80,7 +85,8 @@ impl ExprBuilder {
                 (Element, _) => elements.push(*ty),
             }
         }
-        // `anyarray` takes no untyped literal; what has an element with it is more lenient.
+        // An `anyarray` parameter rejects an untyped literal. Functions that also take an element
+        // can infer the type.
         if !parts[1..].contains(&Element) && parts[1] == Number && given[0] == SqlType::Unknown {
             return Err(untyped());
         }
@@ -104,7 +110,7 @@ impl ExprBuilder {
 
     fn array_fill(&mut self, args: Vec<Expr>) -> SqlResult<Expr> {
         let mut args = args.into_iter();
-        let value = args.next().ok_or_else(|| SqlError::internal("array_fill of nothing"))?;
+        let value = args.next().ok_or_else(|| SqlError::internal("array_fill has no arguments"))?;
         if value.ty() == SqlType::Unknown {
             return Err(untyped());
         }
@@ -129,8 +135,8 @@ impl ExprBuilder {
         }
     }
 
-    /// `left name right` where a side is an array and the operator is not a comparison; both sides again for another
-    /// operator.
+    /// Builds `left name right` for the array operators `||`, `@>`, `<@` and `&&`. Returns the
+    /// operands in the inner `Err` for any other operator or if neither operand is an array.
     pub(super) fn array_operator(
         &mut self,
         name: &str,
@@ -146,7 +152,7 @@ impl ExprBuilder {
             return Ok(Err((left, right)));
         }
         if name == "||" {
-            // An untyped side is taken for what the other one is.
+            // An untyped operand is assumed to be an array, like the other operand.
             let is_element = |ty: SqlType| !is_array(ty) && ty != SqlType::Unknown;
             let function = match types.map(is_element) {
                 [false, false] => "array_cat",
@@ -154,7 +160,7 @@ impl ExprBuilder {
                 [_, true] => "array_append",
             };
             let call = self.array_call(function, vec![left, right]).map_err(no_operator)?;
-            return call.map(Ok).map_err(|_| SqlError::internal("a function over arrays"));
+            return call.map(Ok).map_err(|_| SqlError::internal("array function is missing"));
         }
         let Some((_, function)) = COMPARISONS.iter().find(|(operator, _)| *operator == name) else {
             return Ok(Err((left, right)));

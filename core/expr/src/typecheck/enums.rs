@@ -1,4 +1,5 @@
-//! `enum_range`, `enum_first`, `enum_last`: what they give is known with the type.
+//! `enum_range`, `enum_first` and `enum_last`, which are evaluated at bind time because the enum
+//! type determines their results.
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_types::enum_type::EnumType;
@@ -6,7 +7,8 @@ use basalt_types::{Datum, SqlType};
 
 use crate::Expr;
 
-/// The value of a call whose first argument is of an enum type; `None` for another function.
+/// Evaluates an enum support function whose first argument has type `ty` to a constant. Returns
+/// `None` for any other function.
 pub(super) fn call(name: &str, ty: EnumType, args: &[Expr]) -> SqlResult<Option<Expr>> {
     let one =
         |value: Option<Datum>| Expr::constant(value.unwrap_or(Datum::Null), SqlType::Enum(ty));
@@ -16,7 +18,7 @@ pub(super) fn call(name: &str, ty: EnumType, args: &[Expr]) -> SqlResult<Option<
         ("enum_range", [_]) => array(ty, ty.values()),
         ("enum_range", [from, to]) => {
             let (Some(from), Some(to)) = (from.as_constant(), to.as_constant()) else {
-                return Err(SqlError::unsupported("enum_range() of values that are not constants"));
+                return Err(SqlError::unsupported("enum_range() with non-constant arguments"));
             };
             let (from, to) = (place(from).unwrap_or(0), place(to).unwrap_or(u32::MAX));
             let is_between =
@@ -31,7 +33,7 @@ fn array(ty: EnumType, values: impl Iterator<Item = Datum>) -> Expr {
     Expr::constant(Datum::Array(values.collect()), SqlType::EnumArray(ty))
 }
 
-/// `None` for NULL.
+/// Returns the ordinal of an enum value, or `None` for NULL.
 fn place(value: &Datum) -> Option<u32> {
     match value {
         Datum::Object { oid, .. } => Some(*oid),

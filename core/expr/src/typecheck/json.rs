@@ -1,5 +1,7 @@
-//! Functions that make JSON of any value. A value does not know its type, so that it goes with it: see
-//! [`crate::expr::functions`], `json::make`.
+//! Type checking of the functions that convert any SQL value to JSON.
+//!
+//! A datum does not carry its type, so the builder passes the type's OID as an extra argument. The
+//! implementations are in `functions/json/construct.rs`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::{Datum, SqlType};
@@ -11,14 +13,14 @@ use crate::functions::json::{PAIR, RECORD, RECORD_TYPE, TO_ELEMENT, TO_JSON, TO_
 use crate::tree::Expr;
 
 const ARRAY_TO_JSON: u32 = 3153;
-/// `array_to_json` with a second argument.
+/// The two-argument `array_to_json`, which can put each element on its own line.
 const ARRAY_TO_LINES: u32 = 3154;
 const BUILD_ARRAY: [u32; 2] = [3198, 3271];
 const BUILD_OBJECT: [u32; 2] = [3200, 3273];
 const AGGREGATED_OBJECTS: [u32; 2] = [3197, 3270];
 const AGGREGATED_ARRAYS: [u32; 2] = [3175, 3267];
 
-/// Whether an expression is a row, as [`ExprBuilder::json_record`] makes it.
+/// Returns whether `expr` is a row built by [`ExprBuilder::json_record`].
 fn is_record(expr: &Expr) -> bool {
     match expr {
         Expr::Call { function, .. } => function.oid == RECORD,
@@ -27,7 +29,7 @@ fn is_record(expr: &Expr) -> bool {
     }
 }
 
-/// 42804 for an argument that could be of any type.
+/// Returns the 42804 error for an untyped argument of a polymorphic function.
 pub(crate) fn untyped() -> SqlError {
     let message = "could not determine polymorphic type because input has type unknown";
     SqlError::new(SqlState::DatatypeMismatch, message)
@@ -41,7 +43,8 @@ fn call(oid: u32, args: Vec<Expr>) -> SqlResult<Expr> {
 }
 
 impl ExprBuilder {
-    /// A call of a function that makes JSON of any values; its arguments again for another function.
+    /// Builds a call of a function that converts arbitrary values to JSON. Returns the arguments in
+    /// the inner `Err` if `function` is not such a function.
     pub(super) fn json_call(
         &mut self,
         function: &'static Function,
@@ -76,14 +79,16 @@ impl ExprBuilder {
         Ok(Ok(Expr::Call { function, args: parts }))
     }
 
-    /// `value[subscript]`, where a number finds elements and fields alike.
+    /// Builds `value[subscript]` for `jsonb`. An integer subscript selects an array element or an
+    /// object field with that key.
     pub(super) fn jsonb_subscript(&mut self, value: Expr, subscript: Expr) -> SqlResult<Expr> {
         let step = self.jsonb_step(subscript)?;
         let path = self.array(vec![step])?;
         self.binary("#>", value, path)
     }
 
-    /// A subscript of a `jsonb` as a step of a path.
+    /// Converts a `jsonb` subscript to a text path element. Fails with 42804 unless it is an
+    /// integer or a string.
     pub fn jsonb_step(&mut self, subscript: Expr) -> SqlResult<Expr> {
         let ty = subscript.ty();
         let is_integer = matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
@@ -114,7 +119,7 @@ impl ExprBuilder {
             return Err(SqlError::new(SqlState::InvalidParameterValue, message));
         }
         match ty {
-            // As JSON has it, not `t`.
+            // The cast yields `true`, as JSON requires, whereas the output function yields `t`.
             SqlType::Bool => self.coerce(key, SqlType::Text, -1, CastContext::Explicit),
             SqlType::Date | SqlType::Timestamp | SqlType::TimestampTz => {
                 let whole = Expr::constant(Datum::Array([].into()), SqlType::TextArray);
@@ -125,7 +130,7 @@ impl ExprBuilder {
         }
     }
 
-    /// A row as the functions here take it: its columns with their names.
+    /// Builds a row in the form that the JSON functions expect, from column names and values.
     pub fn json_record(&mut self, columns: Vec<(String, Expr)>) -> SqlResult<Expr> {
         let mut args = Vec::with_capacity(columns.len() * 2);
         for (name, value) in columns {
@@ -135,8 +140,11 @@ impl ExprBuilder {
         call(RECORD, args)
     }
 
-    /// The arguments of `json_agg` and its like as the accumulator takes them: the text to join comes last. With
-    /// DISTINCT those that were given stand before it, as they decide about what is the same.
+    /// Rewrites the arguments of a JSON aggregate into the form that the accumulator expects, with
+    /// the rendered JSON text last. Other aggregates are unaffected.
+    ///
+    /// With DISTINCT, the original arguments are kept in front, because they determine which rows
+    /// are duplicates.
     pub fn json_aggregated(
         &mut self,
         aggregate: &Aggregate,
@@ -154,7 +162,7 @@ impl ExprBuilder {
         if !distinct {
             return Ok(vec![joined]);
         }
-        // Text has an order, which JSON has not.
+        // DISTINCT needs an ordering, which `text` has and `json` lacks.
         args.push(self.coerce(joined, SqlType::Text, -1, CastContext::Explicit)?);
         Ok(args)
     }

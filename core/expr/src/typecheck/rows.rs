@@ -1,4 +1,4 @@
-//! Rows of composite types: their fields, and what compares them.
+//! Type checking of composite values: field selection and row comparison.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::composite::CompositeType;
@@ -9,17 +9,18 @@ use crate::function;
 use crate::functions::record::{FIELD_OF, RECORD_OF};
 use crate::tree::{CaseArm, Expr};
 
-/// See [`ExprBuilder`]: rows in rows would grow with each level.
+/// The maximum number of expression nodes that row expansion may copy per statement. Without a
+/// limit, nested rows would grow exponentially with their depth.
 const COPIED_MAX: usize = 100_000;
 
 impl ExprBuilder {
-    /// A field of a row, by its position.
+    /// Builds the selection of the field at index `at` from a value of composite type `ty`.
     fn field_at(&mut self, row: &Expr, ty: CompositeType, at: usize) -> SqlResult<Expr> {
         let field = &ty.def().fields[at];
         self.field_of_record(row, at, field.ty, field.typmod)
     }
 
-    /// A field of any row, by its position, as a value of its type.
+    /// Builds the selection of the field at index `at` (from 0) from any row, cast to `ty`.
     pub fn field_of_record(
         &mut self,
         row: &Expr,
@@ -28,17 +29,17 @@ impl ExprBuilder {
         typmod: i32,
     ) -> SqlResult<Expr> {
         let Some(function) = function::named(FIELD_OF).next() else {
-            return Err(SqlError::internal("the function for fields of rows is missing"));
+            return Err(SqlError::internal("field selection function is missing"));
         };
         let at = Expr::constant(Datum::Int4(at as i32), SqlType::Int4);
         let text = Expr::Call { function, args: vec![row.clone(), at] };
         self.coerce(text, ty, typmod, CastContext::Explicit)
     }
 
-    /// `(row).name`.
+    /// Builds `(row).name`.
     ///
     /// # Errors
-    /// `42703`, and `42809` for what is no row.
+    /// 42703 if there is no such field, 42809 if `row` is not of a composite type.
     pub fn field(&mut self, row: &Expr, name: &str) -> SqlResult<Expr> {
         let SqlType::Composite(ty) = row.ty() else {
             let ty = row.ty().info().sql_name;
@@ -57,19 +58,20 @@ impl ExprBuilder {
         }
     }
 
-    /// The fields of a row of a composite type, with their names.
+    /// Expands a composite value into its field names and expressions. Returns an empty list for
+    /// any other type, and fails with 54001 if the expansion grows too large.
     pub fn fields(&mut self, row: &Expr) -> SqlResult<Vec<(String, Expr)>> {
         let SqlType::Composite(ty) = row.ty() else { return Ok(Vec::new()) };
         self.copied += row.node_count().saturating_mul(ty.def().fields.len());
         if self.copied > COPIED_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
-                .with_detail("Rows in rows are compared field by field."));
+                .with_detail("Nested rows are compared field by field."));
         }
         let names = ty.def().fields.iter().map(|field| field.name.clone()).enumerate();
         names.map(|(at, name)| Ok((name, self.field_at(row, ty, at)?))).collect()
     }
 
-    /// A row as JSON has it: an object, or NULL.
+    /// Converts a composite value to a JSON object, or to NULL if the row is NULL.
     pub fn row_as_json(&mut self, row: Expr) -> SqlResult<Expr> {
         let fields = self.fields(&row)?;
         let then = self.json_record(fields)?;
@@ -78,8 +80,9 @@ impl ExprBuilder {
         Ok(Expr::Case { operand: None, arms, otherwise: None, ty: SqlType::Json })
     }
 
-    /// `a = b` and `a <> b` where a side is of a composite type; the sides again for others. Fields that are NULL are
-    /// equal.
+    /// Builds `a = b` or `a <> b` field by field when either operand is of a composite type. NULL
+    /// fields compare as equal. Returns the operands in the inner `Err` for other types and
+    /// operators.
     pub(super) fn compared_rows(
         &mut self,
         name: &str,
@@ -105,7 +108,8 @@ impl ExprBuilder {
         Ok(Ok(Expr::Case { operand: None, arms, otherwise: None, ty: SqlType::Bool }))
     }
 
-    /// `42846` for a row that has not as many fields as a type wants.
+    /// Fails with 42846 if `row` is a row constructor whose field count differs from that of
+    /// composite type `ty`.
     pub(super) fn check_width(row: &Expr, ty: SqlType) -> SqlResult<()> {
         let (SqlType::Composite(to), Expr::Call { function, args }) = (ty, row) else {
             return Ok(());

@@ -331,7 +331,7 @@ fn rows_of_long_expressions_let_others_have_their_turn() {
 #[test]
 fn one_expression_does_not_stop_an_instance() {
     let mut db = TestDb::new();
-    let steps = "ERROR 54000 evaluation of an expression takes too many steps";
+    let steps = "ERROR 54000 expression evaluation exceeded the step limit";
     let length = "ERROR 54000 requested length too large";
     let elements = "ERROR 54000 array size exceeds the maximum allowed (1048576)";
     for (expr, expected) in [

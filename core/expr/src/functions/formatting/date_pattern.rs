@@ -1,17 +1,17 @@
-//! Patterns of dates and times, as `to_char`, `to_date` and `to_timestamp` read them.
+//! Parsing of the date/time templates of `to_char`, `to_date` and `to_timestamp`.
 //!
 //! ```text
 //!   FMDDth "of" Month, YYYY      field  text  field  text  field
 //! ```
 //!
-//! Source: manual, 9.8.
+//! See the PostgreSQL manual, section 9.8, "Data Type Formatting Functions".
 
-/// A field of a pattern.
+/// The date or time field that a template keyword denotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Field {
-    /// `AM`, with or without periods.
+    /// `AM` or `PM`, with or without periods.
     Meridiem,
-    /// `BC`, with or without periods.
+    /// `AD` or `BC`, with or without periods.
     Era,
     Century,
     DayName,
@@ -21,9 +21,9 @@ pub enum Field {
     Day,
     Weekday,
     IsoWeekday,
-    /// `FF1` to `FF6`, `MS`, `US`: that many digits.
+    /// `FF1` to `FF6`, `MS` or `US`: fractional seconds with the given number of digits.
     Fraction(u8),
-    /// `FX`.
+    /// `FX`, which makes parsing require the exact format.
     Exact,
     Hour24,
     Hour12,
@@ -38,27 +38,27 @@ pub enum Field {
     Month,
     Roman,
     Quarter,
-    /// The year with so many digits, 1 to 4.
+    /// The year, with the given number of digits (1 to 4).
     Year(u8),
     IsoYear(u8),
-    /// `Y,YYY`.
+    /// `Y,YYY`: the year with a thousands separator.
     YearWithComma,
     Julian,
     ZoneName,
     ZoneHour,
     ZoneMinute,
-    /// `OF`.
+    /// `OF`: the offset from UTC.
     Offset,
 }
 
 impl Field {
-    /// Whether it is a day or month by its name.
+    /// Returns whether the field is the name of a day or month.
     fn is_name(self) -> bool {
         matches!(self, Field::DayName | Field::DayShort | Field::MonthName | Field::MonthShort)
     }
 }
 
-/// How letters are written.
+/// The letter case of a keyword, which determines the case of its output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Case {
     Upper,
@@ -66,17 +66,18 @@ pub enum Case {
     Lower,
 }
 
-/// A keyword of patterns. Where one is the beginning of another, the longer one stands first.
+/// A keyword of date/time templates.
 #[derive(Debug)]
 pub struct Keyword {
     pub name: &'static str,
     pub field: Field,
-    /// Whether it stands for digits only: a number before it has to have all of its own.
+    /// Whether the field consists of digits only. A number directly before such a field must have
+    /// its full width.
     pub is_digits: bool,
     pub calendar: Option<Calendar>,
 }
 
-/// Fields of the two calendars do not go together in one text.
+/// A date convention. One template cannot mix Gregorian and ISO week fields when parsing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Calendar {
     Gregorian,
@@ -95,7 +96,8 @@ const fn iso(name: &'static str, field: Field) -> Keyword {
     Keyword { name, field, is_digits: true, calendar: Some(Calendar::IsoWeeks) }
 }
 
-/// All keywords in upper case; each may be written in lower case, and names capitalized.
+/// All keywords, in upper case. Each may also be written in lower case, and day and month names may
+/// be capitalized. A keyword must come before any keyword that is its prefix.
 static KEYWORDS: &[Keyword] = &[
     row("A.D.", Field::Era, false),
     row("A.M.", Field::Meridiem, false),
@@ -154,7 +156,7 @@ static KEYWORDS: &[Keyword] = &[
 ];
 
 impl Keyword {
-    /// Whether a text begins with the keyword, and in which case.
+    /// Returns the case of the keyword if `text` starts with it.
     fn matches(&self, text: &str) -> Option<Case> {
         let start = text.get(..self.name.len())?;
         if start == self.name {
@@ -169,28 +171,29 @@ impl Keyword {
     }
 }
 
-/// One part of a pattern.
+/// One element of a parsed date/time template.
 #[derive(Debug)]
 pub enum Part {
     Field(FieldPart),
-    /// Neither letter nor digit.
+    /// An ASCII punctuation character.
     Separator(char),
     Space(char),
     Text(char),
 }
 
+/// A keyword in a template, with its modifiers.
 #[derive(Clone, Copy, Debug)]
 pub struct FieldPart {
     pub keyword: &'static Keyword,
     pub case: Case,
-    /// `FM`: without padding.
+    /// Whether the `FM` prefix (fill mode) suppresses padding.
     pub fill: bool,
-    /// `TH` or `th`.
+    /// The case of the ordinal suffix `TH` or `th`, if present.
     pub ordinal: Option<Case>,
 }
 
 impl FieldPart {
-    /// The keyword as the pattern spells it.
+    /// Returns the keyword in the case that the template uses.
     pub fn name(&self) -> String {
         match self.case {
             Case::Upper => self.keyword.name.to_owned(),
@@ -207,14 +210,15 @@ fn strip<'t>(text: &'t str, choices: &[&str]) -> Option<&'t str> {
     choices.iter().find_map(|choice| text.strip_prefix(choice))
 }
 
-/// Reads a pattern. What is no field stands for itself.
+/// Parses a date/time template. Text that is not a keyword is literal.
 pub fn parse(pattern: &str) -> Vec<Part> {
     let mut parts = Vec::new();
     let mut rest = pattern;
     while !rest.is_empty() {
         let without_fill = strip(rest, &["FM", "fm"]);
         let is_filled = without_fill.is_some();
-        // Names are English with and without TM, which only takes the blanks behind them.
+        // Names are always English, so the only effect of `TM` is to suppress their trailing
+        // blanks.
         let translated = without_fill.is_none().then(|| strip(rest, &["TM", "tm"])).flatten();
         rest = without_fill.or(translated).unwrap_or(rest);
         let found = KEYWORDS.iter().find_map(|k| k.matches(rest).map(|case| (k, case)));
@@ -236,12 +240,12 @@ pub fn parse(pattern: &str) -> Vec<Part> {
     parts
 }
 
-/// A quoted text, or one character; gives what is behind it.
+/// Parses a quoted string or one literal character, and returns the remaining text.
 fn literal<'t>(text: &'t str, parts: &mut Vec<Part>) -> &'t str {
     let mut characters = text.chars();
     let Some(first) = characters.next() else { return "" };
     if first != '"' {
-        // Outside of quotes a backslash only quotes a quote.
+        // Outside quotes, a backslash escapes only a double quote.
         let escaped = text.strip_prefix('\\').filter(|rest| rest.starts_with('"'));
         let shown = if escaped.is_some() { '"' } else { first };
         parts.push(match shown {

@@ -1,8 +1,8 @@
-//! `to_timestamp(text, pattern)` and `to_date`.
+//! Parsing of dates and times for `to_timestamp(text, template)` and `to_date`.
 //!
-//! The pattern's parts take their pieces off the front of the text. Unless the pattern has `FX`, blanks before and
-//! behind fields do not count, and a separator of the pattern stands for any one, or none. What the fields say is
-//! then put together to a day and a time.
+//! Each template element consumes input from left to right. Unless the template has `FX`, blanks
+//! around fields are ignored, and a separator in the template matches any one separator or none.
+//! The parsed fields are then combined into a date and a time.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::datetime::fields::iso_week_start;
@@ -14,22 +14,23 @@ use basalt_types::datetime::{
 use super::date_pattern::{Calendar, Field, FieldPart, Part};
 use super::date_write::{DAYS, MONTHS, ROMAN_MONTHS};
 
-/// What a text says: a time on some clocks, and how these are set if it says so.
+/// A parsed local date and time, with its UTC offset if the input had one.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Read {
+    /// Days since 2000-01-01.
     pub days: i64,
     /// Microseconds since midnight.
     pub time: i64,
-    /// Seconds east of UTC.
+    /// The offset in seconds east of UTC, or `None` if the input has no time zone.
     pub offset: Option<i64>,
 }
 
-/// Fields as numbers; 0 is not given.
+/// The numeric values of the parsed fields. As in PostgreSQL, 0 means that a field was not given.
 #[derive(Default)]
 struct Fields {
     calendar: Option<Calendar>,
     half_day_clock: bool,
-    /// 1 for PM.
+    /// 1 for PM, and 0 for AM.
     afternoon: i64,
     hour: i64,
     minute: i64,
@@ -37,15 +38,15 @@ struct Fields {
     second_of_day: i64,
     millis: i64,
     micros: i64,
-    /// From Sunday, which is 1.
+    /// The day of the week, from 1 for Sunday.
     weekday: i64,
     day: i64,
     day_of_year: i64,
     month: i64,
     year: i64,
-    /// Digits that the pattern gives the year.
+    /// The number of year digits in the template.
     year_digits: u8,
-    /// 1 for BC.
+    /// 1 for BC, and 0 for AD.
     before_christ: i64,
     week: i64,
     week_of_month: i64,
@@ -70,12 +71,13 @@ fn skip_character(text: &str) -> &str {
     characters.as_str()
 }
 
-/// Reads a text by a pattern.
+/// Parses `text` according to the template `parts`. Fails with 22007 for malformed input and 22008
+/// for a field that is out of range.
 pub fn read(text: &str, parts: &[Part]) -> SqlResult<Read> {
     let mut fields = Fields::default();
     let mut rest = text;
     let mut is_exact = false;
-    // Characters skipped in the text beyond those of the pattern.
+    // The number of input characters skipped beyond the template's own separators.
     let mut extra = 0i64;
     for (at, part) in parts.iter().enumerate() {
         if rest.is_empty() {
@@ -94,7 +96,7 @@ pub fn read(text: &str, parts: &[Part]) -> SqlResult<Read> {
                     extra += 1;
                 }
             }
-            // A character of the text may have been skipped already.
+            // The matching input character may already have been skipped as a blank.
             Part::Text(_) if !is_exact && extra > 0 => extra -= 1,
             Part::Text(_) => rest = skip_character(rest),
             Part::Field(part) if part.keyword.field == Field::Exact => is_exact = true,
@@ -120,7 +122,7 @@ fn skip_blanks(rest: &mut &str) -> i64 {
     skipped as i64
 }
 
-/// Whether a number may have any count of digits, since none can follow it.
+/// Returns whether the number for `part` may have any width, because no digit can follow it.
 fn ends_number(part: &FieldPart, next: Option<&Part>) -> bool {
     part.ordinal.is_some()
         || match next {
@@ -130,12 +132,12 @@ fn ends_number(part: &FieldPart, next: Option<&Part>) -> bool {
         }
 }
 
-/// Takes one field off the text.
+/// A parser for one field of the input.
 struct Reader<'t, 'p> {
     rest: &'t str,
     part: &'p FieldPart,
     number_ends: bool,
-    /// The character before was a minus that stood for a separator.
+    /// Whether the preceding character was a minus sign that was consumed as a separator.
     skipped_minus: bool,
 }
 
@@ -166,7 +168,7 @@ impl Reader<'_, '_> {
                 self.number(&mut fields.second_of_day, width)?;
             }
             Field::Fraction(3) if self.part.keyword.name == "MS" => {
-                // `25` are 250 milliseconds, `025` are 25.
+                // `25` means 250 milliseconds, and `025` means 25.
                 let width = self.number(&mut fields.millis, 3)?;
                 fields.millis *= 10i64.pow(3u32.saturating_sub(width as u32));
             }
@@ -183,7 +185,7 @@ impl Reader<'_, '_> {
                 self.set(&mut fields.month, month)?;
             }
             Field::Roman => {
-                // The longer numerals first: `VIII` begins with `VI`.
+                // Longer numerals are tried first, because `VIII` starts with `VI`.
                 let mut names = ROMAN_MONTHS;
                 names.reverse();
                 let month = 12 - self.one_of(&names)?;
@@ -210,7 +212,7 @@ impl Reader<'_, '_> {
             }
             Field::Week | Field::IsoWeek => self.number(&mut fields.week, 2).map(drop)?,
             Field::WeekOfMonth => self.number(&mut fields.week_of_month, 1).map(drop)?,
-            // It says too little to count.
+            // The quarter is parsed but ignored, because it does not determine a date.
             Field::Quarter => self.number(&mut 0, 1).map(drop)?,
             Field::Century => self.number(&mut fields.century, 2).map(drop)?,
             Field::YearWithComma => self.year_with_comma(fields)?,
@@ -263,7 +265,7 @@ impl Reader<'_, '_> {
         self.part.keyword.name.contains('.')
     }
 
-    /// A field that comes twice says the same.
+    /// Sets a field. Fails if it already has a different value.
     fn set(&self, field: &mut i64, value: i64) -> SqlResult<()> {
         if *field != 0 && *field != value {
             let name = self.part.name();
@@ -276,7 +278,7 @@ impl Reader<'_, '_> {
         Ok(())
     }
 
-    /// The position of the name that the text begins with, in any case.
+    /// Consumes one of `names`, ignoring case, and returns its index.
     fn one_of(&mut self, names: &[&str]) -> SqlResult<i64> {
         let begins = |name: &&str| {
             self.rest.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name))
@@ -291,7 +293,8 @@ impl Reader<'_, '_> {
             .with_detail("The given value did not match any of the allowed values for this field."))
     }
 
-    /// A number of `width` digits, or of any count where nothing can be mistaken; gives how many bytes it took.
+    /// Consumes an integer of `width` characters, or of any width if that is unambiguous, into
+    /// `field`. Returns the number of bytes consumed.
     fn number(&mut self, field: &mut i64, width: usize) -> SqlResult<usize> {
         let name = self.part.name();
         let start = self.rest;
@@ -347,7 +350,7 @@ impl Reader<'_, '_> {
     }
 }
 
-/// A year of fewer than four digits: the one nearest to 2020 that ends so.
+/// Expands a year of fewer than four digits to the year nearest to 2020 that ends in those digits.
 fn near_2020(year: i64) -> i64 {
     year + match year {
         ..70 => 2_000,
@@ -359,7 +362,7 @@ fn near_2020(year: i64) -> i64 {
 }
 
 impl Fields {
-    /// The day and the time that the fields make.
+    /// Combines the fields into a date and time. `text` is the input, for error messages.
     fn settle(mut self, text: &str) -> SqlResult<Read> {
         let overflow = || {
             let message = format!("date/time field value out of range: \"{text}\"");
@@ -375,7 +378,7 @@ impl Fields {
         Ok(Read { days, time, offset })
     }
 
-    /// `None` for what no clock shows.
+    /// Returns the time of day in microseconds, or `None` if a field is out of range.
     fn time(&self) -> SqlResult<Option<i64>> {
         let of_day = self.second_of_day;
         let pick = |field: i64, other: i64| if field != 0 { field } else { other };
@@ -399,7 +402,7 @@ impl Fields {
         Ok(is_time.then_some(total).filter(|total| *total < DAY_MICROS))
     }
 
-    /// The year of the calendar, where 0 is 1 BC.
+    /// Returns the astronomical year, in which 0 is 1 BC.
     fn year(&self) -> i64 {
         let century = if self.before_christ != 0 { -self.century } else { self.century };
         if self.year != 0 && self.century != 0 && self.year_digits <= 2 {
@@ -421,7 +424,7 @@ impl Fields {
         }
     }
 
-    /// `None` for what no calendar has.
+    /// Returns the date in days since 2000-01-01, or `None` if it does not exist.
     fn date(&mut self) -> SqlResult<Option<i64>> {
         let mut civil = Civil { year: self.year(), month: 1, day: 1 };
         if self.julian != 0 {
@@ -430,7 +433,7 @@ impl Fields {
         let by_iso_weeks = self.calendar == Some(Calendar::IsoWeeks);
         if self.week != 0 && by_iso_weeks {
             let monday = iso_week_start(civil.year, self.week);
-            // Without a day it is Monday; Sunday is the last one.
+            // The default is Monday, and Sunday is the last day of an ISO week.
             let days = match self.weekday {
                 0 => 0,
                 1 => 6,

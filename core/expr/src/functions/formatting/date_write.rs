@@ -1,4 +1,4 @@
-//! `to_char` of timestamps and intervals.
+//! Formatting of timestamps and intervals for `to_char`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::datetime::fields::{
@@ -29,17 +29,17 @@ pub const MONTHS: [&str; 12] = [
 ];
 pub const DAYS: [&str; 7] =
     ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
-/// Months in Roman numerals, from January.
+/// The months in Roman numerals, starting with January.
 pub const ROMAN_MONTHS: [&str; 12] =
     ["I", "II", "III", "IV", "V", "VI", "VII", "VIII", "IX", "X", "XI", "XII"];
 
-/// What is written: the fields of a moment on the clocks, or of an interval.
+/// The broken-down fields of the local timestamp or interval to format.
 pub struct Shown<'z> {
     year: i64,
     month: i64,
     day: i64,
     day_of_year: i64,
-    /// Microseconds since midnight, or of an interval.
+    /// Microseconds since midnight, or the time part of an interval.
     time: i64,
     /// Days since 2000-01-01; `None` for an interval.
     date: Option<i64>,
@@ -47,7 +47,8 @@ pub struct Shown<'z> {
 }
 
 impl<'z> Shown<'z> {
-    /// A time on the clocks, in microseconds since 2000-01-01, and how they are set.
+    /// Breaks down a local timestamp, given in microseconds since 2000-01-01. `offset` is its time
+    /// zone offset, if it has one.
     pub fn moment(local: i64, offset: Option<Offset<'z>>) -> Shown<'z> {
         let days = local.div_euclid(DAY_MICROS);
         let Civil { year, month, day } = civil_from_days(days);
@@ -72,13 +73,15 @@ impl<'z> Shown<'z> {
         self.date.map_or(0, |days| (days + 6).rem_euclid(7))
     }
 
-    /// Years of an interval may be negative, those of a date are of their era.
+    /// Returns the year to display: the positive year within its era for a date, and the signed
+    /// value for an interval.
     fn shown_year(&self, year: i64) -> i64 {
         if self.date.is_some() { shown_year(year).abs() } else { year }
     }
 
-    /// Days since 2000-01-01. An interval's fields are counted as a date's, as PostgreSQL does: month 0 is the December
-    /// before, and the two months before March have 31 and 30 days.
+    /// Returns the days since 2000-01-01. As in PostgreSQL, an interval's fields are treated as a
+    /// date: month 0 is the previous December, and the two months before the previous March have 31
+    /// and 30 days.
     fn days(&self) -> i64 {
         let Shown { year, month, day, .. } = *self;
         let from = |year, month| days_from_civil(Civil { year, month, day });
@@ -90,18 +93,20 @@ impl<'z> Shown<'z> {
         })
     }
 
-    /// The ISO year, which is at most one off the year, however many days an interval has.
+    /// Returns the ISO year, clamped to within one of the year, because an interval can have any
+    /// number of days.
     fn iso_year(&self) -> i64 {
         iso_week(self.days()).1.clamp(self.year - 1, self.year + 1)
     }
 
-    /// Days since the ISO year began.
+    /// Returns the days since the start of the ISO year.
     fn days_in_iso_year(&self) -> i64 {
         self.days() - iso_week_start(self.iso_year(), 1)
     }
 }
 
-/// The text of a pattern.
+/// Formats `fields` according to the template `parts`. Fails with 22007 if an interval is formatted
+/// with a field that needs a calendar date.
 pub fn write(parts: &[Part], shown: &Shown<'_>) -> SqlResult<String> {
     let mut out = String::new();
     for part in parts {
@@ -121,18 +126,18 @@ fn cased(text: &str, case: Case) -> String {
     }
 }
 
-/// A number of so many characters, or as many as it needs with FM.
+/// Zero-pads `value` to `width` characters, unless `FM` suppresses padding.
 fn padded(value: i64, width: usize, part: &FieldPart) -> String {
     let width = if part.fill { 0 } else { width };
     format!("{value:0width$}")
 }
 
-/// A number of so many digits, the sign not counted.
+/// Zero-pads `value` to `width` digits, not counting the sign.
 fn signed(value: i64, width: usize, part: &FieldPart) -> String {
     padded(value, width + usize::from(value < 0), part)
 }
 
-/// Whether a field means nothing for an interval.
+/// Returns whether `field` needs a calendar date and is therefore invalid for an interval.
 fn is_of_date(field: Field) -> bool {
     matches!(
         field,
@@ -168,21 +173,21 @@ fn write_field(part: &FieldPart, shown: &Shown<'_>, out: &mut String) -> SqlResu
     Ok(())
 }
 
-/// Fields that are numbers, which may have `TH` behind them.
+/// Formats a numeric field, which may take an ordinal suffix. Returns `None` for other fields.
 fn number(part: &FieldPart, shown: &Shown<'_>) -> Option<String> {
     let (hour, minute) = (shown.time / HOUR_MICROS, shown.time / MINUTE_MICROS % 60);
     let (second, micros) = (shown.time / SECOND_MICROS % 60, shown.time % SECOND_MICROS);
     let last_digits = |year: i64, count: u8| shown.shown_year(year) % 10i64.pow(count.into());
     let year = |year: i64, count: u8| {
         let value = if count == 4 { shown.shown_year(year) } else { last_digits(year, count) };
-        // Of an interval, the sign of its years has room in the ISO year, too.
+        // A negative interval reserves a position for the sign in the ISO year too.
         let has_sign = shown.shown_year(shown.year) < 0;
         padded(value, usize::from(count) + usize::from(has_sign), part)
     };
     Some(match part.keyword.field {
         Field::Hour24 => signed(hour, 2, part),
         Field::Hour12 => {
-            // The width is that of the hour's sign, even where 12 is shown for it.
+            // The width depends on the sign of the hour, even if it is displayed as 12.
             let value = if hour % 12 == 0 { 12 } else { hour % 12 };
             let width = if part.fill { 0 } else { 2 + usize::from(hour < 0) };
             format!("{value:0width$}")
@@ -251,7 +256,7 @@ fn words(part: &FieldPart, shown: &Shown<'_>) -> String {
         Field::DayShort => name(&DAYS[shown.weekday() as usize][..3], 0),
         Field::Roman if shown.month == 0 && shown.year == 0 => String::new(),
         Field::Roman => {
-            // An interval's months count from December backwards where they are negative.
+            // The months of a negative interval count backward from December.
             let at = match shown.month {
                 0 if shown.year >= 0 => 11,
                 0 => 0,

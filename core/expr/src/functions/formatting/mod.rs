@@ -1,4 +1,6 @@
-//! `to_char`, `to_date`, `to_timestamp` and `to_number`: text by patterns.
+//! The data type formatting functions: `to_char`, `to_date`, `to_timestamp` and `to_number`.
+//!
+//! See the PostgreSQL manual, section 9.8, "Data Type Formatting Functions".
 
 mod date_pattern;
 mod date_read;
@@ -41,20 +43,22 @@ pub(super) static ROWS: &[Function] = &[
     row(1780, "to_date", &[TEXT, TEXT], SqlType::Date, |a, _| to_date(text(a, 0)?, template(a)?)).stable(),
 ];
 
-/// Most bytes of a template: reading one takes a while, and nothing else runs meanwhile.
+/// The maximum length of a template in bytes. It is limited because parsing a template cannot be
+/// interrupted.
 const TEMPLATE_BYTES_MAX: usize = 64 << 10;
 
-/// The template, which is the second argument.
+/// Returns the template, which is the second argument. Fails with 54000 if it is too long.
 fn template(args: &[Datum]) -> SqlResult<&str> {
     let template = text(args, 1)?;
     if template.len() > TEMPLATE_BYTES_MAX {
-        let message = format!("a template is longer than {TEMPLATE_BYTES_MAX} bytes");
+        let message = format!("format template is longer than {TEMPLATE_BYTES_MAX} bytes");
         return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
     }
     Ok(template)
 }
 
-/// `st`, `nd`, `rd` or `th` for a number in digits. 22P02 if it ends in no digit.
+/// Returns the ordinal suffix (`st`, `nd`, `rd` or `th`) for the digits in `number`. Fails with
+/// 22P02 if it does not end in a digit.
 fn ordinal_suffix(number: &str, case: Case) -> SqlResult<&'static str> {
     let bytes = number.as_bytes();
     let is_teen = bytes.len() > 1 && bytes[bytes.len() - 2] == b'1';
@@ -71,7 +75,7 @@ fn ordinal_suffix(number: &str, case: Case) -> SqlResult<&'static str> {
     Ok(suffixes[usize::from(case != Case::Upper)])
 }
 
-/// An empty pattern gives NULL.
+/// Formats a timestamp or interval. An empty template yields NULL.
 fn shown(pattern: &str, shown: &Shown<'_>) -> SqlResult<Datum> {
     if pattern.is_empty() {
         return Ok(Datum::Null);
@@ -94,7 +98,8 @@ fn timestamptz_to_char(micros: i64, pattern: &str, context: &EvalContext) -> Sql
     })
 }
 
-/// The time of the statement in the form of C's `asctime`, with microseconds and the zone.
+/// Implements `timeofday()`: formats the statement time like C's `asctime`, with microseconds and
+/// the time zone.
 pub(super) fn time_of_day(context: &EvalContext) -> SqlResult<Datum> {
     timestamptz_to_char(context.statement_time, "Dy Mon DD HH24:MI:SS.US YYYY TZ", context)
 }
@@ -122,7 +127,7 @@ fn to_date(value: &str, pattern: &str) -> SqlResult<Datum> {
     }
 }
 
-/// A number as text with so many digits behind the point, without its sign.
+/// Rounds `number` to `fraction` decimal places and splits it into sign and digits.
 fn digits(number: &Numeric, fraction: usize) -> SqlResult<Digits> {
     let rounded = number.round(fraction as i32)?;
     let text = text_format::to_string(SqlType::Numeric, &Datum::Numeric(rounded));
@@ -150,7 +155,8 @@ fn numeric_to_char(number: &Numeric, pattern: &str) -> SqlResult<Datum> {
     number_write::write(&picture, &number).map(Datum::text)
 }
 
-/// `integer` is taken for a float where it has an exponent.
+/// Formats an `integer`. Scientific notation goes through `float8`, and all other formats through
+/// `numeric`.
 fn integer_to_char(number: i64, pattern: &str) -> SqlResult<Datum> {
     if Picture::parse(pattern)?.scientific {
         return float_to_char(number as f64, 15, pattern);
@@ -163,12 +169,12 @@ fn roman(picture: &Picture, number: Option<i64>) -> SqlResult<Datum> {
     number_write::write(picture, &number).map(Datum::text)
 }
 
-/// What `V` shifts the point by.
+/// Returns the power of ten by which `V` scales the number.
 fn power_of_ten(picture: &Picture) -> Numeric {
     Numeric::from_i128(10i128.pow(picture.shift.min(38) as u32))
 }
 
-/// `precision` are the digits that a float of this width can always hold.
+/// Formats a float. `precision` is the number of decimal digits that its type always preserves.
 fn float_to_char(value: f64, precision: usize, pattern: &str) -> SqlResult<Datum> {
     let mut picture = Picture::parse(pattern)?;
     if picture.scientific {
@@ -195,8 +201,8 @@ fn float_to_char(value: f64, precision: usize, pattern: &str) -> SqlResult<Datum
     number_write::write(&picture, &number).map(Datum::text)
 }
 
-/// `-1.23e+04`, with a blank in place of a plus. The exponent is that of the number before it is rounded, as in
-/// PostgreSQL: 99.9 without fraction is `10e+01`.
+/// Formats `value` like `-1.23e+04`, with a blank instead of a plus sign. As in PostgreSQL, the
+/// exponent is chosen before rounding, so 99.9 with no decimal places is `10e+01`.
 fn scientific(value: &BigDecimal, fraction: usize) -> String {
     let (figures, scale) = value.as_bigint_and_scale();
     let length = figures.magnitude().to_string().len() as i64;
@@ -208,7 +214,8 @@ fn scientific(value: &BigDecimal, fraction: usize) -> String {
     exponent_form(&format!("{shown}e{exponent}"))
 }
 
-/// Rust's exponent form with a sign and two digits of exponent, and room for the sign of the number.
+/// Converts Rust's exponent notation to PostgreSQL's: a signed exponent of at least two digits, and
+/// a leading blank if the number is not negative.
 fn exponent_form(text: &str) -> String {
     let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
     let exponent: i64 = exponent.parse().unwrap_or(0);

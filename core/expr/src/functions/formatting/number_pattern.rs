@@ -1,11 +1,12 @@
-//! Patterns of numbers, as `to_char` and `to_number` read them.
+//! Parsing of the numeric templates of `to_char` and `to_number`.
 //!
-//! What one position means depends on the others (a sign may stand first, last or around), so the pattern is read
-//! as a whole into a [`Picture`]. Source: manual, 9.8.
+//! The meaning of an element depends on the others (for example, the sign can precede, follow or
+//! enclose the number), so the whole template is parsed into a [`NumberFormat`]. See the PostgreSQL
+//! manual, section 9.8.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
-/// A part of a pattern.
+/// One element of a parsed numeric template.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     /// `9`
@@ -24,53 +25,55 @@ pub enum Part {
     Plus,
     /// `SG`
     Sign,
-    /// `TH`, in upper case or not.
+    /// `TH` (true) or `th` (false).
     Ordinal(bool),
-    /// `RN`, in upper case or not.
+    /// `RN` (true) or `rn` (false).
     Roman(bool),
-    /// Acts on the whole pattern: `FM`, `S`, `PR`, `V`, `B`, `EEEE`; or on nothing: `C`.
+    /// A modifier of the whole template (`FM`, `S`, `PR`, `V`, `B`, `EEEE`), or `C`, which has no
+    /// effect.
     Global,
     Text(char),
 }
 
-/// Where `S` puts the sign.
+/// The position of the sign for the `S` keyword.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Anchored {
     /// Before the first digit.
     Before,
-    /// Behind the last one.
+    /// After the last digit.
     Behind,
 }
 
-/// What a pattern says as a whole.
+/// A parsed numeric template.
 #[derive(Clone, Debug, Default)]
 pub struct Picture {
     pub parts: Vec<Part>,
-    /// Digits before the point and behind it.
+    /// The number of digit positions before the decimal point. `fraction` is the number after it.
     pub whole: usize,
     pub fraction: usize,
-    /// Digits behind `V`.
+    /// The number of digit positions after `V`.
     pub shift: usize,
-    /// The position of the first and behind the last `0`, from 1.
+    /// The digit position of the first `0` before the decimal point, counting from 1. `zero_end` is
+    /// the position of the last `0`.
     pub zero_start: Option<usize>,
     pub zero_end: usize,
     pub has_point: bool,
     pub has_shift: bool,
-    /// `FM`
+    /// Whether `FM` (fill mode) suppresses padding.
     pub fill: bool,
     pub blank: bool,
     pub sign: Option<Anchored>,
-    /// Digits before `S`.
+    /// The number of integer digit positions before `S`.
     pub digits_before_sign: usize,
     pub has_minus: bool,
     pub has_plus: bool,
-    /// `PR`
+    /// Whether `PR` encloses a negative value in angle brackets.
     pub brackets: bool,
     pub roman: bool,
     pub scientific: bool,
 }
 
-/// Keywords in upper case, longer ones first.
+/// The keywords in upper case, with longer ones first.
 const KEYWORDS: [&str; 20] = [
     "EEEE", "FM", "MI", "PL", "PR", "RN", "SG", "SP", "TH", ",", ".", "0", "9", "B", "C", "D", "G",
     "L", "S", "V",
@@ -81,7 +84,7 @@ fn refused(message: &str) -> SqlError {
 }
 
 impl Picture {
-    /// Errors: 42601 for parts that do not go together.
+    /// Parses a numeric template. Fails with 42601 if it combines incompatible keywords.
     pub fn parse(pattern: &str) -> SqlResult<Picture> {
         let mut picture = Picture::default();
         let mut rest = pattern;

@@ -1,11 +1,11 @@
-//! `to_number`: a number out of a text, by its pattern.
+//! Parsing of numbers for `to_number`.
 //!
-//! Digits, point and signs are taken where the pattern has them; other characters of the pattern stand for one
-//! character of the text each, whatever it is.
+//! Digits, the decimal point and signs are read where the template has them. Each literal character
+//! in the template skips any one input character.
 
 use super::number_pattern::{Anchored, Part, Picture};
 
-/// The characters of a text, read by the parts of a pattern.
+/// A cursor over the input that is driven by the elements of a numeric template.
 struct Reader<'p> {
     picture: &'p Picture,
     text: Vec<char>,
@@ -17,7 +17,8 @@ struct Reader<'p> {
     has_point: bool,
 }
 
-/// The digits with sign and point, and how many of them are behind the point.
+/// Parses `text`. Returns the number as a plain decimal string, and its count of digits after the
+/// decimal point.
 pub fn read(picture: &Picture, text: &str) -> (String, usize) {
     let mut reader = Reader {
         picture,
@@ -66,7 +67,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Skips characters that are no part of a number.
+    /// Skips up to `count` characters that cannot be part of a number.
     fn skip(&mut self, count: usize) {
         let is_other = |c: char| !c.is_ascii_digit() && !".,+-".contains(c);
         for _ in 0..count {
@@ -86,7 +87,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Leaves the place at the last character it took.
+    /// Reads one digit or decimal point with any adjacent sign, leaving the cursor on the last
+    /// character consumed.
     fn digit(&mut self, is_digit: bool) {
         if self.peek() == Some(' ') {
             self.at += 1;
@@ -136,7 +138,7 @@ impl Reader<'_> {
         }
     }
 
-    /// A sign behind the last digit that was read.
+    /// Reads a sign that follows the last digit.
     fn trailing_sign(&mut self, was_read: bool) {
         let signs = |c: &char| "+-".contains(*c);
         if self.picture.sign.is_some() {

@@ -1,4 +1,4 @@
-//! `to_char` of numbers.
+//! Formatting of numbers for `to_char`.
 
 use basalt_base::SqlResult;
 
@@ -6,40 +6,42 @@ use super::date_pattern::Case;
 use super::number_pattern::{Anchored, Part, Picture};
 use super::ordinal_suffix;
 
-/// A number as decimal digits, rounded to what its pattern has room for.
+/// A number as decimal text, already rounded to the template's decimal places.
 pub struct Digits {
     pub is_negative: bool,
-    /// Without a sign.
+    /// The digits and decimal point, without a sign.
     pub text: String,
 }
 
-/// Walks over a pattern with the digits of a number.
+/// The state of formatting a number, which advances through the template and the digits together.
 ///
-/// Positions of digits are counted over the whole pattern, the point included. The first `missing` of them are
-/// before the number's first digit.
+/// Digit positions are counted across the whole template, including the decimal point. The first
+/// `leading_padding` positions precede the number's first digit.
 struct Writer<'p> {
     picture: &'p Picture,
     digits: &'p [u8],
     is_negative: bool,
     missing: usize,
-    /// Digits written or passed by.
+    /// The number of digits written or skipped so far.
     used: usize,
     position: usize,
-    /// The last digit that says something: FM leaves out the zeros behind it.
+    /// The index of the last significant digit. `FM` omits the zeros after it.
     last_relevant: Option<usize>,
     sign_is_done: bool,
-    /// A digit was written: commas behind it are, too.
+    /// Whether the previous position produced a digit, in which case a group separator is written.
     in_number: bool,
     sign: Option<Anchored>,
     brackets: bool,
-    /// Position behind which closing signs stand.
+    /// The position after which a trailing sign is written.
     count: usize,
     out: String,
-    /// The pattern has asked for a digit behind the last one. PostgreSQL ends the text there.
+    /// The output length at which the template first ran past the last digit. PostgreSQL truncates
+    /// the output there.
     ends_at: Option<usize>,
 }
 
-/// The text of a number by its pattern.
+/// Formats `number` according to the template. A number with too many integer digits is shown as
+/// `#` characters.
 pub fn write(picture: &Picture, number: &Digits) -> SqlResult<String> {
     let text = number.text.as_str();
     let whole = text.find('.').unwrap_or(text.len());
@@ -133,7 +135,8 @@ impl<'p> Writer<'p> {
         self.out.push_str(&format!("{text:>width$}"));
     }
 
-    /// Whether the number is at its leading zero, which `9.9` does not show.
+    /// Returns whether the next digit is a leading zero that a template such as `9.9` does not
+    /// show.
     fn is_at_hidden_zero(&self) -> bool {
         self.picture.zero_start.is_none()
             && self.used == 0
@@ -145,7 +148,7 @@ impl<'p> Writer<'p> {
         self.last_relevant.is_some_and(|at| self.digits.get(at) == Some(&b'.'))
     }
 
-    /// Whether zeros are written from this position on.
+    /// Returns whether the template requires leading zeros at the current position.
     fn has_zeros_from_here(&self) -> bool {
         self.picture.zero_start.is_some_and(|start| start - 1 <= self.position)
     }
@@ -194,7 +197,7 @@ impl<'p> Writer<'p> {
                 self.out.push('.');
             }
         } else if is_left_out {
-            // A zero at the end that FM leaves out.
+            // `FM` omits this trailing zero.
         } else if self.is_at_hidden_zero() {
             if !self.picture.fill {
                 self.out.push(' ');
@@ -235,7 +238,9 @@ impl<'p> Writer<'p> {
     }
 }
 
-/// The last digit that is not a zero at the end, or the point; zeros that the pattern asks for count, too.
+/// Returns the index of the last nonzero fractional digit, or of the decimal point if there is
+/// none. Zeros that the template requires count as significant. Returns `None` without a decimal
+/// point.
 fn last_relevant(digits: &[u8], zero_end: Option<usize>) -> Option<usize> {
     let point = digits.iter().position(|b| *b == b'.')?;
     let last = digits.iter().rposition(|b| *b != b'0').unwrap_or(point).max(point);
@@ -243,7 +248,7 @@ fn last_relevant(digits: &[u8], zero_end: Option<usize>) -> Option<usize> {
     Some(last.max(asked))
 }
 
-/// A number in Roman numerals; hashes for one that has none.
+/// Returns `number` in Roman numerals, or `#` characters if it is not between 1 and 3999.
 pub fn roman(number: Option<i64>) -> String {
     const NUMERALS: [(i64, &str); 13] = [
         (1000, "M"),

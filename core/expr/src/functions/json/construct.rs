@@ -1,11 +1,13 @@
-//! JSON from other values: `to_json`, `json_build_object`, ….
+//! Construction of JSON from SQL values: `to_json`, `json_build_object` and others.
 //!
-//! A value does not know its type: text may be JSON already. So the builder calls these functions with the type's oid
-//! behind each value of any type, in an argument that SQL has not ([`crate::expr::build`]):
+//! A datum does not carry its type, so a text datum could be a string or already JSON. The builder
+//! ([`crate::expr::build`]) therefore passes the type's OID after each polymorphic value, as a
+//! hidden argument:
 //!
 //! ```text
 //!   json_build_object('a', x)      json_build_object('a', json_value(x, 23))
-//!   to_json(t), t a row            json_record('id', json_value(t.id, 23), 'name', json_value(t.name, 25))
+//!   to_json(t), t a row            json_record('id', json_value(t.id, 23),
+//!                                              'name', json_value(t.name, 25))
 //! ```
 
 use std::borrow::Cow;
@@ -20,17 +22,19 @@ use super::{JSON, JSONB, TEXT, TEXTS};
 use crate::context::EvalContext;
 use crate::function::{ANY, ANY_ARRAY, Function, row};
 
-/// `to_json(value, type)`; NULL stays NULL.
+/// The OID of `to_json(value, type)`, which returns NULL for NULL.
 pub const TO_JSON: u32 = 3176;
-/// `to_jsonb(value, type)`; NULL stays NULL.
+/// The OID of `to_jsonb(value, type)`, which returns NULL for NULL.
 pub const TO_JSONB: u32 = 3787;
-/// `json_value(value, type)`: a part of a JSON text; NULL is JSON's null.
+/// The OID of the internal `json_value(value, type)`, which renders a value as JSON and NULL as
+/// JSON null.
 pub const TO_VALUE: u32 = 16_370;
-/// `json_element(value, type)`: as [`TO_VALUE`], on a line of its own where `json_agg` begins one.
+/// The OID of the internal `json_element(value, type)`. It is like [`TO_VALUE`], but starts rows
+/// and arrays on a new line, as `json_agg` does.
 pub const TO_ELEMENT: u32 = 16_371;
-/// `json_record(name, json, …)`: a row as `row_to_json` writes it.
+/// The OID of the internal `json_record(name, json, …)`, which renders a row as `row_to_json` does.
 pub const RECORD: u32 = 16_372;
-/// `json_pair(name, json)`: a field as `json_object_agg` joins them.
+/// The OID of the internal `json_pair(name, json)`, which renders one field for `json_object_agg`.
 pub const PAIR: u32 = 16_373;
 
 #[rustfmt::skip]
@@ -63,13 +67,14 @@ pub(super) static ROWS: &[Function] = &[
     row(3264, "jsonb_object", &[TEXTS, TEXTS], JSONB, |a, _| canonical(&object_of(side_by_side(a)?)?).map(Datum::text)),
 ];
 
-/// PostgreSQL's oid of `record`: the value is JSON already.
+/// The OID of PostgreSQL's `record` type. As a type argument, it marks a value that is already
+/// JSON.
 pub const RECORD_TYPE: u32 = 2249;
 
 fn type_of(args: &[Datum]) -> SqlResult<SqlType> {
     let oid = u32::try_from(integer(args, 1)?).ok();
     oid.and_then(SqlType::from_oid)
-        .ok_or_else(|| SqlError::internal(format!("{:?} is the oid of no type", args[1])))
+        .ok_or_else(|| SqlError::internal(format!("{:?} is not a type OID", args[1])))
 }
 
 fn to_json(args: &[Datum], context: &EvalContext) -> SqlResult<String> {
@@ -79,7 +84,7 @@ fn to_json(args: &[Datum], context: &EvalContext) -> SqlResult<String> {
     if args[1] == Datum::Oid(RECORD_TYPE) {
         return Ok(text(args, 0)?.to_owned());
     }
-    // Whatever the session's DateStyle is, dates are in ISO's.
+    // JSON always uses ISO dates, regardless of the session's DateStyle.
     let mut style = Cow::Borrowed(&context.session.style);
     if style.date_style != DateStyle::Iso {
         style.to_mut().date_style = DateStyle::Iso;
@@ -108,7 +113,8 @@ fn write(ty: SqlType, value: &Datum, style: &TextStyle, out: &mut String) {
         SqlType::Json | SqlType::Jsonb => out.push_str(&text),
         SqlType::Timestamp => write_string(&text.replacen(' ', "T", 1), out),
         SqlType::TimestampTz => write_string(&with_whole_offset(&text.replacen(' ', "T", 1)), out),
-        // Oids and names of the catalog are strings, though they are of the same category.
+        // Only finite numbers are unquoted. OIDs and object identifiers are strings, although they
+        // are in the numeric category.
         _ if is_number(ty) && text.ends_with(|c: char| c.is_ascii_digit()) => out.push_str(&text),
         _ => write_string(&text, out),
     }
@@ -119,14 +125,15 @@ fn is_number(ty: SqlType) -> bool {
     matches!(ty, Int2 | Int4 | Int8 | Float4 | Float8 | Numeric)
 }
 
-/// `+01:00` where PostgreSQL's own style has `+01`.
+/// Expands a whole-hour UTC offset from `+01`, as in PostgreSQL's text output, to `+01:00`.
 fn with_whole_offset(text: &str) -> String {
     let (moment, era) = text.strip_suffix(" BC").map_or((text, ""), |moment| (moment, " BC"));
     let is_short = moment.len() > 3 && matches!(moment.as_bytes()[moment.len() - 3], b'+' | b'-');
     format!("{moment}{}{era}", if is_short { ":00" } else { "" })
 }
 
-/// Names and values in turn, between opening, comma, colon and closing.
+/// Renders alternating keys and JSON values with the given punctuation. `null_key` makes the error
+/// for a NULL key from its argument index.
 fn joined(
     args: &[Datum],
     [open, comma, colon, close]: [&str; 4],
@@ -178,7 +185,8 @@ pub(super) fn wrong_shape(message: &str) -> SqlError {
     SqlError::new(SqlState::ArraySubscriptError, message)
 }
 
-/// Keys and values in turn, in one dimension or as rows of two.
+/// Returns the key/value pairs of a one-dimensional array of alternating keys and values, or of an
+/// array with two columns.
 fn alternating(args: &[Datum]) -> SqlResult<Pairs<'_>> {
     let parts = array(args, 0)?;
     match *parts.lengths() {
@@ -200,7 +208,7 @@ fn side_by_side(args: &[Datum]) -> SqlResult<Pairs<'_>> {
     Ok(keys.iter().zip(values.iter()).collect())
 }
 
-/// An object of strings.
+/// Renders `pairs` as a JSON object with string values.
 fn object_of(pairs: Pairs<'_>) -> SqlResult<String> {
     let mut out = "{".to_owned();
     for (at, (key, value)) in pairs.into_iter().enumerate() {

@@ -1,4 +1,4 @@
-//! What is in a value of `jsonb`: `@>`, `<@`, `?`, `?|`, `?&`.
+//! The `jsonb` containment and existence operators: `@>`, `<@`, `?`, `?|` and `?&`.
 
 use std::cmp::Ordering;
 
@@ -32,7 +32,8 @@ fn is_among(wanted: &Datum, names: &[String]) -> bool {
     matches!(wanted, Datum::Text(wanted) if names.iter().any(|name| **name == **wanted))
 }
 
-/// The keys of an object, the strings of an array, or a string itself.
+/// Returns the strings that `?` tests: an object's keys, an array's string elements, or the value
+/// itself if it is a string.
 fn names(json: &str) -> SqlResult<Vec<String>> {
     let strings: Vec<&str> = match extract::fields(json)? {
         Some(fields) => fields.into_iter().map(|(key, _)| key).collect(),
@@ -44,7 +45,8 @@ fn names(json: &str) -> SqlResult<Vec<String>> {
 fn contains(whole: &str, part: &str, context: &EvalContext) -> SqlResult<Datum> {
     let (whole, part) = (parse_canonical(whole)?, parse_canonical(part)?);
     let found = match (&whole, &part) {
-        // Only here: an array contains a scalar, as if that were an array.
+        // As a special case at the top level only, an array contains a scalar that is one of its
+        // elements.
         (Json::Array(_), scalar) if scalar.is_scalar() => {
             has_part(&whole, &Json::Array(vec![part.clone()]), context)?
         }
@@ -53,7 +55,7 @@ fn contains(whole: &str, part: &str, context: &EvalContext) -> SqlResult<Datum> 
     Ok(Datum::Bool(found))
 }
 
-/// Whether two scalars are equal, whatever zeros stand behind a point.
+/// Returns whether two scalars are equal. Numbers are compared by value, so `1.0` equals `1`.
 pub fn is_equal(a: &Json, b: &Json) -> bool {
     match (a, b) {
         (Json::Number(a), Json::Number(b)) if a != b => {
@@ -64,7 +66,8 @@ pub fn is_equal(a: &Json, b: &Json) -> bool {
     }
 }
 
-/// Each part is looked for among all elements, so that the steps are counted.
+/// Returns whether `container` contains `contained`, recursively. Comparing arrays takes quadratic
+/// time, so each comparison charges the step budget.
 fn has_part(whole: &Json, part: &Json, context: &EvalContext) -> SqlResult<bool> {
     context.work.spend(1)?;
     match (whole, part) {

@@ -1,6 +1,7 @@
-//! Parts of JSON as parts of its text: what `->` and its like look for is found without a copy of all the rest.
+//! Extraction of fields and elements as substrings of JSON text, so that operators such as `->` do
+//! not have to parse or copy the whole document.
 //!
-//! The texts were checked when they were made. [`Scanner`] finds where values begin and end and nothing more.
+//! The text was validated on input, so [`Scanner`] only finds the boundaries of values.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::json::unescaped;
@@ -9,7 +10,7 @@ pub fn malformed() -> SqlError {
     SqlError::new(SqlState::InvalidTextRepresentation, "invalid input syntax for type json")
 }
 
-/// What `json_typeof` calls a value.
+/// Returns the type of a JSON value, as named by `json_typeof`.
 pub fn kind(json: &str) -> &'static str {
     match json.trim_start().bytes().next() {
         Some(b'{') => "object",
@@ -21,7 +22,8 @@ pub fn kind(json: &str) -> &'static str {
     }
 }
 
-/// The value of the last key of that name, of an object.
+/// Returns the value of `key` in an object, or the last such value if the key is repeated. Returns
+/// `None` if the key is missing or `json` is not an object.
 pub fn field<'a>(json: &'a str, key: &str) -> SqlResult<Option<&'a str>> {
     let Some(fields) = fields(json)? else { return Ok(None) };
     for (name, value) in fields.into_iter().rev() {
@@ -33,13 +35,13 @@ pub fn field<'a>(json: &'a str, key: &str) -> SqlResult<Option<&'a str>> {
     Ok(None)
 }
 
-/// A string without escapes, without its quotes.
+/// Strips the quotes from a JSON string that has no escapes.
 fn plain(string: &str) -> &str {
     &string[1..string.len() - 1]
 }
 
-/// The fields of an object in their order: each key with its quotes and escapes, and the value. `None` for a value
-/// that is no object.
+/// Returns the key/value pairs of an object in order, or `None` if `json` is not an object. Keys
+/// keep their quotes and escapes.
 pub fn fields(json: &str) -> SqlResult<Option<Vec<(&str, &str)>>> {
     let mut scanner = Scanner { rest: json.trim() };
     if !scanner.accept(b'{') {
@@ -61,7 +63,7 @@ pub fn fields(json: &str) -> SqlResult<Option<Vec<(&str, &str)>>> {
     }
 }
 
-/// The elements of an array; `None` for a value that is none.
+/// Returns the elements of an array, or `None` if `json` is not an array.
 pub fn elements(json: &str) -> SqlResult<Option<Vec<&str>>> {
     let mut scanner = Scanner { rest: json.trim() };
     if !scanner.accept(b'[') {
@@ -79,24 +81,25 @@ pub fn elements(json: &str) -> SqlResult<Option<Vec<&str>>> {
     }
 }
 
-/// Element `at` of an array, from 0; negative counts from the end.
+/// Returns the array element at index `at`, counting from 0. A negative index counts from the end.
 pub fn element(json: &str, at: i64) -> SqlResult<Option<&str>> {
     let Some(values) = elements(json)? else { return Ok(None) };
     Ok(place(at, values.len()).and_then(|at| values.get(at).copied()))
 }
 
-/// The place of element `at` among so many, where a negative one counts from the end.
+/// Converts index `at`, which counts from the end if negative, to an offset in an array of `count`
+/// elements. Returns `None` if it is before the start; the upper bound is not checked.
 pub fn place(at: i64, count: usize) -> Option<usize> {
     usize::try_from(if at < 0 { count as i64 + at } else { at }).ok()
 }
 
-/// An array's index in a path: a number as C's `strtol` reads it.
+/// Parses a path element as an array index, skipping leading whitespace as C's `strtol` does.
 pub fn index(step: &str) -> Option<i64> {
     let digits = step.trim_start_matches([' ', '\t', '\n', '\u{b}', '\u{c}', '\r']);
     digits.parse::<i32>().ok().map(i64::from)
 }
 
-/// Takes values off the front of valid JSON.
+/// A cursor that consumes values from the start of valid JSON text.
 struct Scanner<'a> {
     rest: &'a str,
 }
@@ -111,7 +114,7 @@ impl<'a> Scanner<'a> {
         true
     }
 
-    /// The text of the next value.
+    /// Consumes the next value and returns its text.
     fn value(&mut self) -> SqlResult<&'a str> {
         let rest = self.rest.trim_start();
         let end = match rest.as_bytes().first() {
@@ -126,7 +129,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// Where the string that starts at `start` ends.
+/// Returns the offset just past the string that starts at `start`.
 fn string_end(bytes: &[u8], start: usize) -> Option<usize> {
     let mut at = start + 1;
     while at < bytes.len() {
@@ -139,7 +142,7 @@ fn string_end(bytes: &[u8], start: usize) -> Option<usize> {
     None
 }
 
-/// Where the object or array at the front ends.
+/// Returns the offset just past the object or array at the start of `bytes`.
 fn nested_end(bytes: &[u8]) -> Option<usize> {
     let (mut depth, mut at) = (0usize, 0);
     while at < bytes.len() {

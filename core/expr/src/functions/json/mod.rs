@@ -1,15 +1,17 @@
-//! Functions of `json` and `jsonb`: here those that take values apart.
+//! Functions and operators of `json` and `jsonb`. This file has the ones that extract parts of a
+//! value.
 //!
-//! | module | what |
+//! | module | contents |
 //! |---|---|
-//! | [`scan`] | parts of a text |
-//! | [`make`] | JSON from other values: `to_json`, `jsonb_build_object`, … |
-//! | [`change`] | other values of `jsonb`: `jsonb_set`, `-`, `\|\|`, … |
-//! | [`contain`] | what is in a value of `jsonb`: `@>`, `?`, … |
-//! | [`path`] | what `jsonpath` finds |
-//! | [`record`] | rows of JSON: parts of `json_to_record` |
+//! | [`scan`] | locating fields and elements in JSON text |
+//! | [`make`] | construction from SQL values: `to_json`, `jsonb_build_object`, … |
+//! | [`change`] | modification of `jsonb`: `jsonb_set`, `-`, `\|\|`, … |
+//! | [`contain`] | containment and existence in `jsonb`: `@>`, `?`, … |
+//! | [`path`] | evaluation of `jsonpath` |
+//! | [`record`] | support functions for `json_to_record` and `row_to_json` |
 //!
-//! A part of a canonical text is canonical, so most functions here serve both types.
+//! A `jsonb` value is stored as canonical text, and each nested value in canonical text is itself
+//! canonical, so most functions serve both types.
 
 mod construct;
 mod contain;
@@ -36,12 +38,13 @@ const JSONBS: SqlType = SqlType::JsonbArray;
 const INT4: SqlType = SqlType::Int4;
 const BOOL: SqlType = SqlType::Bool;
 
-/// Tables of the functions of JSON.
+/// The function tables of all JSON modules.
 pub(super) const TABLES: [&[Function]; 6] =
     [ROWS, construct::ROWS, modify::ROWS, contain::ROWS, path::ROWS, record::ROWS];
 
-// What PostgreSQL has as one function with a variadic array is two here: one for the array, one for its elements.
-// Functions that return sets give arrays of their rows; those that return two columns are called for each of them.
+// A variadic function in PostgreSQL has two entries: one takes the array, and the other its
+// elements. A set-returning function returns its rows as an array. If it has two columns, there is
+// one function per column.
 #[rustfmt::skip]
 static ROWS: &[Function] = &[
     row(3947, "json_object_field", &[JSON, TEXT], JSON, |a, _| part(extract::field(text(a, 0)?, text(a, 1)?)?)),
@@ -84,7 +87,8 @@ fn part(part: Option<&str>) -> SqlResult<Datum> {
     Ok(part.map_or(Datum::Null, Datum::text))
 }
 
-/// A string without its quotes and escapes; JSON's null is SQL's.
+/// Converts a JSON value to `text` as `->>` does: a string is unquoted and unescaped, and JSON null
+/// becomes SQL NULL.
 fn as_text(part: Option<&str>) -> SqlResult<Datum> {
     match part.map(str::trim) {
         None | Some("null") => Ok(Datum::Null),
@@ -93,7 +97,7 @@ fn as_text(part: Option<&str>) -> SqlResult<Datum> {
     }
 }
 
-/// As [`scan::element`]; a scalar of `jsonb` is an array of itself.
+/// Like [`scan::element`], but treats a scalar as a one-element array, as `jsonb` does.
 fn jsonb_element(json: &str, at: i64) -> SqlResult<Option<&str>> {
     match extract::kind(json) {
         "array" => extract::element(json, at),
@@ -102,7 +106,7 @@ fn jsonb_element(json: &str, at: i64) -> SqlResult<Option<&str>> {
     }
 }
 
-/// What is at the end of a path of keys and indexes.
+/// Returns the value at a path of keys and array indexes, or `None` if the path does not exist.
 fn at_path<'a>(json: &'a str, path: &[Datum]) -> SqlResult<Option<&'a str>> {
     let mut found = json;
     for at in 0..path.len() {
@@ -139,7 +143,8 @@ fn array_of<T>(
     Ok(Datum::Array(parts.into_iter().map(show).collect::<SqlResult<_>>()?))
 }
 
-/// The elements of an array, one a row. Errors name the function where PostgreSQL's do.
+/// Returns the elements of a JSON array as the rows of a set. `name` is the function to mention in
+/// errors, or empty if PostgreSQL's message names none.
 fn array_rows(
     args: &[Datum],
     name: &str,
@@ -168,7 +173,8 @@ fn object_keys(json: &str, name: &str) -> SqlResult<Datum> {
     }
 }
 
-/// A row for each field of an object, of its key or value.
+/// Returns one row per field of a JSON object, computed by `convert` from the key and value. `name`
+/// is the function to mention in errors, or empty for none.
 fn fields(
     args: &[Datum],
     name: &str,

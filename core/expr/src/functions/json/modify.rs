@@ -1,4 +1,5 @@
-//! Values of `jsonb` made of others: `jsonb_set`, `jsonb_insert`, `||`, `-`, `#-`, ….
+//! Functions that return a modified `jsonb` value: `jsonb_set`, `jsonb_insert`, `||`, `-`, `#-` and
+//! others.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::Datum;
@@ -47,7 +48,8 @@ fn jsonb(args: &[Datum], at: usize) -> SqlResult<Json> {
     parse_canonical(text(args, at)?)
 }
 
-/// Keys, or the steps of a path: an array of one dimension at most.
+/// Returns the keys or path elements in the argument at index `at`. Fails if the array is
+/// multidimensional.
 fn names(args: &[Datum], at: usize) -> SqlResult<&[Datum]> {
     if array(args, at)?.is_nested() {
         return Err(wrong_shape(WRONG_DIMENSIONS));
@@ -55,7 +57,8 @@ fn names(args: &[Datum], at: usize) -> SqlResult<&[Datum]> {
     elements(args, at)
 }
 
-/// Fields of two objects, of which the right one's win; else elements, where what is no array counts as one.
+/// Implements `jsonb || jsonb`. Two objects are merged, and the right one wins on duplicate keys.
+/// Otherwise the operands are concatenated as arrays, with a non-array counting as one element.
 fn concat(left: Json, right: Json) -> SqlResult<Datum> {
     let parts = |value| match value {
         Json::Array(elements) => elements,
@@ -116,7 +119,8 @@ fn without_nulls(value: Json) -> Json {
     }
 }
 
-/// `jsonb_set`, where the last argument says what a NULL does in place of a value.
+/// Implements `jsonb_set_lax`: like `jsonb_set`, but `null_value_treatment` decides how to handle a
+/// new value that is SQL NULL.
 fn set_lax(args: &[Datum], _: &EvalContext) -> SqlResult<Datum> {
     if args[..2].iter().chain(args.get(3)).any(Datum::is_null) {
         return Ok(Datum::Null);
@@ -150,8 +154,11 @@ fn unknown_treatment() -> SqlError {
     )
 }
 
-/// What `SET value[path] = new` makes of the first argument. What is missing on the way there is made: objects, and arrays
-/// with JSON's null in the gaps. NULL is an empty array if the last argument says so, else an empty object.
+/// Implements the subscripted assignment `SET value[path] = new`.
+///
+/// Missing objects and arrays along the path are created, and gaps in arrays are filled with JSON
+/// null. A NULL target starts as an empty array if the last argument is true, and otherwise as an
+/// empty object.
 fn with_element(args: &[Datum]) -> SqlResult<Datum> {
     let path = elements(args, 1)?;
     if path.iter().any(Datum::is_null) {
@@ -211,7 +218,7 @@ fn assign(value: &mut Json, path: &[&str], level: usize, new: Json) -> SqlResult
     }
 }
 
-/// What has a value at the end of a path, and nothing else.
+/// Wraps `value` in the nested objects and arrays needed to place it at `path`.
 fn made(path: &[&str], value: Json) -> SqlResult<Json> {
     path.iter().rev().try_fold(value, |value, step| {
         let Some(index) = extract::index(step) else {
@@ -225,36 +232,38 @@ fn made(path: &[&str], value: Json) -> SqlResult<Json> {
     })
 }
 
-/// 22P02.
+/// Returns the 22P02 error for a path element that is used as an array index but is not an integer.
 fn no_index(level: usize, step: &str) -> SqlError {
     let message = format!("path element at position {} is not an integer: \"{step}\"", level + 1);
     SqlError::new(SqlState::InvalidTextRepresentation, message)
 }
 
-/// What is done at the end of a path.
+/// A modification to apply at the end of a path.
 enum Change {
     Delete,
-    /// `creates`: also where there is nothing.
+    /// Replaces the value. With `create_if_missing`, also adds it if the last path element does not
+    /// exist.
     Set {
         value: Json,
         creates: bool,
     },
-    /// Beside an element; as a field that was not there.
+    /// Inserts the value before or after an array element, or as a new object field.
     Insert {
         value: Json,
         after: bool,
     },
 }
 
-/// Changes the first argument at the path that is the second.
+/// Applies `change` to the first argument at the path given by the second.
 ///
-/// Errors: 22023 for a scalar, 22004 for a NULL in the path, 22P02 for a step into an array that is no number.
+/// Errors: 22023 with `scalar_message` if the target is a scalar, 22004 for a NULL path element,
+/// 22P02 for an array index that is not an integer.
 fn at_path(args: &[Datum], change: &Change, of_scalar: &str) -> SqlResult<Datum> {
     let (mut value, path) = (jsonb(args, 0)?, names(args, 1)?);
     if value.is_scalar() {
         return Err(invalid_parameter(of_scalar));
     }
-    // PostgreSQL does not look at the path then.
+    // PostgreSQL does not validate the path if the array is empty and nothing can be added.
     let has_elements = !matches!(&value, Json::Array(elements) if elements.is_empty());
     if !path.is_empty() && (has_elements || change.new_value().is_some()) {
         change.apply(&mut value, path, 0)?;
@@ -310,7 +319,7 @@ impl Change {
         Ok(())
     }
 
-    /// The value for a place where there is nothing.
+    /// Returns the value to add when the last path element does not exist, if any.
     fn new_value(&self) -> Option<&Json> {
         match self {
             Change::Delete | Change::Set { creates: false, .. } => None,

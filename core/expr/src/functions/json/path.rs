@@ -1,8 +1,8 @@
-//! What a `jsonpath` finds in a value of `jsonb`: `jsonb_path_query`, `@?`, `@@` and their family.
+//! Evaluation of `jsonpath` against `jsonb`: `jsonb_path_query`, `@?`, `@@` and related functions.
 //!
-//! After the semantics of PostgreSQL's `jsonpath_exec.c`. A lax path looks into arrays where a step wants something else,
-//! and finds nothing where a step does not fit; for a strict one that is an error. Errors within a condition make it
-//! unknown.
+//! The semantics follow PostgreSQL's `jsonpath_exec.c`. In lax mode, arrays are unwrapped
+//! automatically, and a structural error (an accessor that does not apply to the item) yields no
+//! items. In strict mode it is an error. An error inside a predicate makes the predicate unknown.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -24,7 +24,8 @@ use crate::regex::Flags;
 
 const PATH: SqlType = SqlType::Jsonpath;
 
-/// A function with the arguments `vars` and `silent`, which may be left out.
+/// Declares the operator functions, and three overloads of each named function, because `vars` and
+/// `silent` are optional.
 macro_rules! rows {
     ($($name:literal: $result:expr, $body:expr, [$two:literal, $three:literal, $four:literal];)*) => {
         &[
@@ -41,7 +42,8 @@ macro_rules! rows {
     };
 }
 
-// Without `.datetime()` the time zone matters to none.
+// The `_tz` variants are identical, because only `.datetime()` uses the time zone and it is not
+// supported.
 pub(super) static ROWS: &[Function] = rows! {
     "jsonb_path_exists": BOOL, exists, [16_210, 16_211, 4005];
     "jsonb_path_query": JSONBS, query, [16_212, 16_213, 4006];
@@ -56,10 +58,12 @@ pub(super) static ROWS: &[Function] = rows! {
 };
 
 type Items<'v> = Vec<Cow<'v, Json>>;
-/// Where what is found goes; absent where it only matters whether there is anything.
+/// The destination of result items. `None` means that the caller only needs to know whether any
+/// item exists.
 type Found<'f, 'v> = Option<&'f mut Items<'v>>;
 
-/// Runs `body` over the arguments' value and path; `None` for an error that `is_silent` leaves out.
+/// Parses the target, path and variables from `args` and runs `body`. Returns `None` if `is_silent`
+/// suppresses an error.
 fn with_path<T>(
     args: &[Datum],
     is_silent: bool,
@@ -87,7 +91,8 @@ fn with_path<T>(
     if is_silent { silent(result) } else { result.map(Some) }
 }
 
-/// `None` for an error of the path with this value, which a condition turns into unknown.
+/// Maps a data exception (class 22) to `None` and passes other errors on. An invalid regular
+/// expression is never suppressed.
 fn silent<T>(result: SqlResult<T>) -> SqlResult<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
@@ -136,7 +141,7 @@ fn is_match(args: &[Datum], is_silent: bool, context: &EvalContext) -> SqlResult
     }
 }
 
-/// 22038.
+/// Returns the 22038 error for a result that must be a single item.
 fn not_single(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::SingletonSqlJsonItemRequired, message)
 }
@@ -152,7 +157,8 @@ fn of_number(number: &Numeric) -> Cow<'static, Json> {
     Cow::Owned(Json::Number(number.to_string()))
 }
 
-/// What is computed on the way are scalars: arrays and objects are parts of the arguments.
+/// Returns the elements if `value` is an array. Arrays and objects are always borrowed from the
+/// arguments, because only scalars are computed.
 fn elements_of<'v>(value: &Cow<'v, Json>) -> Option<&'v [Json]> {
     match value {
         Cow::Borrowed(Json::Array(elements)) => Some(elements),
@@ -167,23 +173,24 @@ fn fields_of<'v>(value: &Cow<'v, Json>) -> Option<&'v [(String, Json)]> {
     }
 }
 
-/// What a part of a path sees.
+/// The evaluation state for one part of a path.
 #[derive(Clone, Copy)]
 struct View<'v> {
     root: &'v Json,
-    /// `@`
+    /// The current item, `@`.
     current: &'v Json,
     vars: &'v Json,
-    /// Elements of the array whose subscripts are looked at.
+    /// The length of the array being subscripted, which defines `last`.
     length: usize,
     is_lax: bool,
-    /// Whether a step that does not fit finds nothing.
+    /// Whether a structural error yields no items instead of failing.
     is_lenient: bool,
     context: &'v EvalContext<'v>,
 }
 
 impl<'v> View<'v> {
-    /// Whether the node has a value. A strict path is followed to its end, as there may be an error.
+    /// Returns whether `node` yields any item. A strict path is evaluated completely, because a
+    /// later item may raise an error.
     fn exists(self, node: &'v Node) -> SqlResult<bool> {
         if self.is_lax {
             return self.node(node, None);
@@ -193,7 +200,7 @@ impl<'v> View<'v> {
         Ok(!found.is_empty())
     }
 
-    /// Finds the values of a node; whether there are any.
+    /// Evaluates `node`, appends its items to `results`, and returns whether there were any.
     fn node(self, node: &'v Node, found: Found<'_, 'v>) -> SqlResult<bool> {
         self.context.work.spend(1)?;
         let value = match &node.item {
@@ -222,7 +229,9 @@ impl<'v> View<'v> {
     }
 
     fn variable(self, name: &str) -> SqlResult<&'v Json> {
-        let Json::Object(fields) = self.vars else { return Err(SqlError::internal("no object")) };
+        let Json::Object(fields) = self.vars else {
+            return Err(SqlError::internal("jsonpath vars is not an object"));
+        };
         let field = fields.iter().find(|(key, _)| key == name);
         field.map(|(_, value)| value).ok_or_else(|| {
             let message = format!("could not find jsonpath variable \"{name}\"");
@@ -230,7 +239,8 @@ impl<'v> View<'v> {
         })
     }
 
-    /// The values of a node; in a lax path those in its arrays, if `unwraps`.
+    /// Returns the items of `node`. In lax mode with `unwraps` set, arrays are replaced by their
+    /// elements.
     fn operands(self, node: &'v Node, unwraps: bool) -> SqlResult<Items<'v>> {
         let mut found = Vec::new();
         self.node(node, Some(&mut found))?;
@@ -290,7 +300,7 @@ impl<'v> View<'v> {
         Ok(is_any)
     }
 
-    /// Takes the steps that are left from a value.
+    /// Applies the remaining `steps` to `value`. Returns whether any item resulted.
     fn next(
         self,
         steps: &'v [Step],
@@ -307,7 +317,7 @@ impl<'v> View<'v> {
         Ok(true)
     }
 
-    /// As [`View::next`], from each of several values.
+    /// Like [`PathEvaluator::apply_steps`], for each of `values`.
     fn each(
         self,
         steps: &'v [Step],
@@ -325,7 +335,7 @@ impl<'v> View<'v> {
         Ok(is_any)
     }
 
-    /// Nothing, or the error that a step does not fit.
+    /// Handles a structural error: yields no items if such errors are ignored, and fails otherwise.
     fn misfit(self, state: SqlState, message: impl Into<String>) -> SqlResult<bool> {
         if self.is_lenient { Ok(false) } else { Err(SqlError::new(state, message)) }
     }
@@ -419,7 +429,7 @@ impl<'v> View<'v> {
         mut found: Found<'_, 'v>,
     ) -> SqlResult<bool> {
         let elements = elements_of(&value);
-        // What is no array is one of itself.
+        // A non-array is treated as a one-element array.
         let length = elements.map_or(1, <[Json]>::len);
         let view = View { length, ..self };
         let mut is_any = false;
@@ -462,7 +472,8 @@ impl<'v> View<'v> {
             .ok_or_else(|| invalid("jsonpath array subscript is out of integer range"))
     }
 
-    /// Takes the steps from all parts of a value at these levels, of which its own are `level`.
+    /// Implements `.**`: applies `rest` to each descendant of `value` whose depth is within
+    /// `levels`. The children of `value` are at depth `level`.
     fn descend(
         self,
         levels: (u32, u32),
@@ -537,7 +548,7 @@ impl<'v> View<'v> {
         self.next(rest, result, found)
     }
 
-    /// Whether a condition holds; `None` for unknown.
+    /// Evaluates a predicate. Returns `None` for unknown.
     fn truth(self, node: &'v Node) -> SqlResult<Option<bool>> {
         self.context.work.spend(1)?;
         match &node.item {
@@ -573,18 +584,19 @@ impl<'v> View<'v> {
             }
             Item::Like(text, pattern) => {
                 let regex = self.context.patterns.get(&pattern.text, flags_of(pattern))?;
-                // It is the same for all values.
+                // The pattern is the same for all items, so the right operand is a placeholder.
                 let right = Some(vec![Cow::Owned(Json::Null)]);
                 self.any_pair(text, right, |text, _| match text {
                     Json::String(text) => regex.is_match(text, self.context.work).map(Some),
                     _ => Ok(None),
                 })
             }
-            _ => Err(SqlError::internal("a value in place of a condition")),
+            _ => Err(SqlError::internal("jsonpath item is not a predicate")),
         }
     }
 
-    /// Whether a condition holds for a value of the left node and one of the right.
+    /// Evaluates an existential comparison: whether `holds` is true for any pair of a left and a
+    /// right item. Returns `None` for unknown.
     fn any_pair(
         self,
         left: &'v Node,
@@ -620,7 +632,8 @@ fn flags_of(pattern: &Pattern) -> Flags {
     }
 }
 
-/// A number as it is, or that of a text; `None` for anything else.
+/// Implements `.double()`. Returns a number unchanged, parses a string (`Err` unless it is a finite
+/// number), and returns `None` for other types.
 fn double(value: Cow<'_, Json>) -> Result<Option<Cow<'_, Json>>, ()> {
     let text = match &*value {
         Json::Number(_) => return Ok(Some(value)),
@@ -636,7 +649,8 @@ fn double(value: Cow<'_, Json>) -> Result<Option<Cow<'_, Json>>, ()> {
     }
 }
 
-/// Values of different types are not compared, but for null, which is unequal to all others.
+/// Compares two scalars. Values of different types are incomparable (`None`), except that null is
+/// unequal to every other value.
 fn compare(op: Comparison, left: &Json, right: &Json) -> SqlResult<Option<bool>> {
     let order = match (left, right) {
         (Json::Null, Json::Null) => Ordering::Equal,

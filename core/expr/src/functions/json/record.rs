@@ -1,4 +1,5 @@
-//! What `json_to_record` and its like are made of: [`crate::sql`] takes the fields of a row one by one.
+//! Support functions for `json_to_record`, `row_to_json` and related functions. The binder expands
+//! a record into one call per field.
 
 use basalt_base::SqlResult;
 use basalt_types::Datum;
@@ -8,7 +9,7 @@ use super::super::{invalid_parameter, text};
 use super::{BOOL, JSON, JSONS, TEXT, array_of, extract};
 use crate::function::{ANY_ARRAY, Function, row};
 
-// The first three have no name in PostgreSQL.
+// The first three functions are internal and do not exist in PostgreSQL.
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
     row(16_374, "json_record_row", &[JSON, TEXT], JSON, |a, _| record(text(a, 0)?)),
@@ -41,7 +42,8 @@ fn records(json: &str, function: &str) -> SqlResult<Datum> {
     })
 }
 
-/// A field's value as the text of an array: `{1,2}` for `[1, 2]`; a string is one already.
+/// Returns the value of field `key` as an array literal, for example `{1,2}` for `[1, 2]`. A string
+/// is assumed to be an array literal already.
 fn array_literal(json: &str, key: &str) -> SqlResult<Datum> {
     let Some(value) = extract::field(json, key)? else { return Ok(Datum::Null) };
     let Some(elements) = extract::elements(value)? else { return super::as_text(Some(value)) };
@@ -64,7 +66,7 @@ fn array_literal(json: &str, key: &str) -> SqlResult<Datum> {
     Ok(Datum::text(out))
 }
 
-/// JSON with each part of its first level on a line, if the second argument says so.
+/// Puts each top-level field or element on its own line if the second argument (`pretty`) is true.
 fn in_lines(args: &[Datum]) -> SqlResult<Datum> {
     let json = text(args, 0)?;
     if args[1] != Datum::Bool(true) {

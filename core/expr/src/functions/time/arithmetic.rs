@@ -1,4 +1,4 @@
-//! Operators over dates, times and intervals, `age`, `justify_…` and `OVERLAPS`.
+//! Arithmetic operators on dates, times and intervals, and `age`, `justify_…` and `OVERLAPS`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::datetime::zone::TimeZone;
@@ -75,12 +75,14 @@ pub(in super::super) static ROWS: &[Function] = &[
     overlaps(1271, &[TIMETZ, TIMETZ, TIMETZ, TIMETZ]),
 ];
 
-/// `(start, end) OVERLAPS (start, end)`; an end may be an interval after its start.
+/// Declares an overload of `(start, end) OVERLAPS (start, end)`. Either end may be given as an
+/// interval from its start.
 const fn overlaps(oid: u32, args: &'static [SqlType]) -> Function {
     row(oid, "overlaps", args, BOOL, |a, _| overlap(a, None)).sees_nulls()
 }
 
-/// As [`overlaps`], where a day may have 23 hours.
+/// Like [`overlaps`], but adds intervals in the session's time zone, where a day can have 23 or 25
+/// hours.
 const fn overlaps_in_zone(oid: u32, args: &'static [SqlType]) -> Function {
     row(oid, "overlaps", args, BOOL, |a, c| overlap(a, Some(c.zone()))).sees_nulls().stable()
 }
@@ -97,7 +99,7 @@ fn days_between(a: i32, b: i32) -> SqlResult<Datum> {
             "cannot subtract infinite dates",
         ));
     }
-    // Two dates are less than 2^32 days apart, but may be more than 2^31.
+    // The difference of two dates is below 2^32 days, but can exceed 2^31.
     Ok(Datum::Int4(a.wrapping_sub(b)))
 }
 
@@ -126,15 +128,15 @@ fn timetz_plus(time: TimeTz, interval: Interval) -> SqlResult<Datum> {
     Ok(Datum::TimeTz(TimeTz { micros, ..time }))
 }
 
-/// How long ago it was, at midnight of today on the session's clocks.
+/// Returns the age of a local timestamp as of today's midnight in the session's time zone.
 fn age_today(local: i64, context: &EvalContext) -> SqlResult<Datum> {
     let now = sums::to_local(context.transaction_time, context.zone())?;
     let today = now.div_euclid(datetime::DAY_MICROS) * datetime::DAY_MICROS;
     sums::age(today, local).map(Datum::Interval)
 }
 
-/// Two periods overlap if they have a moment in common; the ends are not part of them, unless a period has no
-/// length. An end that is missing may be anything.
+/// Implements `OVERLAPS`. Periods are half-open, except that a period of zero length contains its
+/// start. A NULL endpoint is unknown, so the result is NULL if it depends on that endpoint.
 fn overlap(args: &[Datum], zone: Option<&TimeZone>) -> SqlResult<Datum> {
     let end = |start: &Datum, end: &Datum| -> SqlResult<Datum> {
         match (start, end) {
@@ -156,7 +158,7 @@ fn overlap(args: &[Datum], zone: Option<&TimeZone>) -> SqlResult<Datum> {
     let second = period(args[2].clone(), end(&args[2], &args[3])?);
     let (Some(first), Some(second)) = (first, second) else { return Ok(Datum::Null) };
     let order = |a: &Datum, b: &Datum| compare::compare(TIMESTAMP, a, b);
-    // The one that begins later has to begin before the other ends.
+    // The period that starts later must start before the other one ends.
     let (earlier, later) = match order(&first.0, &second.0) {
         std::cmp::Ordering::Equal if first.1.is_null() || second.1.is_null() => {
             return Ok(Datum::Null);
@@ -172,7 +174,8 @@ fn overlap(args: &[Datum], zone: Option<&TimeZone>) -> SqlResult<Datum> {
     Ok(if !overlaps && later.1.is_null() { Datum::Null } else { Datum::Bool(overlaps) })
 }
 
-/// Start and end in order; the one that is there first if one is missing, `None` if both are.
+/// Orders the endpoints of a period. If one is NULL, the other comes first. Returns `None` if both
+/// are NULL.
 fn period(start: Datum, end: Datum) -> Option<(Datum, Datum)> {
     match (start.is_null(), end.is_null()) {
         (true, true) => None,

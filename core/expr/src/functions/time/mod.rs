@@ -1,4 +1,4 @@
-//! Dates and times: the present, fields, truncation, parts put together.
+//! Date and time functions: the current time, field extraction, truncation and constructors.
 
 pub(super) mod arithmetic;
 pub(super) mod zone;
@@ -24,14 +24,14 @@ const FLOAT8: SqlType = SqlType::Float8;
 const NUMERIC: SqlType = SqlType::Numeric;
 const BOOL: SqlType = SqlType::Bool;
 
-// SQL's own words for the present have no oid in PostgreSQL; theirs are from the range it leaves
-// to system objects made at initdb.
+// `CURRENT_TIMESTAMP` and similar SQL keywords have no OID in PostgreSQL, so they use OIDs from the
+// range that it reserves for objects created by initdb.
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
     row(1299, "now", &[], TIMESTAMPTZ, |_, c| Ok(Datum::Timestamp(c.transaction_time))).stable(),
     row(2647, "transaction_timestamp", &[], TIMESTAMPTZ, |_, c| Ok(Datum::Timestamp(c.transaction_time))).stable(),
     row(2648, "statement_timestamp", &[], TIMESTAMPTZ, |_, c| Ok(Datum::Timestamp(c.statement_time))).stable(),
-    // Time does not pass within a turn, so the statement's time is the clock's.
+    // The clock does not advance within a turn, so this returns the statement time.
     row(2649, "clock_timestamp", &[], TIMESTAMPTZ, |_, c| Ok(Datum::Timestamp(c.statement_time))).volatile(),
     row(274, "timeofday", &[], TEXT, |_, c| super::formatting::time_of_day(c)).volatile(),
     row(16_300, "current_timestamp", &[], TIMESTAMPTZ, |_, c| Ok(Datum::Timestamp(c.transaction_time))).stable(),
@@ -59,7 +59,7 @@ pub(super) static ROWS: &[Function] = &[
     row(6202, "extract", &[TEXT, TIMESTAMP], NUMERIC, |a, _| extract(a, Moment::Timestamp(timestamp(a, 1)?))),
     row(6203, "extract", &[TEXT, TIMESTAMPTZ], NUMERIC, |a, c| extract(a, Moment::TimestampTz(timestamp(a, 1)?, c.zone()))).stable(),
     row(6204, "extract", &[TEXT, INTERVAL], NUMERIC, |a, _| extract(a, Moment::Interval(interval(a, 1)?))),
-    // PostgreSQL casts a date to a timestamp first, and so knows its hours.
+    // PostgreSQL casts the date to a timestamp first, so time fields such as `hour` are valid.
     row(1384, "date_part", &[TEXT, DATE], FLOAT8, |a, _| part(a, Moment::Timestamp(datetime::date_to_timestamp(date(a, 1)?)?))),
     row(1385, "date_part", &[TEXT, TIME], FLOAT8, |a, _| part(a, Moment::Time(time(a, 1)?))),
     row(1273, "date_part", &[TEXT, TIMETZ], FLOAT8, |a, _| part(a, Moment::TimeTz(timetz(a, 1)?))),
@@ -91,7 +91,7 @@ pub(super) static ROWS: &[Function] = &[
     row(1390, "isfinite", &[INTERVAL], BOOL, |a, _| interval(a, 0).map(|_| Datum::Bool(true))),
 ];
 
-/// The start of the transaction on the session's clocks.
+/// Returns the transaction's start time as local time in the session's time zone.
 fn local_now(context: &EvalContext) -> SqlResult<i64> {
     sums::to_local(context.transaction_time, context.zone())
 }
@@ -116,14 +116,14 @@ fn make_timestamp(args: &[Datum]) -> SqlResult<i64> {
     sums::from_fields(date, integer(args, 3)?, integer(args, 4)?, float(args, 5)?)
 }
 
-/// `make_interval(years, months, weeks, days, hours, mins, secs)`.
+/// Implements `make_interval(years, months, weeks, days, hours, mins, secs)`.
 fn make_interval(args: &[Datum]) -> SqlResult<Datum> {
     let field = |at| integer(args, at);
     let seconds = (float(args, 6)? * SECOND_MICROS as f64).round_ties_even();
     if !seconds.is_finite() || seconds.abs() >= 9.2e18 {
         return Err(datetime::interval::interval_out_of_range());
     }
-    // PostgreSQL 15 lets these wrap around.
+    // These wrap around on overflow, as in PostgreSQL 15.
     let months = (field(0)? * 12 + field(1)?) as i32;
     let days = (field(2)? * 7 + field(3)?) as i32;
     let time = field(4)? * datetime::HOUR_MICROS + field(5)? * datetime::MINUTE_MICROS;
@@ -132,7 +132,7 @@ fn make_interval(args: &[Datum]) -> SqlResult<Datum> {
     Ok(Datum::Interval(Interval::new(months, days, micros)))
 }
 
-/// Seconds since 1970.
+/// Implements `to_timestamp(float8)`, whose argument is in seconds since the Unix epoch.
 fn to_timestamp(seconds: f64) -> SqlResult<Datum> {
     if seconds.is_nan() {
         return Err(SqlError::new(SqlState::DatetimeFieldOverflow, "timestamp cannot be NaN"));

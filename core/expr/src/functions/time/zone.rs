@@ -1,4 +1,4 @@
-//! `AT TIME ZONE`, and what types with a time zone convert to.
+//! `AT TIME ZONE` and the resolution of time zone names.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::Datum;
@@ -16,7 +16,7 @@ use crate::function::{Function, row};
 pub(in super::super) static ROWS: &[Function] = &[
     row(1159, "timezone", &[TEXT, TIMESTAMPTZ], TIMESTAMP, |a, _| {
         let micros = timestamp(a, 1)?;
-        // PostgreSQL does not look at the zone then.
+        // PostgreSQL does not validate the zone for an infinite timestamp.
         if datetime::is_infinite(micros) {
             return Ok(a[1].clone());
         }
@@ -50,12 +50,12 @@ pub(in super::super) static ROWS: &[Function] = &[
     }),
 ];
 
-/// What a zone's name or abbreviation stands for. 22023 for one that is neither.
+/// Resolves a time zone name or abbreviation. Fails with 22023 if it is unknown.
 pub fn offset_of(name: &str) -> SqlResult<NamedOffset> {
     NamedOffset::named(name).ok_or_else(|| unknown_zone(name))
 }
 
-/// As [`offset_of`], where an offset from UTC may stand as well: `+02` is east.
+/// Like [`resolve_zone`], but also accepts a numeric UTC offset, where `+02` is east of UTC.
 pub fn offset_given(name: &str) -> SqlResult<NamedOffset> {
     match datetime::parse_offset(name)? {
         Some(seconds) => Ok(NamedOffset::Fixed { seconds, is_daylight: false }),
@@ -63,7 +63,8 @@ pub fn offset_given(name: &str) -> SqlResult<NamedOffset> {
     }
 }
 
-/// The zone of a name; of an abbreviation, one that always has its offset.
+/// Returns the time zone called `name`. An abbreviation of a fixed offset yields a zone that always
+/// has that offset.
 pub fn named(name: &str) -> SqlResult<TimeZone> {
     let zone = match offset_of(name)? {
         NamedOffset::Zone(zone) | NamedOffset::Called(_, zone) => Some(zone),
@@ -72,7 +73,7 @@ pub fn named(name: &str) -> SqlResult<TimeZone> {
     zone.ok_or_else(|| unknown_zone(name))
 }
 
-/// Seconds east of UTC.
+/// Converts an interval to a UTC offset in seconds east. Fails with 22023 if it has months or days.
 fn seconds(interval: Interval) -> SqlResult<i64> {
     if interval.months != 0 || interval.days != 0 {
         let shown = basalt_types::datetime::interval_text(interval, Default::default());
@@ -82,13 +83,13 @@ fn seconds(interval: Interval) -> SqlResult<i64> {
     Ok(interval.micros / SECOND_MICROS)
 }
 
-/// The same moment of the day on other clocks.
+/// Converts `time` to the same instant at an offset of `east` seconds east of UTC.
 fn moved(time: TimeTz, east: i32) -> TimeTz {
     let micros = (time.utc_micros() + i64::from(east) * SECOND_MICROS).rem_euclid(DAY_MICROS);
     TimeTz { micros, west: -east }
 }
 
-/// The time of day of a moment on a zone's clocks.
+/// Returns the local time of day and UTC offset of the timestamp `micros` in `zone`.
 pub fn to_timetz(micros: i64, zone: &TimeZone) -> SqlResult<Datum> {
     let east = zone.seconds_at(micros);
     let local = arithmetic::shift(micros, i64::from(east))?;

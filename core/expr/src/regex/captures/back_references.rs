@@ -1,13 +1,15 @@
-//! Patterns with back references, which no automaton decides.
+//! Matching of patterns with back references, which a finite automaton cannot decide.
 //!
-//! The automata match a copy of the group's pattern in the place of `\1`, and so find candidates. A candidate is verified by
-//! backtracking over the ways to share it out among the parts, in the order of their preferences:
+//! The automata replace `\1` with a copy of the group's pattern, so they find candidate matches.
+//! Each candidate is verified by backtracking over the ways to divide it among the subexpressions,
+//! in order of preference:
 //!
 //! ```text
 //!   (a+)b\1   on "aaba"     automata: a+ba+     0..4: aa · b · a, no      1..4: a · b · a, yes
 //! ```
 //!
-//! As in PostgreSQL, a part keeps the first way in which it matches its share. Every attempt counts as [`Work`].
+//! As in PostgreSQL, a subexpression keeps the first way in which it matches its span. Every
+//! attempt is charged to the [`StepBudget`].
 
 use basalt_base::SqlResult;
 
@@ -16,22 +18,23 @@ use crate::budget::Work;
 use crate::regex::Span;
 use crate::regex::nfa::{Positions, Text};
 
-/// Steps that an attempt counts beside those of its automata. It allocates, and the stack of attempts keeps that.
+/// The steps charged per attempt, in addition to those of its automata. This also bounds the memory
+/// that the backtracking stack holds.
 const ATTEMPT_STEPS: u64 = 256;
 
 type Groups = [Option<Span>];
 
-/// A choice point: a part begins here, and these of its ends have not been tried.
+/// A backtracking point: the start of a subexpression and its untried end positions.
 struct Choice {
     start: usize,
-    /// The preferred one comes last.
+    /// The untried end positions, with the preferred one last.
     ends: Vec<usize>,
-    /// What the groups had taken before the part.
+    /// The captures as they were before the subexpression.
     groups: Vec<Option<Span>>,
 }
 
 impl Choice {
-    /// The next share to try, with the groups set back.
+    /// Restores the captures and returns the next span to try, or `None` if there are no more.
     fn next(&mut self, groups: &mut Groups, work: &Work) -> SqlResult<Option<Span>> {
         work.spend(ATTEMPT_STEPS + size_of::<Option<Span>>() as u64 * groups.len() as u64)?;
         groups.clone_from_slice(&self.groups);
@@ -44,9 +47,10 @@ impl Piece {
         self.traits.has_back_references
     }
 
-    /// The preferred match among those that begin at `start`, of a pattern with so many groups.
+    /// Returns the preferred verified match that starts at `start`, if any. `groups` is the number
+    /// of capture groups in the pattern.
     ///
-    /// Errors: 54000 where that takes too many steps.
+    /// Errors: 54000 if the step budget is exhausted.
     pub fn verified_from(
         &self,
         text: Text<'_>,
@@ -64,7 +68,8 @@ impl Piece {
         Ok(None)
     }
 
-    /// Whether the part matches a span that its automaton accepts. If so, `groups` has what each group takes.
+    /// Returns whether the subexpression really matches `span`, which its automaton must have
+    /// accepted. On success, `groups` holds the captures.
     pub fn verify(
         &self,
         text: Text<'_>,
@@ -95,7 +100,8 @@ impl Piece {
         }
     }
 
-    /// The choice among the ends of the part within a span, if it begins with it.
+    /// Creates the backtracking point for matching the subexpression at the start of `span`,
+    /// limited to the `allowed` end positions.
     fn choice(
         &self,
         text: Text<'_>,
@@ -166,12 +172,12 @@ fn verify_turns(
     groups: &mut Groups,
     work: &Work,
 ) -> SqlResult<bool> {
-    // A part that wants little takes no turn for nothing.
+    // A non-greedy subexpression matches the empty string with zero iterations.
     let needs_no_turn = min == 0 && span.is_empty();
     if needs_no_turn && piece.prefers_short() {
         return Ok(true);
     }
-    // No turn sees the groups of an earlier one.
+    // An iteration does not see the captures of earlier iterations.
     let before = groups.to_vec();
     let mut choices = vec![piece.choice(text, span.clone(), None, &before, work)?];
     while let Some(choice) = choices.last_mut() {
@@ -183,7 +189,7 @@ fn verify_turns(
         let missing = u64::from(min).saturating_sub(turns);
         let is_of_use = match rest.is_empty() {
             true => missing == 0,
-            // An empty turn only serves to reach the least number.
+            // An empty iteration is useful only to reach the minimum count.
             false => !share.is_empty() || missing >= rest.len() as u64,
         };
         if !is_of_use || !piece.verify(text, share, groups, work)? {
@@ -199,7 +205,7 @@ fn verify_turns(
     Ok(needs_no_turn)
 }
 
-/// Whether a text consists of an allowed number of copies of another.
+/// Returns whether `text` consists of `min` to `max` copies of `captured`.
 fn is_repeated(text: &str, taken: &str, Count { min, max }: Count, ignores_case: bool) -> bool {
     if taken.is_empty() {
         return text.is_empty();
