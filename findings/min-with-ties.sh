@@ -1,14 +1,18 @@
 #!/usr/bin/env bash
-# PostgreSQL 17.5 (PGlite 0.3.14): min() and max() over an indexed column fail under FETCH FIRST … WITH TIES.
+# Reproduces a PostgreSQL bug on version 17.5 (PGlite 0.3.14): min() and max() on an indexed column
+# fail if the query has FETCH FIRST ... WITH TIES.
 #
-#   select min(v) from t                                              1
-#   select min(v) from t order by 1 fetch first 1 row with ties       21000 more than one row returned by a
-#                                                                     subquery used as an expression
+#   select min(v) from t
+#     returns 1
+#   select min(v) from t order by 1 fetch first 1 row with ties
+#     fails with 21000: more than one row returned by a subquery used as an expression
 #
-# An aggregate without GROUP BY gives one row, so a limit above it should change nothing. But the planner looks the
-# smallest value up by a query of its own, `select v from t order by v limit 1`, and that takes WITH TIES over from the
-# query around it: as soon as two rows have the smallest value, it finds both. Without the index the answer is 1.
-# PostgreSQL 15.18 and 16.4 do the same; 19.0 gives 1.
+# An aggregate without GROUP BY returns one row, so the limit should have no effect. However, the
+# planner rewrites min(v) as the subquery `select v from t order by v limit 1`, which inherits WITH
+# TIES from the outer query. If several rows have the minimum value, the subquery returns them all.
+# Without the index the query returns 1. PostgreSQL 15.18 and 16.4 also fail, and 19.0 returns 1.
+#
+# Requires node and npm. Exits with 0 if the bug is reproduced.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

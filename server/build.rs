@@ -1,4 +1,5 @@
-//! The release binary carries its line tables compressed, less than half as large; a panic still names its lines.
+//! Compresses the debug sections of the Linux release binary. This more than halves its line
+//! tables, and backtraces still show line numbers.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

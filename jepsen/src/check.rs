@@ -1,4 +1,4 @@
-//! `basalt-jepsen check`: a file in, a verdict out.
+//! `basalt-jepsen check`: reads a history file, checks it for anomalies and prints the verdict.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
@@ -18,64 +18,76 @@ use clap::{Args, ValueEnum};
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Workload {
-    /// Transactions that append unique elements to lists and read lists.
+    /// Transactions that append unique elements to lists and read whole lists.
     ListAppend,
-    /// Transactions that write unique values to registers and read them.
+    /// Transactions that read registers and write unique values to them.
     RwRegister,
-    /// Transactions that change each key once, by a write, an insert or a delete, and read keys or
-    /// all that match a predicate. Only this model can tell G2 from G2-item.
+    /// Transactions that write, insert or delete each key at most once, and read by key or by
+    /// predicate. Only this workload can distinguish G2 from G2-item.
     ClosedPredicate,
-    /// Single reads, writes and compare-and-set of registers.
+    /// Single-key reads, writes and compare-and-set operations, checked for linearizability.
     Register,
-    /// Additions to sets that never shrink, and reads of them.
+    /// Adds to and reads of grow-only sets.
     Set,
-    /// Transfers between accounts, and reads of all balances.
+    /// Transfers between accounts and reads of all balances, whose total must stay constant.
     Bank,
-    /// Values that are handed out once each.
+    /// Generated IDs, which must all be distinct.
     UniqueIds,
-    /// Single writes of keys, and transactions that read several keys.
+    /// Single-key writes and transactions that read several keys.
     LongFork,
 }
 
+/// Command-line options of `basalt-jepsen check`.
 #[derive(Args)]
 pub struct Arguments {
-    /// What the operations of the history are.
+    /// Workload that produced the history, which selects the checker.
     #[arg(long, value_enum)]
     model: Workload,
-    /// What the database promises: read-uncommitted, read-committed, snapshot-isolation,
-    /// repeatable-read, serializable, strict-serializable, a strong-session- or strong- form of
-    /// one of them, or linearizable.
+    /// Consistency model that the history must satisfy. Defaults to linearizable for the register
+    /// workload and to strict-serializable for transactional workloads.
+    ///
+    /// Transactional models are read-uncommitted, read-committed, read-atomic, cursor-stability,
+    /// consistent-view, repeatable-read, snapshot-isolation, serializable and strict-serializable.
+    /// read-uncommitted, read-committed, snapshot-isolation and serializable also accept the
+    /// prefixes strong-session- (process order) and strong- (real-time order). The set, bank and
+    /// unique-ids workloads do not accept this option.
     #[arg(long, value_name = "MODEL")]
     consistency: Option<String>,
-    /// The format, where the name of the file does not say it.
+    /// Format of the history file. By default it is detected from the file extension or, failing
+    /// that, from the first bytes.
     #[arg(long, value_parser = ["edn", "json"])]
     format: Option<String>,
-    /// Threads to use; all cores where not given.
+    /// Number of threads, from 1 to 256. Defaults to the number of CPU cores.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: Option<u16>,
-    /// How many anomalies of each kind are explained.
+    /// Maximum number of anomalies of each kind to explain. All anomalies are counted.
     #[arg(long, default_value_t = 4)]
     examples: usize,
-    /// Draws the cycles for Graphviz.
+    /// Write the dependency cycles to this file in Graphviz DOT format.
     #[arg(long, value_name = "FILE")]
     dot: Option<PathBuf>,
-    /// Draws the cycles.
+    /// Write the dependency cycles to this file as an SVG image.
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
-    /// Draws a page with the verdict, the cycles and a timeline.
+    /// Write an HTML report with the verdict, the cycles and a timeline to this file.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
-    /// What the balances of a bank add up to; where not given, that of the first read.
+    /// Expected sum of all balances in the bank workload. Defaults to the sum in the first read.
     #[arg(long)]
     total: Option<i64>,
-    /// Accounts of a bank may be overdrawn.
+    /// Accept negative balances in the bank workload.
     #[arg(long)]
     allow_negative: bool,
-    /// The history, in EDN or JSON lines; `-` is the standard input.
+    /// History file in EDN or JSON Lines format, or `-` for standard input.
     file: PathBuf,
 }
 
-/// Checks the history and prints the verdict. Returns whether the history is valid.
+/// Checks the history file, prints the verdict to stdout and prints timings to stderr. Returns
+/// whether the history is valid.
+///
+/// # Errors
+/// Returns a one-line message if the options conflict, the history cannot be read or checked, or an
+/// output file cannot be written.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let promised = promised(arguments)?;
     let clock = Clock::start();
@@ -94,7 +106,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let Statistics { operations, keys, edges, components } = verdict.statistics;
     eprintln!(
         "{}; read {megabytes:.1} MB in {} ({} MB/s); checked {operations} operations in {} \
-         ({} k/s), {keys} keys, {edges} edges, {components} components; {} MB of memory at most",
+         ({} k/s), {keys} keys, {edges} edges, {components} components; peak memory {} MB",
         machine(),
         reading.seconds(),
         reading.rate(megabytes),
@@ -105,13 +117,14 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     Ok(is_valid)
 }
 
-/// When a part of the work began.
+/// The wall-clock time and process CPU time at which a phase of the check started.
 struct Clock {
     wall: Instant,
     processor_s: f64,
 }
 
-/// How long it took. On a machine that does other things too, the processor's time says more.
+/// The duration of a phase, in seconds of wall-clock time and of CPU time. CPU time is the more
+/// reliable measure on a busy machine.
 struct Took {
     wall_s: f64,
     processor_s: f64,
@@ -132,30 +145,30 @@ impl Clock {
 
 impl Took {
     fn seconds(&self) -> String {
-        format!("{:.2} s, {:.2} s of processor", self.wall_s, self.processor_s)
+        format!("{:.2} s, {:.2} s CPU", self.wall_s, self.processor_s)
     }
 
-    /// How much of something was done a second of each clock.
+    /// Formats `amount` per second of wall-clock time and per second of CPU time.
     fn rate(&self, amount: f64) -> String {
         const SHORTEST_S: f64 = 0.01;
         let rate = |seconds: f64| amount / seconds.max(SHORTEST_S);
-        format!("{:.0} and {:.0}", rate(self.wall_s), rate(self.processor_s))
+        format!("{:.0} wall, {:.0} CPU", rate(self.wall_s), rate(self.processor_s))
     }
 }
 
-/// Seconds of processor time of this process, all threads together; 0 where the system does not
-/// say.
+/// Returns the CPU time used by all threads of this process, in seconds, or 0 if `/proc` is
+/// unavailable.
 fn processor_s() -> f64 {
     const TICKS_A_SECOND: f64 = 100.0;
     let text = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The name of the program, in brackets, may hold blanks; after it come the state, ten numbers,
-    // and the time in user mode and in the kernel.
+    // The parenthesized command name may contain spaces, so parsing starts after it. It is followed
+    // by the state, ten numeric fields, and then the user and system times (see proc(5)).
     let fields = text.rsplit(") ").next().unwrap_or_default().split(' ').skip(11);
     let ticks: f64 = fields.take(2).filter_map(|field| field.parse::<f64>().ok()).sum();
     ticks / TICKS_A_SECOND
 }
 
-/// The most memory this process had at one time; 0 where the system does not say.
+/// Returns the peak resident set size of this process in bytes, or 0 if `/proc` is unavailable.
 fn memory_bytes_max() -> u64 {
     let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"));
@@ -163,6 +176,8 @@ fn memory_bytes_max() -> u64 {
     kib.unwrap_or(0) * 1024
 }
 
+/// Returns the consistency model to check against, or `None` for a workload that checks an
+/// invariant instead. Fails if `--consistency` is unknown or does not apply to the workload.
 fn promised(arguments: &Arguments) -> Result<Option<Model>, String> {
     let fits = |model: Model| match arguments.model {
         Workload::Register => model == Model::Linearizable,
@@ -176,11 +191,11 @@ fn promised(arguments: &Arguments) -> Result<Option<Model>, String> {
         (Some(name), _) => {
             let known = Model::TRANSACTIONAL.map(|model| model.name()).join(", ");
             let model = Model::named(name).ok_or_else(|| {
-                format!("unknown consistency model {name}; known are {known}, linearizable")
+                format!("unknown consistency model {name}; expected one of {known}, linearizable")
             })?;
             match fits(model) {
                 true => Ok(Some(model)),
-                false => Err(format!("this workload says nothing about {name}")),
+                false => Err(format!("consistency model {name} does not apply to this workload")),
             }
         }
         (None, Workload::Register) => Ok(Some(Model::Linearizable)),
@@ -195,7 +210,7 @@ fn promised(arguments: &Arguments) -> Result<Option<Model>, String> {
     }
 }
 
-/// Reads from the source and counts.
+/// A reader that counts the bytes read through it.
 struct Counted<R> {
     source: R,
     bytes: u64,
@@ -209,6 +224,7 @@ impl<R: Read> Read for Counted<R> {
     }
 }
 
+/// Reads the history file. Returns the history and the size of the input in bytes.
 fn read(arguments: &Arguments) -> Result<(History, u64), String> {
     let path = arguments.file.as_path();
     let name = path.display();
@@ -234,12 +250,12 @@ fn read(arguments: &Arguments) -> Result<(History, u64), String> {
     Ok((history.map_err(|error| format!("{name}: {error}"))?, counted.bytes))
 }
 
-/// How many threads to use, at least one.
+/// Returns the value of `--threads`, or the number of CPU cores if it is not set.
 fn threads(arguments: &Arguments) -> usize {
     arguments.threads.map_or_else(cores, usize::from)
 }
 
-/// Cores of this machine.
+/// Returns the number of CPU cores available to this process, at least 1.
 pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
@@ -272,7 +288,8 @@ fn draw_all(arguments: &Arguments, history: &History, verdict: &Verdict) -> Resu
     write(&arguments.html, &|| render::html(history, verdict, &title))
 }
 
-/// Prints a verdict, and at last whether the history is valid.
+/// Prints the verdict to stdout, followed by a `valid` or `invalid` line. An `invalid` line lists
+/// the anomalies that `expected_model` forbids, or all anomalies if it is `None`.
 pub fn print(verdict: &Verdict, promised: Option<Model>, is_valid: bool) -> Result<(), String> {
     let mut text = verdict.to_string();
     let promise = promised.map_or_else(String::new, |model| format!(" under {}", model.name()));
@@ -288,17 +305,17 @@ pub fn print(verdict: &Verdict, promised: Option<Model>, is_valid: bool) -> Resu
         text += &format!("invalid{promise}: {}\n", names.join(", "));
     }
     match std::io::stdout().write_all(text.as_bytes()) {
-        // Who reads no further, as `head` does, has seen enough.
+        // A broken pipe is not an error, because a reader such as `head` may exit early.
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            Err(format!("cannot print: {error}"))
+            Err(format!("cannot write to standard output: {error}"))
         }
         _ => Ok(()),
     }
 }
 
-/// The processor and the number of its cores.
+/// Returns the core count and CPU model for the timing report.
 fn machine() -> String {
     let text = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = text.lines().find_map(|line| line.strip_prefix("model name")?.split(": ").nth(1));
-    format!("{} × {}", cores(), model.unwrap_or("unknown processor"))
+    format!("{} × {}", cores(), model.unwrap_or("unknown CPU"))
 }

@@ -1,4 +1,4 @@
-//! `basalt-jepsen generate`: writes a history of a toy database.
+//! `basalt-jepsen generate`: runs a toy database and writes its history.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -10,56 +10,68 @@ use clap::{Args, ValueEnum, value_parser};
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Model {
+    /// Transactions that append unique elements to lists and read whole lists.
     ListAppend,
+    /// Transactions that read registers and write unique values to them.
     RwRegister,
+    /// Single-key reads, writes and compare-and-set operations.
     Register,
 }
 
+/// Command-line options of `basalt-jepsen generate`.
 #[derive(Args)]
 pub struct Arguments {
-    /// How the database isolates transactions: serial, ssi, si, non-repeatable, read-committed,
-    /// read-uncommitted, stale-replica, lost-write or crashed.
+    /// Concurrency control of the toy database: serial, ssi (serializable snapshot isolation), si
+    /// (snapshot isolation), non-repeatable, read-committed, read-uncommitted, stale-replica
+    /// (read-only transactions see old snapshots), lost-write (some commits are dropped) or crashed
+    /// (serial, with many unknown outcomes).
     #[arg(long, default_value = "serial")]
     engine: String,
-    /// What the operations are.
+    /// Workload to generate.
     #[arg(long, value_enum, default_value = "list-append")]
     model: Model,
+    /// Random seed. The same seed and options produce the same history.
     #[arg(long, default_value_t = 0)]
     seed: u64,
+    /// Number of operations (transactions) to generate.
     #[arg(long, default_value_t = 1000, value_parser = value_parser!(u32).range(..1 << 30))]
     operations: u32,
+    /// Number of concurrent client processes.
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u32).range(1..=1_000_000))]
     processes: u32,
-    /// Keys in use at one time.
+    /// Number of keys in use at any time.
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..=1_000_000))]
     keys: u32,
-    /// A key is replaced by a new one after so many writes.
+    /// Number of writes after which a key is replaced by a new one.
     #[arg(long, default_value_t = 64, value_parser = value_parser!(u32).range(1..))]
     writes_per_key: u32,
-    /// Most steps of a transaction.
+    /// Maximum number of reads and writes per transaction, from 1 to 1000.
     #[arg(long, default_value_t = 4, value_parser = value_parser!(u32).range(1..=1000))]
     steps: u32,
-    /// All transactions have the most steps.
+    /// Give every transaction exactly --steps steps instead of a random number.
     #[arg(long)]
     steps_fixed: bool,
-    /// The probability that a step is a read.
+    /// Probability, from 0 to 1, that a step is a read.
     #[arg(long, default_value_t = 0.5, value_parser = probability)]
     reads: f64,
-    /// The probability that the outcome of an operation stays unknown.
+    /// Probability, from 0 to 1, that an operation's outcome is unknown. Defaults to 0.2 for the
+    /// crashed engine and to 0 otherwise.
     #[arg(long, value_parser = probability)]
     info: Option<f64>,
-    /// The probability that a transaction is aborted.
+    /// Probability, from 0 to 1, that a transaction aborts without a conflict. Defaults to 0.02.
     #[arg(long, value_parser = probability)]
     abort: Option<f64>,
-    /// The history, in EDN (`.edn`) or JSON lines (any other name); `-` is the standard output,
-    /// in EDN.
+    /// Output file, written as EDN if its name ends in .edn and as JSON Lines otherwise. `-` writes
+    /// EDN to standard output.
     file: PathBuf,
 }
 
+/// Generates a history and writes it to the output file. Returns a one-line message if the engine
+/// is unknown or the write fails.
 pub fn run(arguments: &Arguments) -> Result<(), String> {
     let engine = Engine::named(&arguments.engine).ok_or_else(|| {
         let known = Engine::ALL.map(Engine::name).join(", ");
-        format!("unknown engine {}; known are {known}", arguments.engine)
+        format!("unknown engine {}; expected one of {known}", arguments.engine)
     })?;
     let defaults = GeneratorOptions::new(engine);
     let options = GeneratorOptions {
@@ -88,7 +100,7 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
         write_history_file(&history, path)
     };
     match result {
-        // Who reads no further, as `head` does, has seen enough.
+        // A broken pipe is not an error, because a reader such as `head` may exit early.
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
             Err(format!("cannot write {}: {error}", path.display()))
         }
@@ -99,6 +111,6 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
 fn probability(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(probability) if (0.0..=1.0).contains(&probability) => Ok(probability),
-        _ => Err("a probability is a number from 0 to 1".into()),
+        _ => Err("expected a probability from 0 to 1".into()),
     }
 }

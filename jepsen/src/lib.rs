@@ -1,19 +1,19 @@
-//! Histories in, verdicts out: which anomalies does a recorded history of a database show, and
-//! which consistency models survive? Knows nothing of Basalt.
+//! A checker for recorded database histories, modeled on Jepsen's Elle. It reports the anomalies in
+//! a history and the consistency models that they rule out. It does not depend on Basalt.
 //!
 //! ```text
-//!   EDN, JSON lines ─▶ history ─▶ transaction ─▶ graph ─▶ verdict ─▶ draw
-//!   or calls           │           ww, wr, rw…    cycles   anomalies   dot, svg, html
-//!                      ├─▶ register    (linearizability, a key at a time)
-//!                      └─▶ invariant   (sets, banks, unique ids)
-//!   generator ─▶ history          toy databases of known strength, to check the checker
-//!   workload, nemesis ─▶ history  what is asked of a real one, and what breaks meanwhile
+//!   EDN, JSON Lines ─▶ history ─▶ transaction ─▶ graph ─▶ verdict ─▶ render
+//!   or API calls       │           ww, wr, rw…    cycles   anomalies   DOT, SVG, HTML
+//!                      ├─▶ register    (linearizability, per key)
+//!                      └─▶ invariant   (sets, banks, unique IDs)
+//!   generator ─▶ history          toy databases with known guarantees, to test the checker
+//!   workload, nemesis ─▶ history  requests and fault schedules for a real database
 //! ```
 //!
-//! A caller pushes operations with [`history::History::invoke`] and
-//! [`history::History::complete`] in the order in which they happen, and asks one of the `check_*`
-//! functions at the end. Everything is deterministic; threads never change a verdict, and with
-//! [`CheckOptions::threads`] at 1, as it is by default, none is started.
+//! Record operations with [`history::History::invoke`] and [`history::History::complete`] in the
+//! order in which the events occur, then call one of the `check_*` functions. Checks are
+//! deterministic, and the number of threads never affects a verdict. With the default
+//! [`CheckOptions::threads`] of 1, no thread is spawned.
 
 pub mod generator;
 mod graph;

@@ -1,5 +1,6 @@
-//! The command line. Exit status: 0 valid, 1 an anomaly or a cluster that did not recover, 64 bad usage or
-//! input, or what cannot be decided.
+//! The `basalt-jepsen` command. It exits with 0 if the history is valid, 1 if it has a forbidden
+//! anomaly or the cluster did not recover, and 64 for a usage error, invalid input or an
+//! undecidable history.
 
 mod check;
 mod generate;
@@ -9,8 +10,10 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// Tests clusters of Basalt under faults, checks recorded histories of databases for anomalies, and
-/// generates histories.
+/// Test Basalt clusters under faults and check database histories for consistency anomalies.
+///
+/// Exit status: 0 if the history is valid, 1 if it has a forbidden anomaly or the cluster did not
+/// recover, 64 for a usage error, invalid input or a history that is too complex to decide.
 #[derive(Parser)]
 #[command(version, max_term_width = 100)]
 struct Arguments {
@@ -20,11 +23,11 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Starts a cluster, breaks it while clients work, and checks what they saw.
+    /// Start a local cluster, run a workload while injecting faults, and check the history.
     Test(test::Arguments),
-    /// Says which anomalies a history shows and which consistency models survive.
+    /// Check a recorded history for anomalies and report which consistency models they rule out.
     Check(check::Arguments),
-    /// Writes a history of a database of known strength.
+    /// Generate a history from a toy database with known isolation guarantees.
     Generate(generate::Arguments),
 }
 
@@ -35,7 +38,7 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(error) => {
             let is_error = error.use_stderr();
-            // Nothing is left to be done where not even this can be printed.
+            // There is no other way to report an error if printing fails.
             let _ = error.print();
             return if is_error { ExitCode::from(EXIT_USAGE) } else { ExitCode::SUCCESS };
         }

@@ -1,39 +1,39 @@
-//! When what breaks in a cluster under test: a plan made from a seed.
+//! Generates the fault schedule of a cluster test from a seed.
 //!
 //! ```text
 //!   quiet ─▶ fault ─ healed ─▶ fault ─ healed ─▶ … ─▶ quiet
 //!            └ episode ┘       └ episode ┘
 //! ```
-//! One fault at a time, each kind in turn. The next one often begins before the cluster has recovered
-//! from the last.
+//! One fault is active at a time, and every enabled kind occurs once before any repeats. A fault
+//! often starts before the cluster has recovered from the previous one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::rng::Dice;
 
-/// Data centres that the nodes are spread over.
+/// Number of data centers across which the nodes are distributed.
 pub const DATA_CENTRES: usize = 3;
 
-/// The data centre of a node. Nodes are numbered from 0.
+/// Returns the data center of a node. Nodes and data centers are numbered from 0.
 pub fn data_centre(node: usize) -> usize {
     node % DATA_CENTRES
 }
 
-/// A way to break a cluster.
+/// A category of faults that `--nemesis` can enable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultKind {
-    /// Processes end without warning and are started again.
+    /// Kills processes with SIGKILL and later restarts them.
     Kill,
-    /// Processes stand still and go on.
+    /// Suspends processes and later resumes them.
     Pause,
-    /// Nodes do not hear each other.
+    /// Partitions the network between nodes, possibly in one direction only.
     Partition,
-    /// A data centre is cut off.
+    /// Isolates one data center from the others.
     DataCentre,
-    /// The disk of a node is full, and it has to start on that.
+    /// Fills a node's disk and restarts the node on the full disk.
     Disk,
-    /// A node is expelled, or loses its data; a new one takes its place.
+    /// Expels a node or deletes its data, and starts a new node in its place.
     Member,
 }
 
@@ -59,44 +59,48 @@ impl FaultKind {
     }
 }
 
-/// Messages from one node to another.
+/// One direction of the network connection between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Link {
     pub from: usize,
     pub to: usize,
 }
 
+/// A concrete fault and the nodes or links that it affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     Kill(BTreeSet<usize>),
     Pause(BTreeSet<usize>),
-    /// Nothing arrives over these links until they are healed.
+    /// Blocks all traffic on these links until the fault is healed.
     Cut(BTreeSet<Link>),
     FillDisk(usize),
-    /// The cluster is told that this node leaves for good.
+    /// Permanently removes the node from the cluster.
     Expel(usize),
-    /// The node ends without warning, and its data is gone.
+    /// Kills the node and deletes its data.
     LoseData(usize),
 }
 
-/// A fault and its time, measured from the begin of the run.
+/// A fault and the interval during which it is active, relative to the start of the run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Episode {
     pub begins: Duration,
     pub ends: Duration,
     pub fault: Fault,
-    /// The fault in words, for people.
+    /// A human-readable description of the fault.
     pub words: String,
 }
 
-/// Time before the first fault, and after the last: a share of the run, but no more than this.
+/// Upper limit on the fault-free periods at the start and end of a run, each of which otherwise
+/// lasts 1/`QUIET_SHARE` of the run.
 const QUIET_MAX: Duration = Duration::from_secs(5);
 const QUIET_SHARE: u32 = 6;
-/// How long a fault lasts. The longest ones outlast the time after which a silent node is called Offline.
+/// Range of fault durations in milliseconds. The longest faults exceed the timeout after which an
+/// unresponsive node is marked Offline.
 const FAULT_MS: (usize, usize) = (1_000, 9_000);
 const PAUSE_BETWEEN_MS: (usize, usize) = (300, 4_000);
 
-/// Plans the faults of a run. Without `kinds` there are none.
+/// Returns the fault schedule for a run of `length` on `nodes` nodes, in time order. The schedule
+/// is empty if `kinds` is empty.
 pub fn plan(seed: u64, kinds: &[FaultKind], nodes: usize, length: Duration) -> Vec<Episode> {
     let quiet = (length / QUIET_SHARE).min(QUIET_MAX);
     let end = length - quiet;
@@ -104,7 +108,7 @@ pub fn plan(seed: u64, kinds: &[FaultKind], nodes: usize, length: Duration) -> V
     let mut episodes = Vec::new();
     let mut turn = Vec::new();
     let mut at = quiet;
-    // In a short run each kind has its time, too.
+    // Cap the durations so that every kind gets a share of even a short run.
     let share_ms = (end.saturating_sub(quiet) / (kinds.len().max(1) as u32)).as_millis() as usize;
     while !kinds.is_empty() {
         if turn.is_empty() {
@@ -122,7 +126,8 @@ pub fn plan(seed: u64, kinds: &[FaultKind], nodes: usize, length: Duration) -> V
     episodes
 }
 
-/// A time within the range, and no longer than `most`.
+/// Returns a random duration within `range`, in milliseconds. The upper end is lowered to `limit`,
+/// but never below the lower end.
 fn draw_ms(dice: &mut Dice, range: (usize, usize), most: usize) -> Duration {
     let high = range.1.min(most).max(range.0 + 1);
     Duration::from_millis((range.0 + dice.roll(high - range.0)) as u64)
@@ -147,7 +152,7 @@ fn draw_fault(dice: &mut Dice, kind: FaultKind, nodes: usize) -> (Fault, String)
         FaultKind::DataCentre => {
             let centre = dice.roll(DATA_CENTRES.min(nodes));
             let inside = (0..nodes).filter(|&node| data_centre(node) == centre).collect();
-            let words = format!("cut off data centre dc{} ({})", centre + 1, names(&inside));
+            let words = format!("isolate data center dc{} ({})", centre + 1, names(&inside));
             (Fault::Cut(apart(&inside, &complement(&inside, nodes))), words)
         }
         FaultKind::Disk => {
@@ -157,14 +162,15 @@ fn draw_fault(dice: &mut Dice, kind: FaultKind, nodes: usize) -> (Fault, String)
         FaultKind::Member => {
             let node = dice.roll(nodes);
             match dice.roll(2) {
-                0 => (Fault::Expel(node), format!("replace n{}, which is expelled", node + 1)),
-                _ => (Fault::LoseData(node), format!("replace n{}, which lost its data", node + 1)),
+                0 => (Fault::Expel(node), format!("expel and replace n{}", node + 1)),
+                _ => (Fault::LoseData(node), format!("wipe and replace n{}", node + 1)),
             }
         }
     }
 }
 
-/// Mostly one node, sometimes a data centre, any of them, or all.
+/// Chooses the nodes to kill or pause: usually one, but sometimes a data center, a random subset or
+/// all nodes.
 fn draw_victims(dice: &mut Dice, nodes: usize) -> BTreeSet<usize> {
     match dice.roll(8) {
         0 => (0..nodes).collect(),
@@ -177,7 +183,8 @@ fn draw_victims(dice: &mut Dice, nodes: usize) -> BTreeSet<usize> {
     }
 }
 
-/// Some of the nodes: at least one, and not all where there are several.
+/// Returns a random nonempty subset of the nodes, which is a proper subset if there is more than
+/// one node.
 fn draw_part(dice: &mut Dice, nodes: usize) -> BTreeSet<usize> {
     let count = 1 + dice.roll(nodes.max(2) - 1);
     let mut rest: Vec<usize> = (0..nodes).collect();
@@ -204,11 +211,11 @@ fn draw_partition(dice: &mut Dice, nodes: usize) -> (BTreeSet<Link>, String) {
             let (half, rest) = (without(sides.clone()), without(complement(&sides, nodes)));
             let (half_names, rest_names) = (names(&half), names(&rest));
             let words =
-                format!("partition {half_names} from {rest_names}, but not n{}", bridge + 1);
+                format!("partition {half_names} from {rest_names}, bridged by n{}", bridge + 1);
             (apart(&half, &rest), words)
         }
-        2 => (links(&one, &others), format!("nobody hears {}", names(&one))),
-        3 => (links(&others, &one), format!("{} hears nobody", names(&one))),
+        2 => (links(&one, &others), format!("block traffic from {}", names(&one))),
+        3 => (links(&others, &one), format!("block traffic to {}", names(&one))),
         _ => (apart(&one, &others), format!("isolate {}", names(&one))),
     }
 }
@@ -217,17 +224,17 @@ fn complement(part: &BTreeSet<usize>, nodes: usize) -> BTreeSet<usize> {
     (0..nodes).filter(|node| !part.contains(node)).collect()
 }
 
-/// All links from one side to the other.
+/// Returns the directed links from every node in `from` to every node in `to`.
 fn links(from: &BTreeSet<usize>, to: &BTreeSet<usize>) -> BTreeSet<Link> {
     from.iter().flat_map(|&from| to.iter().map(move |&to| Link { from, to })).collect()
 }
 
-/// All links between two sides.
+/// Returns the links in both directions between two sets of nodes.
 fn apart(one: &BTreeSet<usize>, other: &BTreeSet<usize>) -> BTreeSet<Link> {
     &links(one, other) | &links(other, one)
 }
 
-/// `n1, n4`
+/// Formats nodes with their 1-based names, such as `n1, n4`.
 fn names(nodes: &BTreeSet<usize>) -> String {
     nodes.iter().map(|node| format!("n{}", node + 1)).collect::<Vec<_>>().join(", ")
 }

@@ -1,7 +1,7 @@
-//! Work on several cores, with results that do not depend on how many.
+//! Parallel map helpers whose results do not depend on the number of threads.
 
-/// Does the work on each part, on threads of their own where there are several parts. Results are
-/// in the order of the parts.
+/// Applies `work` to each part and returns the results in input order. Spawns one thread per part
+/// unless there is only one.
 pub(crate) fn map_parts<P: Send, T: Send>(parts: Vec<P>, work: impl Fn(P) -> T + Sync) -> Vec<T> {
     if parts.len() <= 1 {
         return parts.into_iter().map(work).collect();
@@ -10,11 +10,11 @@ pub(crate) fn map_parts<P: Send, T: Send>(parts: Vec<P>, work: impl Fn(P) -> T +
         let work = &work;
         let workers: Vec<_> =
             parts.into_iter().map(|part| scope.spawn(move || work(part))).collect();
-        workers.into_iter().map(|w| w.join().expect("a worker does not panic")).collect()
+        workers.into_iter().map(|w| w.join().expect("worker thread panicked")).collect()
     })
 }
 
-/// So many numbers in so many ranges of about one size; fewer ranges where there is little to do.
+/// Splits `0..count` into at most `parts` nonempty contiguous ranges of similar length.
 pub(crate) fn ranges(count: u32, parts: usize) -> Vec<std::ops::Range<u32>> {
     let parts = u32::try_from(parts).unwrap_or(u32::MAX).max(1);
     let share = count.div_ceil(parts).max(1);

@@ -1,5 +1,7 @@
-//! A small generator of random numbers, the same on every machine (SplitMix64, Steele et al. 2014).
+//! A small seeded pseudorandom number generator that gives the same sequence on every platform
+//! (SplitMix64, Steele et al. 2014).
 
+/// A SplitMix64 generator. Not suitable for cryptography.
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
 
@@ -15,12 +17,12 @@ impl Dice {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `sides`, which is not 0.
+    /// Returns a uniformly distributed number in `0..bound`. `bound` must be positive.
     pub fn roll(&mut self, sides: usize) -> usize {
         ((u128::from(self.next()) * sides as u128) >> 64) as usize
     }
 
-    /// Whether something of that probability happens.
+    /// Returns true with the given probability, from 0.0 to 1.0.
     pub fn chance(&mut self, probability: f64) -> bool {
         ((self.next() >> 11) as f64) < probability * (1u64 << 53) as f64
     }

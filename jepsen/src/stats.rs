@@ -1,8 +1,9 @@
-//! How fast a history went: latency, throughput, and the time without any success.
+//! Performance statistics of a history: latency, throughput and periods of unavailability.
 
 use crate::history::{History, NEVER, Outcome};
 
-/// What became of some operations, and how long those that succeeded took.
+/// Outcome counts of the operations that completed in one time window, and the latency of the
+/// successful ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Figures {
     pub ok: usize,
@@ -11,7 +12,7 @@ pub struct Figures {
     pub latency: Latency,
 }
 
-/// Latencies in nanoseconds; 0 where nothing succeeded.
+/// Latency percentiles in nanoseconds. All are 0 if no operation succeeded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Latency {
     pub p50_ns: i64,
@@ -19,8 +20,8 @@ pub struct Latency {
     pub max_ns: i64,
 }
 
-/// The figures of a history, in windows of `width_ns` by when operations ended. Those that never did
-/// are in none.
+/// Groups operations by completion time into consecutive windows of `width_ns`, starting at time 0,
+/// and returns the statistics of each window. Operations that never completed are not counted.
 pub fn figures(history: &History, width_ns: i64) -> Vec<Figures> {
     let ended = history.operations().filter(|(_, operation)| operation.completed != NEVER);
     let mut windows: Vec<(Figures, Vec<i64>)> = Vec::new();
@@ -56,7 +57,7 @@ impl Latency {
     }
 }
 
-/// When operations succeeded, in order.
+/// The sorted completion times of all successful operations, in nanoseconds.
 pub struct Successes(Vec<i64>);
 
 impl Successes {
@@ -67,7 +68,8 @@ impl Successes {
         Successes(times)
     }
 
-    /// The longest time between two moments in which nothing succeeded.
+    /// Returns the length of the longest interval between `from_ns` and `until_ns` in which no
+    /// operation succeeded.
     pub fn longest_gap_ns(&self, from_ns: i64, until_ns: i64) -> i64 {
         let first = self.0.partition_point(|&time| time < from_ns);
         let inside = self.0[first..].iter().copied().take_while(|&time| time < until_ns);
@@ -76,8 +78,8 @@ impl Successes {
         gaps.max().unwrap_or(0)
     }
 
-    /// The longest time until `until_ns` in which nothing succeeded, less what was broken of it; `broken` has begins and
-    /// ends.
+    /// Returns the longest stall before `until_ns`. A stall is the length of an interval without a
+    /// successful operation, minus its overlap with the `(start, end)` intervals in `faults`.
     pub fn longest_stall_ns(&self, broken: &[(i64, i64)], until_ns: i64) -> i64 {
         let inside = self.0.iter().copied().take_while(|&time| time < until_ns);
         let mut last = 0;
@@ -95,7 +97,8 @@ mod tests {
     use super::*;
     use crate::history::{Atom, Function, Step};
 
-    /// Operations that begin at 0 and end so.
+    /// Returns a history whose operations all start at time 0 and complete with the given times and
+    /// outcomes.
     fn history(ends: &[(i64, Outcome)]) -> History {
         let mut history = History::new();
         let step = Step::Append { key: Atom::NIL, value: Atom::from(1) };

@@ -1,8 +1,8 @@
-//! The process's allocator, and what it tells.
+//! The global allocator and its memory statistics.
 //!
-//! jemalloc gives freed memory back to the system by itself, loses little between blocks of different sizes, and
-//! knows how much it has handed out: an instance holds its `--memory` against that.
-//! [`basalt_core::storage::memory`] counts in its size classes.
+//! The server uses jemalloc because it returns freed memory to the operating system, has low
+//! fragmentation, and reports its allocated bytes, which an instance compares with its `--memory`
+//! limit. The storage layer's memory accounting uses jemalloc's size classes.
 
 use std::os::raw::c_char;
 
@@ -12,14 +12,15 @@ use tikv_jemalloc_ctl::{epoch, stats};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Read by jemalloc when the process starts. Freed pages go back within a second, by a thread of its own.
+/// Options that jemalloc reads at startup. A background thread returns freed pages to the operating
+/// system within about one second.
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static SETTINGS: Option<&'static c_char> =
     Some(unsafe { &*c"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0".as_ptr() });
 
-/// What the process holds now.
+/// Returns the bytes currently allocated and resident in this process, according to jemalloc.
 pub fn held() -> HeldMemory {
-    // Both fail only where statistics are not compiled in.
+    // Refreshing and reading the statistics fail only if jemalloc was built without them.
     let _ = epoch::advance();
     let bytes = |read: tikv_jemalloc_ctl::Result<usize>| read.map_or(0, |bytes| bytes as u64);
     HeldMemory {
@@ -37,7 +38,7 @@ mod tests {
         let before = held();
         let block = vec![1u8; 64 << 20];
         let after = held();
-        // Other tests free memory meanwhile.
+        // Allow some slack, because concurrent tests may free memory.
         let grown = after.allocated.saturating_sub(before.allocated);
         assert!(grown >= block.len() as u64 / 2, "{before:?} {after:?}");
         assert!(after.resident >= after.allocated);

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line parsing for `basalt`. Docstrings on the clap types are the `--help` text.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,12 +10,14 @@ use uuid::Uuid;
 
 use crate::settings::{SETTINGS, Sources, Values};
 
-/// The instance that is asked where none is named.
+/// The default `--peer` address of `basalt status` and `basalt expel`.
 pub const DEFAULT_PEER: &str = "127.0.0.1:3301";
-/// Where an instance with the default data directory has the cluster's secret.
+/// The path of the cluster secret in the default data directory.
 const DEFAULT_SECRET: &str = "./data/cluster.secret";
+const CONFIG_HELP: &str = "YAML configuration file; `basalt config default` prints a template. \
+                           Defaults to $BASALT_CONFIG, or to no file";
 
-/// A distributed SQL database that speaks PostgreSQL's protocol.
+/// A distributed SQL database that is compatible with the PostgreSQL wire protocol.
 #[derive(Parser, Debug)]
 #[command(name = "basalt", version, disable_help_subcommand = true)]
 pub struct Arguments {
@@ -25,17 +27,18 @@ pub struct Arguments {
 
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Run an instance: start a cluster, join one, or resume
+    /// Run a server: bootstrap a new cluster, join an existing one, or restart from a data
+    /// directory
     Run(RunArguments),
-    /// SQL as the superuser over an instance's admin socket
+    /// Run SQL as the superuser through an instance's admin socket, interactively or from stdin
     Admin(AdminArguments),
-    /// Show the instances of a cluster
+    /// Show the state of a cluster's instances and replica sets
     Status(StatusArguments),
-    /// Take an instance or a replica set out of its cluster for good
+    /// Permanently remove an instance or a replica set from a cluster
     Expel(ExpelArguments),
-    /// Run a whole local cluster in this process
+    /// Run a local demo cluster in a single process
     Demo(DemoArguments),
-    /// Show the configuration
+    /// Print the default configuration
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Print the version
@@ -44,33 +47,35 @@ pub enum Command {
 
 #[derive(Subcommand, Debug)]
 pub enum ConfigCommand {
-    /// Print a configuration file with every setting at its default
+    /// Print a YAML configuration file that lists every setting with its default value
     Default,
 }
 
-/// How the admin console prints results.
+/// Options of `basalt admin`.
 #[derive(Args, Debug)]
 pub struct AdminArguments {
-    /// The instance's admin socket, for example data/admin.sock
+    /// Path of the instance's admin socket, for example data/admin.sock
     pub socket: PathBuf,
-    /// Print tables (the default)
+    /// Print results as aligned tables (the default)
     #[arg(short, long, group = "format")]
     pub table: bool,
-    /// Print JSON, one line a result
+    /// Print each result as one line of JSON
     #[arg(short, long, group = "format")]
     pub json: bool,
-    /// Print CSV with a header line
+    /// Print results as CSV with a header line
     #[arg(short, long, group = "format")]
     pub csv: bool,
 }
 
-/// A cluster to speak with.
+/// Options for connecting to a running cluster.
 #[derive(Args, Debug)]
 pub struct ClusterArguments {
-    /// Any instance of the cluster, or several with commas between: the first that answers is asked
+    /// Peer address (--advertise or --listen) of any instance in the cluster. The addresses in a
+    /// comma-separated list are tried in order
     #[arg(long, value_name = "HOST:PORT", default_value = DEFAULT_PEER, env = "BASALT_PEER")]
     pub peer: String,
-    /// The cluster's secret: cluster.secret in the data directory of any instance
+    /// File that contains the cluster secret. Every instance keeps a copy as cluster.secret in its
+    /// data directory
     #[arg(long, value_name = "FILE", default_value = DEFAULT_SECRET, env = "BASALT_CLUSTER_SECRET_FILE")]
     pub cluster_secret_file: PathBuf,
 }
@@ -83,44 +88,46 @@ pub struct StatusArguments {
 
 #[derive(Args, Debug)]
 pub struct ExpelArguments {
-    /// The instance's uuid, as _pico_instance shows it
+    /// UUID of the instance to remove, as shown by `basalt status` and the _pico_instance table
     #[arg(value_name = "UUID", value_parser = instance_uuid, required_unless_present_any = ["instance_uuid", "replicaset"])]
     pub uuid: Option<Uuid>,
-    /// The same, as a flag
+    /// UUID of the instance to remove, as an alternative to the positional argument
     #[arg(long, value_name = "UUID", conflicts_with = "uuid")]
     pub instance_uuid: Option<Uuid>,
-    /// A whole replica set instead: it keeps all its copies until others have its buckets
+    /// Remove this replica set instead of one instance. Its instances must keep running until its
+    /// buckets have moved to other replica sets
     #[arg(long, value_name = "NAME", conflicts_with_all = ["uuid", "instance_uuid", "force"])]
     pub replicaset: Option<String>,
     #[command(flatten)]
     pub cluster: ClusterArguments,
-    /// Also if the instance is online
+    /// Remove the instance even if it is online
     #[arg(long)]
     pub force: bool,
 }
 
 fn instance_uuid(text: &str) -> Result<Uuid, &'static str> {
     text.parse()
-        .map_err(|_| "`basalt status` shows the uuids of instances; --replicaset takes a name")
+        .map_err(|_| "expected a UUID from `basalt status`; use --replicaset for a replica set")
 }
 
 #[derive(Args, Debug)]
 pub struct DemoArguments {
-    /// Number of instances
+    /// Number of instances, from 1 to 32
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=32))]
     pub nodes: u8,
-    /// Copies of each row; as many as instances, up to 3, if absent
+    /// Number of replicas of each row, from 1 to 9. Defaults to 3, or to --nodes if that is smaller
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=9))]
     pub replication_factor: Option<u8>,
-    /// Keep the data here; a temporary directory that goes at the end if absent
+    /// Directory in which to keep the cluster's data between runs. Defaults to a temporary
+    /// directory that is deleted on exit
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Log level
+    /// Log level: off, error, warn, info, debug, trace, or a filter such as info,basalt_core=debug
     #[arg(long, value_name = "LEVEL", default_value = "warn", env = "BASALT_LOG_LEVEL")]
     pub log_level: String,
 }
 
-/// The settings given as flags, with where else to look.
+/// The command line of `basalt run`: setting flags, `-c` overrides and the configuration file path.
 #[derive(Debug, Default)]
 pub struct RunArguments {
     flags: Values,
@@ -129,7 +136,8 @@ pub struct RunArguments {
 }
 
 impl RunArguments {
-    /// Reads the environment and the file.
+    /// Combines the command line with the environment and the configuration file. Fails if the file
+    /// cannot be read.
     pub fn sources(self) -> Result<Sources> {
         let environment = Values::from_environment(|name| std::env::var(name).ok());
         let config = self.config.or_else(|| std::env::var_os("BASALT_CONFIG").map(PathBuf::from));
@@ -146,7 +154,8 @@ impl RunArguments {
     }
 }
 
-// Made from the table of settings, so that a flag cannot lack its variable or its key in the file.
+// The flags are generated from `SETTINGS`, so every flag also has an environment variable and a
+// configuration file key.
 impl Args for RunArguments {
     fn augment_args(command: clap::Command) -> clap::Command {
         let command = command
@@ -155,18 +164,18 @@ impl Args for RunArguments {
                     .long("config")
                     .value_name("FILE")
                     .value_parser(clap::value_parser!(PathBuf))
-                    .help("A YAML file; see `basalt config default`"),
+                    .help(CONFIG_HELP),
             )
             .arg(
                 Arg::new("set")
                     .short('c')
                     .value_name("PATH=VALUE")
                     .action(ArgAction::Append)
-                    .help("Set one key of the file, for example instance.memory=2G"),
+                    .help("Override a configuration file key, for example instance.memory=2G"),
             )
             .after_help(
-                "Each setting is also read from BASALT_<NAME>, for example BASALT_PG_LISTEN.\n\
-                 A flag beats -c, which beats the environment, which beats the file.",
+                "Each setting also has an environment variable, such as BASALT_PG_LISTEN.\n\
+                 Precedence, highest first: flags, -c, environment, configuration file.",
             );
         SETTINGS.iter().fold(command, |command, setting| {
             let help = match setting.default {
@@ -212,7 +221,8 @@ impl FromArgMatches for RunArguments {
 }
 
 impl Arguments {
-    /// Reads the command line; help and mistakes are printed, and give the process's status.
+    /// Parses the process's arguments. For help, version or a usage error, prints the text and
+    /// returns the exit status as `Err`.
     pub fn read() -> Result<Arguments, ExitCode> {
         Arguments::try_parse().map_err(|error| match error.kind() {
             ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
@@ -231,7 +241,7 @@ impl Arguments {
     }
 }
 
-/// The mistake in one line, without usage and tips.
+/// Reduces a rendered clap error to one line, without the usage text and tips.
 fn mistake(rendered: &str) -> String {
     let first_paragraph = rendered.split("\n\n").next().unwrap_or_default();
     crate::one_line(first_paragraph.trim_start_matches("error: "))

@@ -1,4 +1,4 @@
-//! `basalt expel`: takes an instance or a replica set out of its cluster for good.
+//! `basalt expel`: permanently removes an instance or a replica set from its cluster.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -10,15 +10,17 @@ use basalt_net::peer_client::PeerClient;
 use crate::arguments::ExpelArguments;
 use crate::{peers, say, secret};
 
-/// Longer than an instance waits for a leader of the ring.
+/// Timeout for connecting and for the response. It exceeds the time that an instance waits for a
+/// ring leader.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// Asks an instance of the cluster to have another one, or a replica set, expelled. Once one is asked no other is.
+/// Sends the expel request to the first peer that accepts a connection and prints the response.
+/// Once sent, the request is not retried on another peer.
 pub fn run(arguments: &ExpelArguments) -> Result<ExitCode> {
     let body = match (arguments.replicaset.clone(), arguments.uuid.or(arguments.instance_uuid)) {
         (Some(name), _) => Body::ExpelReplicaset { request: 1, name },
         (None, Some(uuid)) => Body::Expel { request: 1, uuid, force: arguments.force },
-        (None, None) => bail!("no UUID is given"),
+        (None, None) => bail!("an instance UUID or --replicaset is required"),
     };
     let secrets = secret::of_command(&arguments.cluster.cluster_secret_file)?;
     let (mut client, peer) = peers::first_of(&arguments.cluster.peer, |peer| {
@@ -34,6 +36,6 @@ pub fn run(arguments: &ExpelArguments) -> Result<ExitCode> {
             Some(hint) => bail!("{}. {}", error.message, hint.trim_end_matches('.')),
             None => bail!("{}", error.message),
         },
-        other => bail!("{peer} answered something else: {other:?}"),
+        other => bail!("unexpected response from {peer}: {other:?}"),
     }
 }

@@ -1,4 +1,4 @@
-//! From what a process was told to what each of its instances is told.
+//! Derives the configuration of each instance from the options of the server process.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,33 +9,35 @@ use tokio::sync::watch;
 
 use crate::settings::{HostPort, ServerOptions};
 
-/// How long a reactor polls before it sleeps, where a core is free for that.
+/// How long a reactor busy-polls before it sleeps. Used only if the machine has a spare core.
 const SPIN: Duration = Duration::from_micros(20);
 
-/// A directory is searched for the instances of so many cores.
+/// Number of numbered subdirectories to check for the data of a multi-core server.
 const CORES_LOOKED_AT: usize = 256;
 
-/// One instance of this process.
+/// The configuration of one instance in this process.
 #[derive(Clone, Debug)]
 pub struct InstanceOptions {
     pub data_dir: PathBuf,
-    /// Where other instances reach it.
+    /// The address advertised to other instances.
     pub address: HostPort,
     pub core: Option<usize>,
-    /// Where a recording of it is made.
+    /// The directory for flight recordings, or `None` if recording is disabled.
     pub record: Option<PathBuf>,
     pub reactor: reactor::Config,
     pub instance: basalt_core::Config,
 }
 
-/// The instances a server process runs: one, or one a core of `--cores`.
+/// Returns the configuration of each instance of a server: one per core in `--cores`, or a single
+/// instance if that is not set.
 ///
-/// With several, the k-th (from 0) listens `k` ports on, keeps its data in `DIR/k`, and those behind
-/// the first join through it if no peer is given.
+/// With several instances, instance `k` (from 0) adds `k` to each port and stores its data in
+/// `DIR/k`. If no peer is given, the other instances join through instance 0.
 ///
 /// # Errors
-/// The data directory was that of one instance and there are to be several, or the other way round:
-/// the rows it has would not be found.
+/// Fails if a port would exceed 65535. Also fails if the data directory has the single-instance
+/// layout and several instances are requested, or the reverse, because the existing data would not
+/// be found.
 pub fn of_server(
     options: &ServerOptions,
     secrets: &watch::Receiver<Secrets>,
@@ -46,7 +48,8 @@ pub fn of_server(
     (0..count).map(|k| one(options, k, count, spin, secrets.clone())).collect()
 }
 
-/// Whether the server starts a cluster unless its data directory holds one: no `--peer` is another's address.
+/// Returns whether the server bootstraps a new cluster when its data directory is empty, which is
+/// the case if every `--peer` refers to the server itself.
 pub fn starts_cluster(options: &ServerOptions) -> Result<bool> {
     for peer in &options.peers {
         if own_address(options, options.cores.len().max(1), peer)?.is_none() {
@@ -95,7 +98,7 @@ fn one(
     let limits = basalt_core::Limits::of_memory(options.memory_bytes);
     let reactor = reactor::Config {
         listen: listen.to_string(),
-        // With a port yet to be chosen, what was bound.
+        // With port 0, the reactor advertises the address that it binds.
         advertise: (address.port != 0).then(|| address.to_string()),
         pg_listen: Some(pg_listen.to_string()),
         http_listen: Some(http_listen.to_string()),
@@ -130,8 +133,9 @@ fn one(
     })
 }
 
-/// What others know the instance of this process as that is reached at `peer`, if one is: it must not wait for
-/// itself to take it into a cluster.
+/// Returns the advertised address of the local instance that `peer` refers to, or `None` if `peer`
+/// is remote. An instance must recognize its own address, or it would wait forever to join through
+/// itself.
 fn own_address(options: &ServerOptions, count: usize, peer: &HostPort) -> Result<Option<HostPort>> {
     let advertised = options.advertise.as_ref().unwrap_or(&options.listen);
     for k in 0..count {
@@ -146,20 +150,21 @@ fn own_address(options: &ServerOptions, count: usize, peer: &HostPort) -> Result
 fn refuse_other_layout(data_dir: &Path, count: usize) -> Result<()> {
     let shown = data_dir.display();
     if holds_instance(data_dir) {
-        // Numbered ones beside it are of no matter to one that is there by itself.
+        // Numbered subdirectories are irrelevant when a single instance uses the top-level
+        // directory.
         if count == 1 {
             return Ok(());
         }
         bail!(
-            "data directory {shown} holds one instance and --cores asks for {count}: start it with one \
-             core, or give the {count} instances a --data-dir of their own"
+            "data directory {shown} holds one instance, but --cores specifies {count}: start it with one \
+             core, or use a different --data-dir for the {count} instances"
         );
     }
     let numbered = (0..CORES_LOOKED_AT).find(|k| holds_instance(&data_dir.join(k.to_string())));
     if let Some(k) = numbered.filter(|_| count == 1) {
         bail!(
-            "data directory {shown} holds an instance for each of several cores (one is in {shown}/{k}): \
-             start it with --cores as before, or give --data-dir {shown}/{k} to run that one alone"
+            "data directory {shown} holds one instance per core (for example in {shown}/{k}): \
+             use the same --cores as before, or --data-dir {shown}/{k} to run only that instance"
         );
     }
     Ok(())
@@ -169,7 +174,8 @@ fn holds_instance(directory: &Path) -> bool {
     directory.join(basalt_core::IDENTITY_FILE).exists()
 }
 
-/// Where others reach a port: the advertised host, if the port listens on every address.
+/// Returns the address at which clients reach `listen`, replacing a wildcard host with the
+/// advertised host.
 fn reachable(listen: &HostPort, advertised: &HostPort) -> HostPort {
     match listen.is_wildcard() {
         true => HostPort { host: advertised.host.clone(), port: listen.port },
@@ -244,7 +250,7 @@ mod tests {
         let start = |cores: &str| of_server(&options(&[("data-dir", &path), ("cores", cores)]));
         for of_one in [true, false] {
             let holder = directory.path().join(if of_one { "" } else { "1" });
-            assert!(start("0").is_ok() && start("0-1").is_ok(), "nothing is there yet");
+            assert!(start("0").is_ok() && start("0-1").is_ok(), "the directory is empty");
             std::fs::create_dir_all(&holder).unwrap();
             std::fs::write(holder.join(basalt_core::IDENTITY_FILE), "x").unwrap();
             assert_eq!((start("0").is_ok(), start("0-1").is_ok()), (of_one, !of_one));

@@ -1,7 +1,7 @@
-//! Logs, on stderr.
+//! Logging to stderr.
 //!
-//! A log that nobody reads any more, or that has filled its disk, is no reason to end a database: what
-//! cannot be written is dropped.
+//! Log lines that cannot be written are dropped, because a closed pipe or a full log disk must not
+//! stop the database.
 
 use anyhow::{Context, Result, ensure};
 use tracing_subscriber::EnvFilter;
@@ -9,12 +9,13 @@ use tracing_subscriber::filter::LevelFilter;
 
 use crate::settings::LogFormat;
 
-/// Starts logging for this process.
+/// Installs the global log subscriber. Fails if `level` is neither a log level nor a valid filter.
 pub fn start(level: &str, format: LogFormat) -> Result<()> {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter(level)?)
         .with_writer(std::io::stderr)
-        // They would be printed to stderr, which panics when that is what cannot be written.
+        // Internal errors would be printed to stderr, which panics if stderr is the writer that
+        // failed.
         .log_internal_errors(false);
     match format {
         LogFormat::Plain => builder.with_ansi(false).init(),
@@ -23,8 +24,8 @@ pub fn start(level: &str, format: LogFormat) -> Result<()> {
     Ok(())
 }
 
-/// A level, or a filter such as `info,basalt_core=debug`. A lone word that is no level would be a filter
-/// too, for a part of the program of that name, and silence everything else.
+/// Parses a log level or a filter such as `info,basalt_core=debug`. Any other single word is
+/// rejected, because `EnvFilter` would treat it as a target name and silence all other logs.
 fn filter(level: &str) -> Result<EnvFilter> {
     let is_filter = level.contains(['=', ',', '[']);
     ensure!(

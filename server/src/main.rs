@@ -1,13 +1,13 @@
-//! `basalt`: the production server and its commands.
+//! `basalt`: the production server and its administration commands.
 //!
 //! ```text
 //!   arguments ─▶ settings (flag > -c > environment > file > default) ─▶ ServerOptions
-//!                                                                       │
-//!   instances: one instance::Config, data directory and thread a core ◀─┘
-//!   run: start them, wait for a signal or for one to stop, stop the rest
+//!                                                                         │
+//!   instances: one instance::Config, data directory and thread per core ◀─┘
+//!   run: start the instances, wait for a signal or for one to stop, stop the rest
 //! ```
-//! Everything that goes wrong before or while serving ends as one line on stderr and a status
-//! other than 0.
+//! Every fatal error during startup or operation is reported as one line on stderr and a nonzero
+//! exit status.
 
 mod admin;
 mod allocator;
@@ -30,8 +30,9 @@ use std::process::ExitCode;
 
 use arguments::{Arguments, Command, ConfigCommand};
 
-/// A panic is a bug of ours: what the instance holds in memory can no longer be trusted, so the whole
-/// process ends at once and recovers from its disk. Unwinding would leave the other threads serving.
+/// Installs a panic hook that aborts the process. After a panic, in-memory state cannot be trusted,
+/// so the server must restart and recover from disk. Unwinding would leave the other threads
+/// serving requests.
 fn end_at_panics() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -73,23 +74,24 @@ fn carry_out(command: Command) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Prints at once. Nobody may be reading any more, which is no reason to fail.
+/// Writes `text` to stdout and flushes it. Errors such as a closed pipe are ignored.
 fn say(text: &str) {
     put(text.as_bytes());
 }
 
-/// As [`say`], for what may be no text.
+/// Writes raw bytes to stdout and flushes them, ignoring errors.
 fn put(bytes: &[u8]) {
     let mut out = std::io::stdout().lock();
     let _ = out.write_all(bytes).and_then(|()| out.flush());
 }
 
-/// As [`say`], on stderr.
+/// Writes `text` to stderr, ignoring errors.
 fn complain(text: &str) {
     let _ = std::io::stderr().lock().write_all(text.as_bytes());
 }
 
-/// An error and its causes, but for those that it names itself.
+/// Formats an error and its causes, separated by colons. A cause is skipped if the text already
+/// ends with it.
 fn with_causes(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain().map(ToString::to_string) {
@@ -101,7 +103,8 @@ fn with_causes(error: &anyhow::Error) -> String {
     text
 }
 
-/// Log shippers and people both read errors by the line.
+/// Joins the lines of `text` with spaces, because log collectors treat each line as a separate
+/// record.
 fn one_line(text: &str) -> String {
     text.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ")
 }

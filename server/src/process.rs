@@ -1,4 +1,4 @@
-//! The instances of a process: started together, watched, stopped together.
+//! Starts, monitors and stops the instance threads of a server process.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -19,22 +19,24 @@ use tokio::sync::{mpsc as channel, watch};
 use crate::allocator;
 use crate::instances::InstanceOptions;
 
-/// How long instances may take to hand over and stop.
+/// Maximum time for the instances to transfer leadership and shut down.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 
-/// How an instance ended.
+/// The reason that an instance stopped, or the error that prevented it from starting.
 pub type Outcome = Result<StopReason, StartError>;
 
-/// Running instances.
+/// The running instance threads of this process.
 pub struct Process {
     threads: Vec<InstanceThread>,
     running: usize,
     outcomes: channel::UnboundedReceiver<Outcome>,
+    /// The addresses that each instance listens on, in start order.
     pub bound: Vec<Bound>,
 }
 
 impl Process {
-    /// Locks the data directories and starts the instances; returns once all of them listen.
+    /// Locks the data directories, starts one thread per instance, and returns once all instances
+    /// are listening.
     pub fn start(all: Vec<InstanceOptions>, tls: Option<&watch::Receiver<Tls>>) -> Result<Process> {
         raise_open_files_limit();
         let addresses: Vec<_> =
@@ -73,15 +75,15 @@ impl Process {
         }
         if probe::PRESENT {
             tracing::warn!(
-                "the simulator's planted bugs are in this program, switched off: it was built together with \
-                 the simulator; `cargo build --release -p basalt-server` makes one without them"
+                "this binary contains the simulator's planted bugs (disabled) because it was built with \
+                 the simulator; use `cargo build --release -p basalt-server` for production"
             );
         }
         Ok(Process { running: threads.len(), threads, outcomes, bound: all_bound })
     }
 
-    /// The end of the first instance that ends while others should go on. One of several may be
-    /// expelled; the others then do go on.
+    /// Waits for an instance to stop and returns its outcome, or `None` if no instance is left. An
+    /// expelled instance is ignored while others are still running.
     pub async fn ended(&mut self) -> Option<Outcome> {
         loop {
             let outcome = self.outcomes.recv().await;
@@ -95,7 +97,8 @@ impl Process {
         }
     }
 
-    /// Stops every instance that still runs. An error if one of them failed or took too long.
+    /// Shuts down all remaining instances. Fails if one of them reports an error or if they do not
+    /// stop within `STOP_TIMEOUT`.
     pub async fn stop(mut self) -> Result<()> {
         for thread in &self.threads {
             thread.request_shutdown();
@@ -109,7 +112,7 @@ impl Process {
             }
         };
         if tokio::time::timeout(STOP_WITHIN, all_ended).await.is_err() {
-            bail!("gave up waiting for instances to stop after {} s", STOP_WITHIN.as_secs());
+            bail!("instances did not stop within {} s", STOP_WITHIN.as_secs());
         }
         for thread in self.threads {
             thread.join();
@@ -118,7 +121,8 @@ impl Process {
     }
 }
 
-/// Whether an instance ended as it should.
+/// Returns `Ok` if the instance was shut down or expelled, and otherwise an error that describes
+/// why it stopped.
 pub fn judge(outcome: Outcome) -> Result<()> {
     match outcome {
         Ok(StopReason::Shutdown | StopReason::Expelled) => Ok(()),
@@ -135,14 +139,14 @@ fn failure(outcome: Option<Outcome>) -> anyhow::Error {
         }
         Some(Ok(StopReason::LostEntries(text))) => {
             anyhow!(
-                "what was acknowledged is gone: {text}; start this instance again: it sets its data aside in \
-                 damaged/ and fetches that of the others"
+                "acknowledged log entries were lost: {text}; restart this instance to move its data to \
+                 damaged/ and recover from the other replicas"
             )
         }
         Some(Ok(StopReason::Refused(text))) => anyhow!("the cluster refused this instance: {text}"),
-        Some(Ok(StopReason::Shutdown)) => anyhow!("an instance stopped before it had started"),
+        Some(Ok(StopReason::Shutdown)) => anyhow!("an instance stopped during startup"),
         Some(Ok(StopReason::Expelled)) => anyhow!("this instance was expelled from its cluster"),
-        None => anyhow!("an instance stopped without a reason"),
+        None => anyhow!("an instance stopped unexpectedly"),
     }
 }
 
@@ -159,18 +163,18 @@ fn new_instance(
     let Some(file) = recording else { return FlightRecorder::off(Instance::new(config, seed)) };
     match config.begin_recording(seed) {
         Ok(writer) => {
-            tracing::info!(file = %file.path().display(), "recording");
+            tracing::info!(file = %file.path().display(), "started flight recording");
             FlightRecorder::on(Instance::new(config, seed), file, writer)
         }
         Err(error) => {
-            tracing::error!(%error, "nothing is recorded");
+            tracing::error!(%error, "cannot start flight recording; continuing without it");
             FlightRecorder::off(Instance::new(config, seed))
         }
     }
 }
 
-/// Puts the bound addresses where port 0 left the choice to the system. Other addresses stay as
-/// they were told: peers know an instance by that text.
+/// Replaces each address that has port 0 with the address that was bound. Other addresses are left
+/// exactly as configured, because peers identify an instance by that text.
 fn with_chosen_ports(mut config: Config, bound: &Bound) -> Config {
     let choose = |address: &mut String, bound: Option<&str>| {
         if let Some(bound) = bound.filter(|_| address.ends_with(":0")) {
@@ -183,17 +187,18 @@ fn with_chosen_ports(mut config: Config, bound: &Bound) -> Config {
     config
 }
 
-/// Ten thousand clients need as many descriptors; the hard limit is what we may take.
+/// Raises the soft limit on open files to the hard limit, because each client connection needs a
+/// file descriptor.
 fn raise_open_files_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::warn!(%error, "cannot raise the limit of open files");
+        tracing::warn!(%error, "cannot raise the open file limit");
     }
 }
 
-/// SIGINT and SIGTERM, remembered from when this is made.
+/// Listeners for SIGINT and SIGTERM. A signal that arrives between waits is not lost.
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -208,7 +213,7 @@ impl Signals {
         })
     }
 
-    /// Waits for the next one.
+    /// Waits for the next SIGINT or SIGTERM.
     pub async fn next(&mut self) {
         tokio::select! {
             biased;
@@ -218,7 +223,8 @@ impl Signals {
     }
 }
 
-/// The runtime in which the main thread waits.
+/// Builds the single-threaded Tokio runtime on which the main thread waits for signals and instance
+/// exits.
 pub fn runtime() -> std::io::Result<Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }

@@ -1,4 +1,4 @@
-//! Files that a running server reads again: at SIGHUP, and when they change.
+//! Reloads files, such as certificates and the cluster secret, on SIGHUP or when they change.
 
 use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt;
@@ -9,13 +9,14 @@ use anyhow::Result;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// Between two looks at the files.
+/// Interval between checks for changed files.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// What tells one state of a file from the next: modified, changed, size and inode. `None` if it is missing.
+/// The metadata used to detect a file change: mtime in nanoseconds, ctime in seconds, size and
+/// inode. `None` if the file is missing.
 type Stamp = Option<(i64, i64, u64, u64)>;
 
-/// A value made from files, and kept up to date for whoever follows it.
+/// A value that is loaded from files and published to subscribers on every reload.
 pub struct Reloaded<T> {
     what: &'static str,
     files: Vec<PathBuf>,
@@ -25,7 +26,8 @@ pub struct Reloaded<T> {
 }
 
 impl<T> Reloaded<T> {
-    /// Reads for the first time. `what` names the value in the log.
+    /// Loads the initial value with `read` and returns its error if that fails. `description` names
+    /// the value in log messages.
     pub fn new(
         what: &'static str,
         files: Vec<PathBuf>,
@@ -40,7 +42,8 @@ impl<T> Reloaded<T> {
         self.value.subscribe()
     }
 
-    /// Reads again if a file has changed, or if it `must`. What cannot be read changes nothing.
+    /// Reloads the value if a file has changed or `force` is set. On failure, logs the error and
+    /// keeps the previous value.
     pub fn refresh(&mut self, must: bool) {
         let stamps = stamps(&self.files);
         if !must && stamps == self.stamps {
@@ -51,9 +54,9 @@ impl<T> Reloaded<T> {
         match (self.read)() {
             Ok(value) => {
                 self.value.send_replace(value);
-                tracing::info!("read again: {what}");
+                tracing::info!("reloaded {what}");
             }
-            Err(error) => tracing::error!("as before: {what}; {error:#}"),
+            Err(error) => tracing::error!("cannot reload {what}, keeping the old value: {error:#}"),
         }
     }
 }
@@ -71,16 +74,17 @@ fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
     files.iter().map(stamp).collect()
 }
 
-/// SIGHUP, which would end the process if nobody waited for it.
+/// A listener for SIGHUP, which would otherwise terminate the process.
 pub struct Hangups(Signal);
 
 impl Hangups {
-    /// Must be called in a runtime.
+    /// Installs the signal handler. Must be called within a Tokio runtime.
     pub fn listen() -> std::io::Result<Hangups> {
         Ok(Hangups(signal(SignalKind::hangup())?))
     }
 
-    /// Calls `refresh` at each time to look at the files; with `true` after a signal.
+    /// Calls `refresh(true)` after each SIGHUP and `refresh(false)` after each `POLL_INTERVAL`
+    /// without one. Never returns.
     pub async fn follow(&mut self, mut refresh: impl FnMut(bool)) -> Infallible {
         loop {
             tokio::select! {

@@ -1,4 +1,4 @@
-//! `basalt run`.
+//! `basalt run`: the server's startup, file reloading and shutdown.
 
 use std::process::ExitCode;
 
@@ -11,10 +11,11 @@ use crate::secret::SecretFile;
 use crate::settings::ServerOptions;
 use crate::{instances, logging, tls};
 
-/// What a shell gives a process that a second interrupt ended.
+/// The exit status when a second signal interrupts shutdown: 128 + SIGINT, by shell convention.
 const INTERRUPTED: i32 = 130;
 
-/// Runs the instances of a server until a signal, or until one of them ends.
+/// Runs the server's instances until SIGINT or SIGTERM arrives or an instance stops, and then shuts
+/// down the rest.
 pub fn run(options: &ServerOptions) -> Result<ExitCode> {
     logging::start(&options.log_level, options.log_format)?;
     let runtime = runtime()?;
@@ -55,7 +56,7 @@ async fn serve(mut process: Process, mut signals: Signals) -> Result<()> {
         biased;
         outcome = process.ended() => outcome,
         () = signals.next() => {
-            tracing::info!("stopping; a second signal stops at once");
+            tracing::info!("shutting down; send a second signal to exit immediately");
             None
         }
     };
@@ -66,7 +67,7 @@ async fn serve(mut process: Process, mut signals: Signals) -> Result<()> {
     };
     match first {
         Some(Ok(StopReason::Expelled)) => tracing::warn!(
-            "expelled from the cluster: to join it again, start with an empty data directory"
+            "expelled from the cluster; to rejoin, start with an empty data directory"
         ),
         Some(outcome) => judge(outcome)?,
         None => {}

@@ -1,7 +1,8 @@
-//! The file with the cluster's secret: found or made at the start, kept, and read again when it changes.
+//! Locates, creates and reloads the cluster secret file.
 //!
-//! Each data directory has a `cluster.secret`. The instance that starts a cluster makes it; others are given a copy
-//! by `--cluster-secret-file` and keep it, so that a restart needs no flag.
+//! Every data directory contains `cluster.secret`. The instance that bootstraps a cluster generates
+//! it. Other instances receive it through `--cluster-secret-file` and store a copy, so that they
+//! can restart without the flag.
 
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -15,31 +16,32 @@ use tempfile::NamedTempFile;
 
 use crate::settings::ServerOptions;
 
-/// Its name in a data directory.
+/// The name of the secret file within a data directory.
 pub const FILE: &str = "cluster.secret";
-const WHERE: &str = "cluster.secret, which is in the data directory of each member";
+const WHERE: &str = "cluster.secret from the data directory of any instance";
 
-/// Where a server has the secret from, and where it keeps it.
+/// The source of a server's cluster secret and the location of its local copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SecretFile {
-    /// What is read.
+    /// The file from which the secret is read.
     pub path: PathBuf,
-    /// The copy in the data directory; may be the same file.
+    /// The copy in the data directory. It may be the same file as `path`.
     own: PathBuf,
 }
 
 impl SecretFile {
-    /// The file that the options name, or the server's own; made if the server `starts_cluster` and has none.
+    /// Selects the file given by `--cluster-secret-file`, falling back to the copy in the data
+    /// directory. If the file does not exist and `bootstraps` is set, generates a new secret.
     ///
     /// # Errors
-    /// There is none and the server is to join a cluster; the file cannot be made.
+    /// Fails if a joining server has no secret, or if the file cannot be created.
     pub fn of_server(options: &ServerOptions, starts_cluster: bool) -> Result<SecretFile> {
         let own = options.data_dir.join(FILE);
         let path = match &options.cluster_secret_file {
             Some(given) if given.exists() || !own.exists() => given.clone(),
             Some(given) => {
                 let (given, own) = (given.display(), own.display());
-                tracing::warn!(%given, %own, "the cluster secret file is gone; using the copy");
+                tracing::warn!(%given, %own, "cluster secret file not found; using the local copy");
                 options.data_dir.join(FILE)
             }
             None => own.clone(),
@@ -47,10 +49,10 @@ impl SecretFile {
         if !path.exists() {
             if !starts_cluster {
                 let missing = match &options.cluster_secret_file {
-                    Some(given) => format!("there is no file {}", given.display()),
-                    None => "this instance joins a cluster and has no secret to show".to_owned(),
+                    Some(given) => format!("file {} does not exist", given.display()),
+                    None => "the cluster secret is required to join a cluster".to_owned(),
                 };
-                bail!("{missing}; --cluster-secret-file has to name a copy of {WHERE}");
+                bail!("{missing}; --cluster-secret-file must point to a copy of {WHERE}");
             }
             DataDir::make(&options.data_dir)
                 .with_context(|| format!("data directory {}", options.data_dir.display()))?;
@@ -59,7 +61,7 @@ impl SecretFile {
         Ok(SecretFile { path, own })
     }
 
-    /// The one in a directory, made if it is missing.
+    /// Returns the secret file in `directory`, generating a new secret if it does not exist.
     pub fn in_directory(directory: &Path) -> Result<SecretFile> {
         let path = directory.join(FILE);
         if !path.exists() {
@@ -68,7 +70,8 @@ impl SecretFile {
         Ok(SecretFile { own: path.clone(), path })
     }
 
-    /// Reads it, and brings the copy in the data directory up to date.
+    /// Reads and parses the secret, and atomically updates the copy in the data directory if it
+    /// differs.
     pub fn read(&self) -> Result<Secrets> {
         let (text, secrets) = read(&self.path)?;
         if std::fs::read_to_string(&self.own).ok().as_ref() != Some(&text) {
@@ -83,9 +86,9 @@ impl SecretFile {
     }
 }
 
-/// The secrets for a command that speaks with a cluster.
+/// Reads the secret for a client command such as `basalt status`.
 pub fn of_command(path: &Path) -> Result<Secrets> {
-    let read = read(path).with_context(|| format!("--cluster-secret-file has to name {WHERE}"));
+    let read = read(path).with_context(|| format!("--cluster-secret-file must point to {WHERE}"));
     Ok(read?.1)
 }
 
@@ -97,12 +100,13 @@ fn read(path: &Path) -> Result<(String, Secrets)> {
     let mode = path.metadata().map_or(0, |file| file.permissions().mode() & 0o777);
     if mode & 0o077 != 0 {
         let mode = format!("{mode:o}");
-        tracing::warn!(file = %shown, mode, "others may read the cluster's secret; chmod it to 600");
+        tracing::warn!(file = %shown, mode, "cluster secret file has group or world access; use mode 600");
     }
     Ok((text, secrets))
 }
 
-/// Makes a file with a new secret, unless another process has just done so.
+/// Atomically creates a file with a new random secret. If another process creates the file first,
+/// that file is kept.
 fn make(path: &Path) -> Result<()> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let file = written(directory.unwrap_or(Path::new(".")), &Secrets::new_file(fresh_seed()));
@@ -110,13 +114,14 @@ fn make(path: &Path) -> Result<()> {
         Err(error) if error.error.kind() != ErrorKind::AlreadyExists => Err(error.error),
         _ => Ok(()),
     });
-    made.with_context(|| format!("cannot make cluster secret file {}", path.display()))?;
+    made.with_context(|| format!("cannot create cluster secret file {}", path.display()))?;
     let file = path.display();
-    tracing::info!(%file, "made the secret of a new cluster; other instances need a copy to join");
+    tracing::info!(%file, "generated a cluster secret; other instances need a copy to join");
     Ok(())
 }
 
-/// A file that only its owner can read, without its name yet.
+/// Writes `text` to a temporary file in `directory` that only its owner can read, and syncs it to
+/// disk.
 fn written(directory: &Path, text: &str) -> std::io::Result<NamedTempFile> {
     let mut file = NamedTempFile::new_in(directory)?;
     file.write_all(text.as_bytes())?;
@@ -149,10 +154,10 @@ mod tests {
         assert_eq!(made.path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 
         let refused = SecretFile::of_server(&options(&second, None), false).unwrap_err();
-        assert!(refused.to_string().contains("--cluster-secret-file has to name a copy"));
+        assert!(refused.to_string().contains("--cluster-secret-file must point to a copy"));
         let given = options(&second, Some(&made.path));
         assert_eq!(SecretFile::of_server(&given, false).unwrap().read().unwrap(), secrets);
-        // From now on it needs neither the flag nor the file that it named.
+        // From now on the instance needs neither the flag nor the original file.
         let alone = SecretFile::of_server(&options(&second, None), false).unwrap();
         assert_eq!(alone.read().unwrap(), secrets);
         std::fs::remove_file(&made.path).unwrap();

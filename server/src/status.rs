@@ -1,4 +1,4 @@
-//! `basalt status`: asks one instance for the table of all.
+//! `basalt status`: fetches the cluster's status from one instance and prints it.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::{peers, say, secret};
 
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Prints what the first peer that answers knows of its cluster.
+/// Prints the cluster status as reported by the first peer that responds.
 pub fn run(cluster: &ClusterArguments) -> Result<ExitCode> {
     let secrets = secret::of_command(&cluster.cluster_secret_file)?;
     let text = peers::first_of(&cluster.peer, |peer| ask(peer, &secrets))?;
@@ -27,6 +27,6 @@ fn ask(peer: &str, secrets: &Secrets) -> Result<String> {
     client.send(&Msg { cluster: 0, body: Body::Status { request } })?;
     match client.receive::<Msg>(PATIENCE)?.body {
         Body::StatusReply { text, .. } => Ok(text),
-        other => bail!("{peer} answered something else: {other:?}"),
+        other => bail!("unexpected response from {peer}: {other:?}"),
     }
 }

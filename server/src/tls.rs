@@ -1,4 +1,4 @@
-//! Certificates and keys: read at the start, and again when they change.
+//! Loads TLS certificates and keys at startup and reloads them when they change.
 
 use std::path::Path;
 
@@ -8,11 +8,11 @@ use basalt_net::Tls;
 use crate::reload::Reloaded;
 use crate::settings::TlsFiles;
 
-/// Reads the files, and keeps them up to date.
+/// Loads the TLS configuration from `files` and returns a handle that can reload it.
 pub fn follow(files: TlsFiles) -> Result<Reloaded<Tls>> {
     let TlsFiles { certificate, key, authorities } = files.clone();
     let watched = [certificate, key].into_iter().chain(authorities).collect();
-    Reloaded::new("the certificates", watched, move || read(&files))
+    Reloaded::new("the TLS certificates", watched, move || read(&files))
 }
 
 fn read(files: &TlsFiles) -> Result<Tls> {

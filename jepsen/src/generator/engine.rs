@@ -1,20 +1,21 @@
-//! The toy database: versions of keys in order of commit, and a rule for each engine.
+//! The toy database: a multiversion key-value store with one concurrency control rule per
+//! [`Engine`].
 //!
-//! A version is an element of a list or a value of a register; a snapshot at time `s` sees of each
-//! key the versions committed at or before `s`.
+//! Each key stores its versions in commit order. A version is a list element or a register value. A
+//! snapshot taken at commit number `s` sees the versions committed at or before `s`.
 
 use std::collections::BTreeMap;
 
 use super::{Engine, PlannedAction, PlannedStep};
 use crate::rng::Dice;
 
-/// A transaction under way.
+/// A transaction in progress.
 pub(super) struct Running {
     steps: Vec<PlannedStep>,
     next_step: usize,
-    /// The number of the last commit it sees.
+    /// The number of the last commit visible to this transaction.
     snapshot: u64,
-    /// It could not get a lock and will abort.
+    /// Whether the transaction failed to acquire a lock and must abort.
     is_doomed: bool,
 }
 
@@ -24,22 +25,25 @@ struct Version {
     commit: u64,
 }
 
-/// What serializable snapshots remember of a committed transaction.
+/// The read set, write set and conflict flags that serializable snapshot isolation (SSI) keeps for
+/// a committed transaction.
 struct Committed {
     snapshot: u64,
     commit: u64,
     reads: Vec<u32>,
     writes: Vec<u32>,
-    /// Some concurrent transaction has read what this one wrote over.
+    /// Whether a concurrent transaction read a version that this one overwrote (an incoming
+    /// rw-conflict).
     has_in: bool,
-    /// This one has read what some concurrent transaction wrote over.
+    /// Whether this transaction read a version that a concurrent one overwrote (an outgoing
+    /// rw-conflict).
     has_out: bool,
 }
 
 #[derive(Default)]
 struct Key {
     versions: Vec<Version>,
-    /// Of read uncommitted: writes in place, and who holds the lock.
+    /// The values written in place under read uncommitted, including those of open transactions.
     dirty: Vec<i64>,
     locked: bool,
 }
@@ -51,11 +55,12 @@ pub(super) struct Database {
     recent: Vec<Committed>,
 }
 
-/// Stale replicas are at most so many commits behind.
+/// Upper bound on the lag of a stale replica, in commits.
 const LAG_MAX: usize = 40;
 const LOST_CHANCE: f64 = 0.02;
 const ABORT_DIRTY_CHANCE: f64 = 0.1;
-/// Committed transactions that are remembered; more than ever run beside one.
+/// Minimum number of committed transactions retained for SSI conflict checks. It is assumed to
+/// exceed the number of commits during any one transaction.
 const RECENT_MAX: usize = 512;
 
 impl Database {
@@ -70,7 +75,7 @@ impl Database {
         &mut self.keys[key as usize]
     }
 
-    /// The newest committed value of a key, 0 where there is none.
+    /// Returns the latest committed value of `key`, or 0 if it was never written.
     pub fn current(&mut self, key: u32) -> i64 {
         self.key(key).versions.last().map_or(0, |version| version.value)
     }
@@ -91,7 +96,8 @@ impl Database {
         Running { steps, next_step: 0, snapshot, is_doomed: false }
     }
 
-    /// Does the next step. Returns false where none is left.
+    /// Executes the transaction's next step. Returns false if no step is left or the transaction is
+    /// doomed.
     pub fn step(&mut self, transaction: &mut Running) -> bool {
         let at = transaction.next_step;
         if at == transaction.steps.len() || transaction.is_doomed {
@@ -111,13 +117,14 @@ impl Database {
                 let snapshot = transaction.snapshot;
                 self.read_at(transaction, at, key, snapshot);
             }
-            // All at once, at the end.
+            // These engines execute all steps at commit time.
             Engine::Serial | Engine::StaleReplica | Engine::LostWrite | Engine::Crashed => {}
         }
         true
     }
 
-    /// A read at a commit, with the transaction's own writes after it.
+    /// Executes step `at` if it is a read. The result is the key's versions as of `commit`,
+    /// followed by the transaction's own earlier writes.
     fn read_at(&mut self, transaction: &mut Running, at: usize, key: u32, commit: u64) {
         if !matches!(transaction.steps[at].action, PlannedAction::Read(_)) {
             return;
@@ -142,7 +149,8 @@ impl Database {
         }
     }
 
-    /// Locks the key of a write until the transaction ends. One that cannot is doomed.
+    /// Locks the key until the end of the transaction if step `at` is a write. Returns false and
+    /// dooms the transaction if another transaction holds the lock.
     fn takes_lock(&mut self, transaction: &mut Running, at: usize) -> bool {
         let is_write = |step: &PlannedStep| matches!(step.action, PlannedAction::Write(_));
         if !is_write(&transaction.steps[at]) {
@@ -168,7 +176,8 @@ impl Database {
         }
     }
 
-    /// Commits or aborts. Returns whether it committed, and the steps with what they saw.
+    /// Commits or aborts the transaction; `aborts` forces an abort. Returns whether it committed,
+    /// and its steps with their read results.
     pub fn end(
         &mut self,
         mut transaction: Running,
@@ -210,7 +219,8 @@ impl Database {
         }
     }
 
-    /// Runs all steps now, or on the replica's snapshot where only reads are left to it.
+    /// Executes all steps against the latest state, or against a lagging snapshot for a read-only
+    /// transaction on a stale replica. Returns false if a compare-and-set fails.
     fn run_at_once(&mut self, transaction: &mut Running) -> bool {
         let only_reads =
             transaction.steps.iter().all(|step| matches!(step.action, PlannedAction::Read(_)));
@@ -240,7 +250,9 @@ impl Database {
         })
     }
 
-    /// Cahill's rule: no transaction may have anti-dependencies on both sides with concurrent ones.
+    /// Returns whether the transaction can commit under SSI and, if so, records it. No transaction
+    /// may become a pivot, which has both an incoming and an outgoing rw-conflict with concurrent
+    /// transactions (Cahill et al. 2008).
     fn has_no_pivot(&mut self, transaction: &Running) -> bool {
         let keys = |reads: bool| -> Vec<u32> {
             let fits = |step: &&PlannedStep| matches!(step.action, PlannedAction::Read(_)) == reads;
@@ -250,7 +262,8 @@ impl Database {
         let meets = |one: &[u32], other: &[u32]| one.iter().any(|key| other.contains(key));
         let is_concurrent = |other: &Committed| other.commit > transaction.snapshot;
         let concurrent = || self.recent.iter().filter(|other| is_concurrent(other));
-        // Who read the old version of what is written now; who wrote over what was read.
+        // `into`: the other transaction read a key that this one writes. `out_of`: the other
+        // transaction wrote a key that this one read.
         let into = |other: &Committed| meets(&other.reads, &writes);
         let out_of = |other: &Committed| meets(&reads, &other.writes);
         let has_in = concurrent().any(into);

@@ -1,8 +1,8 @@
-//! Histories of databases of known strength.
+//! Generates histories from toy databases with known isolation guarantees.
 //!
-//! A toy database runs transactions of many processes, a step at a time in random order, under one
-//! of several [`Engine`]s whose guarantees are known by construction. They show that the checker
-//! finds what is there and nothing else.
+//! The generator interleaves the transactions of many processes at random, one step at a time,
+//! under one of several [`Engine`]s. Because each engine's guarantees hold by construction, the
+//! histories test the checker for both missed anomalies and false positives.
 
 mod engine;
 
@@ -10,26 +10,28 @@ use crate::history::{Atom, Function, History, OperationId, Outcome, Step};
 use crate::rng::Dice;
 use engine::{Database, Running};
 
-/// How the toy database isolates transactions.
+/// The concurrency control of the toy database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
-    /// One transaction at a time: strictly serializable.
+    /// Runs one transaction at a time. Strictly serializable.
     Serial,
-    /// Snapshots, first committer wins, and no pivot of two anti-dependencies: serializable.
+    /// Serializable snapshot isolation: snapshot reads, first-committer-wins, and no transaction
+    /// with both an incoming and an outgoing rw-conflict.
     SerializableSnapshot,
-    /// Snapshots and first committer wins: write skew.
+    /// Snapshot isolation: snapshot reads and first-committer-wins. Permits write skew.
     Snapshot,
-    /// Writes are checked as under `Snapshot`, but every read sees the newest commit.
+    /// First-committer-wins as under `Snapshot`, but every read sees the latest commit.
     NonRepeatable,
-    /// Every read sees the newest commit and nothing is checked.
+    /// Every read sees the latest commit. Writes take locks, and commits are not validated.
     ReadCommitted,
-    /// Reads see writes of open transactions, some of which abort.
+    /// Reads see the writes of open transactions, some of which later abort.
     ReadUncommitted,
-    /// Serial, but transactions that only read get a snapshot of some commits ago.
+    /// Serial, except that read-only transactions read from a snapshot that lags by several
+    /// commits.
     StaleReplica,
-    /// Serial, but some acknowledged writes vanish.
+    /// Serial, except that some acknowledged commits are dropped.
     LostWrite,
-    /// Serial; many transactions end with an unknown outcome.
+    /// Serial, but many transactions end with an unknown outcome.
     Crashed,
 }
 
@@ -65,15 +67,16 @@ impl Engine {
     }
 }
 
-/// What the transactions do.
+/// The kind of operations to generate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Workload {
     ListAppend,
     RwRegister,
-    /// Single reads, writes and compare-and-set.
+    /// Single-key reads, writes and compare-and-set operations.
     Register,
 }
 
+/// Parameters of a generated history. Equal options produce identical histories.
 #[derive(Clone, Debug)]
 pub struct GeneratorOptions {
     pub engine: Engine,
@@ -81,19 +84,19 @@ pub struct GeneratorOptions {
     pub seed: u64,
     pub operations: usize,
     pub processes: usize,
-    /// Keys in use at one time.
+    /// Number of keys in use at any time.
     pub keys: usize,
-    /// A key is replaced by a new one after so many writes.
+    /// Number of writes after which a key is replaced by a new one.
     pub writes_per_key: usize,
-    /// Steps of a transaction, at least 1.
+    /// Maximum number of steps per transaction, at least 1.
     pub steps_max: usize,
-    /// Whether all transactions have `steps_max` steps.
+    /// Whether every transaction has exactly `steps_max` steps.
     pub steps_fixed: bool,
     /// The probability that a step is a read.
     pub reads: f64,
-    /// The probability that the outcome of an operation stays unknown.
+    /// The probability that an operation's outcome is reported as unknown.
     pub info: f64,
-    /// The probability that a transaction is aborted for no reason.
+    /// The probability that a transaction aborts without a conflict.
     pub abort: f64,
 }
 
@@ -116,14 +119,14 @@ impl GeneratorOptions {
     }
 }
 
-/// What a process is doing.
+/// The state of a simulated client process.
 enum Phase {
     Idle,
     Running {
         id: OperationId,
         transaction: Running,
     },
-    /// The database has decided; the process does not know yet.
+    /// The transaction has ended, but the client has not yet received the outcome.
     Decided {
         id: OperationId,
         outcome: Outcome,
@@ -131,7 +134,7 @@ enum Phase {
     },
 }
 
-/// A step with what was read, once it was.
+/// One step of a generated transaction, including its result once a read has executed.
 #[derive(Clone, Debug)]
 pub(crate) struct PlannedStep {
     pub key: u32,
@@ -141,7 +144,7 @@ pub(crate) struct PlannedStep {
 #[derive(Clone, Debug)]
 pub(crate) enum PlannedAction {
     Write(i64),
-    /// The versions seen, oldest first.
+    /// A read and the versions it saw, oldest first. `None` until the read executes.
     Read(Option<Vec<i64>>),
     Swap {
         old: i64,
@@ -149,7 +152,7 @@ pub(crate) enum PlannedAction {
     },
 }
 
-/// Runs the toy database and records what its processes saw.
+/// Runs the toy database and returns the history that its clients observed.
 pub fn generate(options: &GeneratorOptions) -> History {
     let mut generator = Generator {
         options,
@@ -171,10 +174,11 @@ struct Generator<'a> {
     database: Database,
     history: History,
     time_ns: i64,
-    /// Keys in use and how often each was written.
+    /// The keys in use, each with the number of writes to it so far.
     keys: Vec<(u32, i64)>,
     next_key: u32,
-    /// A process whose operation has an unknown outcome is replaced by a new one.
+    /// The current process ID of each client. As in Jepsen, a client takes a new ID after an
+    /// operation with an unknown outcome.
     process_names: Vec<i64>,
 }
 
@@ -252,7 +256,7 @@ impl Generator<'_> {
         PlannedStep { key, action }
     }
 
-    /// Lets a transaction do its next step, or ends it.
+    /// Executes the transaction's next step, or ends the transaction if no step is left.
     fn advance(&mut self, id: OperationId, mut transaction: Running) -> Phase {
         if self.database.step(&mut transaction) {
             return Phase::Running { id, transaction };
@@ -278,7 +282,7 @@ impl Generator<'_> {
     }
 }
 
-/// The steps as a history tells them. `lists` holds the lists that were read.
+/// Converts generated steps to history steps. `lists` provides the storage that list reads borrow.
 fn told<'a>(
     workload: Workload,
     steps: &[PlannedStep],

@@ -1,22 +1,23 @@
-//! Strongly connected components: Tarjan's algorithm (1972) without recursion.
+//! Strongly connected components, found with an iterative form of Tarjan's algorithm (1972).
 
 use super::{Graph, Mask, unpack};
 
-/// Nodes whose component is already known.
+/// The low-link value of a node that is already assigned to a component.
 const DONE: u32 = u32::MAX;
 const UNSEEN: u32 = 0;
 
 struct Frame {
     node: u32,
     next_edge: u32,
-    /// When the node was first seen.
+    /// The node's preorder index in the depth-first search.
     index: u32,
 }
 
-/// The components of more than one node under the edges in `mask`, each sorted by node, in the
-/// order in which they are completed.
+/// Returns the strongly connected components that have more than one node, using only the edges in
+/// `mask`. Each component is sorted by node, and the components are in reverse topological order.
 pub(crate) fn components(graph: &Graph, mask: Mask) -> Vec<Vec<u32>> {
-    // The least index reachable so far, per node on the stack.
+    // The low-link of each node on the stack: the lowest preorder index found to be reachable from
+    // it.
     let mut low = vec![UNSEEN; graph.node_count()];
     let mut stack: Vec<u32> = Vec::new();
     let mut frames: Vec<Frame> = Vec::new();
@@ -69,7 +70,8 @@ fn enter(
     frames.push(Frame { node, next_edge: graph.starts[node as usize], index: *seen });
 }
 
-/// Takes the component of `root` off the stack.
+/// Pops the component rooted at `root` off the stack, and adds it to `found` if it has more than
+/// one node.
 fn close(root: u32, low: &mut [u32], stack: &mut Vec<u32>, found: &mut Vec<Vec<u32>>) {
     let place = stack.iter().rposition(|&node| node == root).expect("the root is on the stack");
     for &node in &stack[place..] {

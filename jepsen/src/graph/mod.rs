@@ -1,7 +1,8 @@
-//! Dependency graphs over dense node numbers, in compressed sparse rows.
+//! Dependency graphs with dense node numbers, stored in compressed sparse row (CSR) form.
 //!
-//! An edge is one word: the target and, in the low three bits, the [`EdgeReason`]. Parallel edges
-//! of different reasons are separate words, so that a projection is a mask over reasons.
+//! An edge is one `u32` that holds the target node and, in the low three bits, the [`EdgeReason`].
+//! Parallel edges with different reasons are stored separately, so a projection of the graph is
+//! only a mask over reasons.
 
 mod components;
 mod order;
@@ -15,10 +16,10 @@ pub(crate) use search::{Component, FoundCycle, find_cycles};
 use crate::verdict::EdgeReason;
 
 const REASON_BITS: u32 = 3;
-/// Nodes are at most so many.
+/// Maximum number of nodes, since a node number shares a `u32` with the edge reason.
 const NODE_LIMIT: u32 = 1 << (32 - REASON_BITS);
 
-/// A set of reasons.
+/// A set of [`EdgeReason`]s that selects a projection of a graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mask(u8);
 
@@ -46,12 +47,12 @@ impl Mask {
     }
 }
 
-/// Edges in any order, on their way into a graph.
+/// An unordered list of edges from which a [`Graph`] is built.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EdgeList(Vec<(u32, u32)>);
 
 impl EdgeList {
-    /// Adds an edge; one from a node to itself says nothing and is left out.
+    /// Adds an edge. Self-loops are dropped, because they do not order two operations.
     pub fn push(&mut self, from: u32, to: u32, reason: EdgeReason) {
         debug_assert!(from < NODE_LIMIT && to < NODE_LIMIT);
         if from != to {
@@ -60,9 +61,10 @@ impl EdgeList {
     }
 }
 
+/// An immutable directed multigraph whose edges are labeled with an [`EdgeReason`].
 #[derive(Clone, Debug)]
 pub(crate) struct Graph {
-    /// Where the edges of each node start; one more at the end.
+    /// The offset of each node's first edge in `edges`, followed by the total number of edges.
     starts: Vec<u32>,
     edges: Vec<u32>,
 }
@@ -70,8 +72,8 @@ pub(crate) struct Graph {
 impl Graph {
     pub fn new(node_count: usize, lists: &[EdgeList]) -> Graph {
         let edge_count: usize = lists.iter().map(|list| list.0.len()).sum();
-        assert!(node_count <= NODE_LIMIT as usize, "{node_count} nodes do not fit into a word");
-        assert!(edge_count <= u32::MAX as usize, "{edge_count} edges do not fit into a word");
+        assert!(node_count <= NODE_LIMIT as usize, "{node_count} nodes exceed the graph's limit");
+        assert!(edge_count <= u32::MAX as usize, "{edge_count} edges exceed the graph's limit");
         let mut starts = vec![0u32; node_count + 1];
         for (from, _) in lists.iter().flat_map(|list| &list.0) {
             starts[*from as usize + 1] += 1;
@@ -97,7 +99,7 @@ impl Graph {
         self.edges.len()
     }
 
-    /// The targets of a node's edges, each with its reason.
+    /// Returns the target and reason of each outgoing edge of `node`.
     pub fn edges(&self, node: u32) -> impl Iterator<Item = (u32, EdgeReason)> {
         let range = self.starts[node as usize] as usize..self.starts[node as usize + 1] as usize;
         self.edges[range].iter().map(|&packed| unpack(packed))

@@ -1,13 +1,13 @@
-//! Numbers for nodes, such that a cycle must contain one of few edges.
+//! Node orderings that reduce the number of starting points for a cycle search.
 //!
-//! In any order of the nodes a cycle leads back somewhere. Where an order keeps all edges but the
-//! anti-dependencies, only those lead back; and where it is that of time as far as it can be, few
-//! do: most readers of a version came before who wrote over it. A search for cycles need begin only
-//! there.
+//! Under any total order of the nodes, every cycle contains a back edge, so a search only needs to
+//! start from back edges. In an order that respects all edges except anti-dependencies, only
+//! anti-dependencies can be back edges. If the order also follows real time where it can, few of
+//! them are, because most readers of a version start before the transaction that overwrites it.
 //!
 //! ```text
-//!   T1 r x []   ──rw──▶   T2 append x 1        forward: no cycle begins here
-//!   T2 append x 1   ──realtime──▶   T3 r x []   ──rw──▶ T2        back
+//!   T1 r x []   ──rw──▶   T2 append x 1        forward edge: no search starts here
+//!   T2 append x 1   ──realtime──▶   T3 r x []   ──rw──▶ T2        back edge
 //! ```
 
 use std::cmp::Reverse;
@@ -16,10 +16,11 @@ use std::collections::BinaryHeap;
 use super::search::Component;
 use super::{Mask, walk::Start};
 
-/// Places of nodes, kept from part to part of a component.
+/// A total order over the nodes of one subcomponent. The buffers are reused across the
+/// subcomponents of a component.
 pub(super) struct Order {
     places: Vec<u32>,
-    /// How many edges lead to a node from such as have no place yet.
+    /// For each node, the number of incoming edges from nodes that are not yet ordered.
     waiting: Vec<u32>,
 }
 
@@ -28,7 +29,7 @@ impl Order {
         Order { places: vec![0; node_count], waiting: vec![0; node_count] }
     }
 
-    /// Orders the nodes of a part by time.
+    /// Orders `nodes` by start time.
     pub fn by_time(&mut self, component: &Component, nodes: &[u32]) {
         let mut sorted = nodes.to_vec();
         sorted.sort_unstable_by_key(|&node| (component.moments[node as usize], node));
@@ -37,8 +38,11 @@ impl Order {
         }
     }
 
-    /// Orders the nodes of a part, in which no cycle of `mask` is, such that all edges of `mask` lead
-    /// to a later place, and otherwise by time (Kahn 1962).
+    /// Sorts `nodes` topologically along the edges in `mask`, breaking ties by start time (Kahn
+    /// 1962). Edges to nodes for which `inside` is false are ignored.
+    ///
+    /// # Panics
+    /// Panics if those edges form a cycle.
     pub fn by_edges(
         &mut self,
         component: &Component,
@@ -71,7 +75,11 @@ impl Order {
                 }
             }
         }
-        assert!(place as usize == nodes.len(), "{place} of {} nodes are in no cycle", nodes.len());
+        assert!(
+            place as usize == nodes.len(),
+            "cycle found: sorted {place} of {} nodes",
+            nodes.len()
+        );
     }
 
     pub fn leads_back(&self, (from, to, _): &Start) -> bool {

@@ -1,26 +1,29 @@
-//! The anomalies of one strongly connected component, each with a shortest cycle.
+//! Classifies the cycles in one strongly connected component and finds a shortest example of each.
 //!
-//! From the weakest projection up: writes only (G0), with reads of writes (G1c), with exactly one
-//! anti-dependency (G-single), with several of which no two follow each other (G-nonadjacent), with
-//! any (G2-item); first from the data alone, then with the order of processes, then with real
-//! time. Whether a class is there is decided by components alone, in linear time:
+//! The search adds edge types from the most severe class to the least: ww only (G0), ww and wr
+//! (G1c), exactly one anti-dependency (G-single), several nonadjacent anti-dependencies
+//! (G-nonadjacent), and any anti-dependencies (G2-item). It runs first with data dependencies only,
+//! then with process order, then with real-time order. Strongly connected components show in linear
+//! time whether such cycles exist:
 //!
-//! * G0 and G1c are components of a projection.
-//! * A cycle without adjacent anti-dependencies is a component of the *product*: each node twice,
-//!   by whether it was entered through an anti-dependency, and those leave only from the first.
+//! * A G0 or G1c cycle is a component of the corresponding projection.
+//! * A cycle without adjacent anti-dependencies is a component of the *product graph*. This graph
+//!   has two states per node, according to whether the node was entered through an anti-dependency,
+//!   and anti-dependencies leave only from the "no" state.
 //!
 //! ```text
 //!   (u, no) ──rw──▶ (v, yes)      (v, yes) ──ww, wr──▶ (w, no)      (v, yes) ──rw──▶ never
 //! ```
 //!
-//! Only where a class is known to be there is a cycle searched for, breadth first from the edges
-//! one of which must be in it, to growing depths, so that short cycles in giant components are cheap.
+//! An example cycle is searched for only in such a component. The search is breadth-first with
+//! iterative deepening and starts from a set of edges of which every cycle contains one, so short
+//! cycles are cheap to find even in very large components.
 //!
-//! Anti-dependencies of predicates take part only after that, and only in classes that rule out
-//! more than what the component was found to show already.
+//! Predicate anti-dependencies are added last, and only for classes that are more severe than any
+//! already found in the component.
 //!
-//! A class is not searched for again with more edges where it, or a worse one, was found with
-//! fewer. Therefore a cycle found with the order of processes or real time needs that order.
+//! A class is skipped if it, or a more severe class, was already found with fewer edge types. A
+//! cycle reported with process or real-time order therefore depends on that order.
 
 use super::order::Order;
 use super::shorten::shortened;
@@ -41,14 +44,16 @@ fn order_of(family: Family) -> Mask {
     }
 }
 
-/// A component with its own node numbers. Operations come first, instants of real time after.
+/// A strongly connected component as a graph with its own node numbers. Operation nodes come first,
+/// followed by the auxiliary nodes (instants) that encode real-time order.
 pub(crate) struct Component {
     pub graph: Graph,
-    /// For each operation, the events of its invocation and its certain end.
+    /// For each operation, the event indexes of its invocation and its deadline (`NEVER` unless it
+    /// committed).
     pub times: Vec<(u32, u32)>,
-    /// For each operation, its process.
+    /// For each operation, the index of its process.
     pub processes: Vec<u32>,
-    /// For each node, when it began, as an event.
+    /// For each node, the index of the event at which it starts.
     pub moments: Vec<u32>,
 }
 
@@ -64,22 +69,24 @@ impl Component {
     }
 }
 
+/// A classified cycle, in the node numbers of its [`Component`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FoundCycle {
     pub family: Family,
     pub class: CycleClass,
-    /// Operations of the component and why each precedes the next; the last precedes the first.
+    /// Each operation in the cycle and the type of its edge to the next. The last edge leads back
+    /// to the first operation.
     pub edges: Vec<(u32, EdgeReason)>,
 }
 
-/// What a cycle may contain.
+/// The constraints that a cycle of one class and family must satisfy.
 #[derive(Clone, Copy)]
 pub(super) struct Rule {
     family: Family,
     class: CycleClass,
-    /// The edges that may close the cycle after its first one.
+    /// The edge types allowed after the cycle's first edge.
     pub mask: Mask,
-    /// No two anti-dependencies in a row.
+    /// Whether consecutive anti-dependencies are forbidden.
     pub nonadjacent: bool,
 }
 
@@ -98,18 +105,18 @@ impl Rule {
         Rule { family, class, mask: edges.with(order_of(family)), nonadjacent }
     }
 
-    /// Whether exactly one anti-dependency is in the cycle, with which it begins.
+    /// Returns whether the cycle has exactly one anti-dependency, which is then its first edge.
     pub fn is_single(&self) -> bool {
         matches!(self.class, CycleClass::GSingle | CycleClass::GSinglePredicate)
     }
 
-    /// Whether the cycle may have no edge with which it can begin and which leads back, but only
-    /// others that do: those of items beside one of a predicate.
+    /// Returns whether the search must also start from forward edges. These classes start at a
+    /// predicate anti-dependency, but the cycle's only back edges may be item anti-dependencies.
     fn can_begin_forward(&self) -> bool {
         matches!(self.class, CycleClass::GNonadjacentPredicate | CycleClass::G2)
     }
 
-    /// Whether a cycle of this class can begin with an edge.
+    /// Returns whether a cycle of this class can start with an edge of type `reason`.
     fn begins_with(&self, reason: EdgeReason) -> bool {
         match self.class {
             CycleClass::G0 | CycleClass::G1c => self.mask.has(reason),
@@ -119,7 +126,7 @@ impl Rule {
     }
 }
 
-/// Finds the worst anomalies of each part of a component.
+/// Returns a shortest cycle of the most severe class in each subcomponent of `component`.
 pub(crate) fn find_cycles(component: &Component) -> Vec<FoundCycle> {
     let mut found: Vec<FoundCycle> = Vec::new();
     let has_predicates = component.has_predicates();
@@ -136,7 +143,8 @@ fn worst_rank(found: &[FoundCycle]) -> u32 {
     found.iter().map(|cycle| cycle.class.rank()).min().unwrap_or(u32::MAX)
 }
 
-/// Adds what is worse than anything found with fewer edges.
+/// Adds to `found` the cycles without predicate anti-dependencies that are more severe than any
+/// found with fewer edge types.
 fn find_of_items(component: &Component, family: Family, found: &mut Vec<FoundCycle>) {
     let worst = worst_rank(found);
     let wanted = |class: CycleClass| class.rank() < worst;
@@ -170,9 +178,9 @@ fn find_of_predicates(component: &Component, family: Family, found: &mut Vec<Fou
 
 struct Search<'a> {
     component: &'a Component,
-    /// Nodes of components that were explained in this family.
+    /// For each node, whether its subcomponent already has a reported cycle in this search.
     covered: Vec<bool>,
-    /// For each state, the part it was last put in.
+    /// For each state (two per node), the ID of the last subcomponent that contained it.
     part_of: Vec<u32>,
     part: u32,
     order: Order,
@@ -192,10 +200,10 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Makes `states` the part that searches stay inside of.
+    /// Restricts subsequent searches to `states`.
     fn enclose(&mut self, states: impl Iterator<Item = u32>) {
         self.part += 1;
-        assert!(self.part > 0, "part 0 is no part");
+        assert!(self.part > 0, "subcomponent ID overflow");
         for state in states {
             self.part_of[state as usize] = self.part;
         }
@@ -221,7 +229,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Puts the nodes of the part that is enclosed in an order in which few edges lead back.
+    /// Orders the nodes of the current subcomponent so that few edges are back edges.
     fn order(&mut self, nodes: &[u32], rule: &Rule) {
         if matches!(rule.class, CycleClass::G0 | CycleClass::G1c) {
             self.order.by_time(self.component, nodes);
@@ -239,8 +247,9 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// A cycle with one anti-dependency, of class `single`, and where there is none and it is
-    /// wanted, one with several of which no two are adjacent.
+    /// Searches each component of the product graph for a cycle of class `single`, which has one
+    /// anti-dependency. If there is none and `wants_fork` is set, searches for a cycle with several
+    /// nonadjacent anti-dependencies.
     fn find_without_adjacent(
         &mut self,
         family: Family,
@@ -284,7 +293,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Each node twice: entered otherwise (even) and through an anti-dependency (odd).
+    /// Builds the product graph. Node `n` becomes state `2n + 1` when entered through an
+    /// anti-dependency and state `2n` otherwise.
     fn product(&self, rule: &Rule) -> Graph {
         let graph = &self.component.graph;
         let mut edges = EdgeList::default();
@@ -301,7 +311,8 @@ impl<'a> Search<'a> {
         Graph::new(graph.node_count() * 2, &[edges])
     }
 
-    /// A shortest cycle that begins with one of `starts`.
+    /// Returns a shortest cycle that satisfies `rule` and begins with one of `starts`, if there is
+    /// one.
     fn shortest(&mut self, starts: &[Start], rule: &Rule) -> Option<FoundCycle> {
         let inside = (self.part_of.as_slice(), self.part);
         let graph = &self.component.graph;
@@ -311,12 +322,13 @@ impl<'a> Search<'a> {
         }
         let cycle = walk.shortest(starts)?;
         let edges = shortened(self.component, &cycle, *rule);
-        assert!(fits(&edges, rule.class), "{edges:?} is no {:?}", rule.class);
+        assert!(fits(&edges, rule.class), "{edges:?} is not a {:?} cycle", rule.class);
         Some(FoundCycle { family: rule.family, class: rule.class, edges })
     }
 }
 
-/// The edges between some nodes with which a cycle of a rule can begin.
+/// Returns the edges that can start a cycle under `rule` and that lead from an operation in `nodes`
+/// to a node for which `inside` is true.
 pub(super) fn starts(
     component: &Component,
     nodes: &[u32],
@@ -334,7 +346,7 @@ pub(super) fn starts(
     starts
 }
 
-/// Whether a cycle has the anti-dependencies of its class.
+/// Returns whether the number, type and adjacency of the cycle's anti-dependencies match `class`.
 fn fits(edges: &[(u32, EdgeReason)], class: CycleClass) -> bool {
     let is_anti = |(_, reason): &(u32, EdgeReason)| reason.is_anti();
     let has_predicate = edges.iter().any(|(_, reason)| PREDICATES.has(*reason));
@@ -363,7 +375,7 @@ mod tests {
             nodes = nodes.max(from.max(to) as usize + 1);
         }
         let graph = Graph::new(nodes, &[list]);
-        // All at once, so that real time is what the edges say.
+        // All operations overlap, so only the explicit edges impose a real-time order.
         let (times, processes) = (vec![(0, u32::MAX); operations], vec![0; operations]);
         let moments = vec![0; nodes];
         let component = Component { graph, times, processes, moments };

@@ -1,15 +1,17 @@
-//! A short cycle out of one that was found.
+//! Shortens a cycle before it is reported.
 //!
-//! A search walks real time an instant at a time and a process an operation at a time, so that its
-//! edges are few. What it finds may therefore be long where one step of order would do:
+//! To keep the graph small, real-time order is stored as a chain of instants and process order as a
+//! chain of consecutive operations. A search may therefore return a long path where a single
+//! transitive edge would do:
 //!
 //! ```text
 //!   T1 -process-> T2 -process-> … -process-> T9 -rw-> T1    is    T1 -process-> T9 -rw-> T1
 //! ```
 //!
-//! First the fewest steps along the cycle are taken, with jumps from any operation to any that
-//! comes later by process or by real time; its first edge, which makes it what it is, stays. Then
-//! few operations are left, and among them the shortest cycle of all is searched for.
+//! The first pass finds the shortest path along the cycle, with shortcuts from any operation to one
+//! that follows it in process or real-time order. It keeps the first edge, which determines the
+//! cycle's class. The second pass searches the few remaining operations for the shortest cycle
+//! among them.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +22,14 @@ use crate::verdict::EdgeReason;
 
 type Cycle = Vec<(u32, EdgeReason)>;
 
-/// Among so many operations all pairs are looked at.
+/// Maximum cycle length for the second pass, which is quadratic in the number of operations.
 const OPERATIONS_MAX: usize = 64;
 
-/// A cycle of the same rule through some operations of `cycle`, with instants of time left out.
+/// Returns a cycle that satisfies `rule` and uses a subset of the operations of `cycle`, without
+/// instants.
 ///
-/// No worse cycle than the rule's may be in the component under the rule's order: then a jump,
-/// which leaves out edges and adds none of data, cannot make it one.
+/// The component must contain no cycle of a more severe class in the rule's family. A shortcut
+/// removes edges and adds no data dependency, so it then cannot change the cycle's class.
 pub(super) fn shortened(component: &Component, cycle: &[(u32, EdgeReason)], rule: Rule) -> Cycle {
     let cycle = with_jumps(component, cycle, rule);
     match cycle.len() {
@@ -35,7 +38,7 @@ pub(super) fn shortened(component: &Component, cycle: &[(u32, EdgeReason)], rule
     }
 }
 
-/// The way to a place of a cycle in the fewest steps.
+/// The last hop and total length of the shortest path to a position on the cycle.
 #[derive(Clone, Copy)]
 struct Reached {
     steps: u32,
@@ -44,7 +47,8 @@ struct Reached {
 }
 
 fn with_jumps(component: &Component, cycle: &[(u32, EdgeReason)], rule: Rule) -> Cycle {
-    // From an operation to an instant leads real time, and it leads on to the next operation.
+    // Instants can be dropped, because a real-time edge into an instant continues as a real-time
+    // edge to the next operation.
     let path: Cycle =
         cycle.iter().copied().filter(|(node, _)| component.is_operation(*node)).collect();
     let node_at = |place: usize| path[place % path.len()].0 as usize;
@@ -78,13 +82,14 @@ fn with_jumps(component: &Component, cycle: &[(u32, EdgeReason)], rule: Rule) ->
     short
 }
 
-/// Places by the time at which their operations ended, only those of which none that ended earlier
-/// was reached in as few steps: the later, the fewer.
+/// A Pareto frontier of cycle positions, as a map from completion event to `(steps, position)`. An
+/// entry is kept only if it takes fewer steps to reach than every entry that completed earlier.
 #[derive(Default)]
 struct Ended(BTreeMap<u32, (u32, usize)>);
 
 impl Ended {
-    /// The steps to the place that was reached in the fewest of those that ended before, and it.
+    /// Returns `(steps, position)` of the entry with the fewest steps among those that completed
+    /// before `time`.
     fn fewest_before(&self, time: u32) -> Option<(u32, usize)> {
         self.0.range(..time).next_back().map(|(_, known)| *known)
     }
@@ -103,7 +108,7 @@ impl Ended {
     }
 }
 
-/// The shortest cycle among the operations of one.
+/// Returns the shortest cycle that uses only the operations of `cycle`.
 fn shortest_among(component: &Component, cycle: &[(u32, EdgeReason)], rule: Rule) -> Cycle {
     let mut operations: Vec<u32> = cycle.iter().map(|(node, _)| *node).collect();
     operations.sort_unstable();
@@ -114,11 +119,12 @@ fn shortest_among(component: &Component, cycle: &[(u32, EdgeReason)], rule: Rule
     let states = operations.len() * 2;
     let (everywhere, mut scratch) = (vec![0; states], Scratch::new(states));
     let mut walk = Walk::new(&small.graph, rule, (&everywhere, 0), &mut scratch);
-    let shortest = walk.shortest(&starts).expect("the operations of a cycle hold a cycle");
+    let shortest = walk.shortest(&starts).expect("the subgraph contains the original cycle");
     shortest.into_iter().map(|(node, reason)| (operations[node as usize], reason)).collect()
 }
 
-/// Some operations, sorted, with an edge for each pair that process or real time orders.
+/// Returns the subgraph induced by the sorted `operations`, with an explicit edge for every pair
+/// that is in process or real-time order.
 fn cut_out(component: &Component, operations: &[u32]) -> Component {
     let times: Vec<(u32, u32)> = operations.iter().map(|&n| component.times[n as usize]).collect();
     let processes: Vec<u32> = operations.iter().map(|&n| component.processes[n as usize]).collect();
@@ -146,8 +152,9 @@ mod tests {
     use crate::verdict::{CycleClass, Family};
     use EdgeReason::{Process, ReadWrite, Realtime, WriteRead};
 
-    /// Operations one after the other, each read by the next, of two processes by turns; the last
-    /// did not see what the first wrote.
+    /// Returns a G-single cycle through a chain of sequential operations on two alternating
+    /// processes. Each operation reads its predecessor's write, and the last misses the first one's
+    /// write.
     fn chain(length: u32) -> (Component, Cycle) {
         let mut edges = EdgeList::default();
         let mut cycle = vec![(length - 1, ReadWrite)];

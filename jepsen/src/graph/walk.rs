@@ -1,17 +1,16 @@
-//! Breadth-first search from an edge back to where it began: a shortest cycle.
+//! Finds a shortest cycle by breadth-first search from a start edge back to its source.
 
 use super::Graph;
 use super::search::Rule;
 use crate::verdict::EdgeReason;
 
-/// An edge with which a cycle can begin: from, to, and why.
+/// An edge that can start a cycle, as `(from, to, reason)`.
 pub(super) type Start = (u32, u32, EdgeReason);
 
-/// What a breadth-first search remembers of each state, kept from search to search. A state is a
-/// node and, in the lowest bit, whether it was entered through an anti-dependency (always 0 where
-/// that does not matter).
+/// Per-state buffers that are reused across breadth-first searches. A state is `2 * node`, plus 1
+/// if the node was entered through an anti-dependency and the rule forbids adjacent ones.
 pub(super) struct Scratch {
-    /// The search in which the state was last seen.
+    /// For each state, the epoch of the last search that visited it.
     seen: Vec<u32>,
     parents: Vec<(u32, EdgeReason)>,
     epoch: u32,
@@ -27,24 +26,28 @@ impl Scratch {
     }
 }
 
+/// An iterative-deepening search for a shortest cycle within one subcomponent.
 pub(super) struct Walk<'a> {
     graph: &'a Graph,
     rule: Rule,
     part_of: &'a [u32],
     part: u32,
     scratch: &'a mut Scratch,
-    /// Places of nodes that grow along every edge but the first.
+    /// Node positions that increase along every edge of the cycle except the first, for pruning.
     places: Option<&'a [u32]>,
     steps: u64,
 }
 
-/// Once a cycle of some depth is known, shorter ones of that depth are looked for no longer.
+/// Number of edge visits at one depth after which the search settles for the best cycle found so
+/// far.
 const STEPS_AFTER_FOUND: u64 = 20_000_000;
-/// After so many steps without a cycle, any will do.
+/// Number of edge visits without finding a cycle after which the search drops the depth limit and
+/// accepts any cycle.
 const STEPS_BEFORE_FOUND: u64 = 200_000_000;
 
 impl<'a> Walk<'a> {
-    /// A search by `rule` among the states whose `part_of` is `part`.
+    /// Creates a search for cycles that satisfy `rule`, limited to the states whose entry in
+    /// `part_of` equals `part`.
     pub fn new(
         graph: &'a Graph,
         rule: Rule,
@@ -54,13 +57,15 @@ impl<'a> Walk<'a> {
         Walk { graph, rule, part_of, part, scratch, places: None, steps: 0 }
     }
 
-    /// Leaves out what comes after where the cycle began, by places that grow along every edge but
-    /// its first.
+    /// Makes the search skip nodes positioned after the cycle's first node. `positions` must
+    /// increase along every edge of the cycle except the first.
     pub fn follow(&mut self, places: &'a [u32]) {
         self.places = Some(places);
     }
 
-    /// The shortest cycle that begins with one of the edges, and why each node precedes the next.
+    /// Returns the shortest cycle that begins with one of `starts`, as nodes with the type of their
+    /// outgoing edge, or `None` if there is no cycle. The result may not be the shortest if a step
+    /// limit is reached.
     pub fn shortest(&mut self, starts: &[Start]) -> Option<Vec<(u32, EdgeReason)>> {
         if starts.is_empty() {
             return None;
@@ -95,7 +100,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// The cycle of at most `depth` further edges that begins with `start`, if there is one.
+    /// Returns a cycle that consists of `start` and at most `depth` further edges, if there is one.
     fn back(&mut self, start: Start, depth: usize) -> Option<Vec<(u32, EdgeReason)>> {
         let (home, first, reason) = start;
         self.scratch.epoch += 1;

@@ -1,30 +1,31 @@
-//! The scalars of a history (keys, values, elements, process names) in eight bytes each.
+//! Eight-byte representation of the scalars in a history: keys, values, elements and process names.
 //!
-//! Integers up to 2^62 are themselves. Everything else a history may contain (keywords, strings,
-//! larger numbers) is a *symbol*: an index into the [`Names`] of its history. The bits are
+//! Integers of magnitude below 2^62 are stored directly. Every other scalar (keyword, string or
+//! larger number) is interned as a *symbol*, which is an index into the history's [`SymbolTable`].
 //!
 //! | bits | meaning |
 //! |---|---|
 //! | `-2^62 < n < 2^62` | the integer `n` |
 //! | `i64::MAX - k` | the symbol `k` |
 //! | `i64::MIN` | `nil` |
-//! | `i64::MIN + 1 + k` | while a file is read only: the *head* `k` of a collection |
+//! | `i64::MIN + 1 + k` | the collection header (*head*) `k`, used only during parsing |
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
 
-/// An integer, a symbol of one history, or nil.
+/// A scalar in a history: an integer, an interned symbol or nil. A symbol is valid only in the
+/// history that interned it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Atom(i64);
 
 const INTEGER_LIMIT: i64 = 1 << 62;
 
 impl Atom {
-    /// Nothing: a register never written, a read not yet answered.
+    /// The absent value, such as the content of a register that was never written.
     pub const NIL: Atom = Atom(i64::MIN);
 
-    /// The atom of `n`, or `None` where it is too large to be one and needs a name.
+    /// Returns the atom for `n`, or `None` if the magnitude of `n` is 2^62 or more.
     pub const fn integer(n: i64) -> Option<Atom> {
         if -INTEGER_LIMIT < n && n < INTEGER_LIMIT { Some(Atom(n)) } else { None }
     }
@@ -33,7 +34,7 @@ impl Atom {
         Atom(i64::MAX - index as i64)
     }
 
-    /// The integer this atom is, if it is one.
+    /// Returns the integer value, or `None` if this atom is not an integer.
     pub const fn as_integer(self) -> Option<i64> {
         if -INTEGER_LIMIT < self.0 && self.0 < INTEGER_LIMIT { Some(self.0) } else { None }
     }
@@ -46,7 +47,7 @@ impl Atom {
         self.0 == i64::MIN
     }
 
-    /// A number below 2^40 in the place of an atom.
+    /// Encodes a collection header as an atom. `number` must be below 2^40.
     pub(crate) const fn head(number: u64) -> Atom {
         Atom(i64::MIN + 1 + number as i64)
     }
@@ -66,15 +67,17 @@ impl Atom {
 }
 
 impl From<i64> for Atom {
+    /// Converts an integer to an atom.
+    ///
     /// # Panics
-    /// Where `n` is not within ±2^62.
+    /// Panics if the magnitude of `n` is 2^62 or more.
     fn from(n: i64) -> Atom {
         let Some(atom) = Atom::integer(n) else { panic!("{n} is too large for an atom") };
         atom
     }
 }
 
-/// A multiplicative hasher: fast on integers and the same in every process. Not for hostile keys.
+/// A fast, deterministic multiplicative hasher for integer keys. It does not resist hash flooding.
 #[derive(Default)]
 pub struct AtomHasher(u64);
 
@@ -105,20 +108,23 @@ impl Hasher for AtomHasher {
     }
 }
 
-/// A map that is never iterated, so that its order cannot reach a result.
+/// A hash map for point lookups. Do not iterate over it, because hash order must not affect a
+/// verdict.
 pub(crate) type Lookup<K, V> = HashMap<K, V, BuildHasherDefault<AtomHasher>>;
 
-/// The texts of symbols. A text keeps its EDN sigil: `:name`, `"string"`, `12345678901234567890N`.
+/// The interned text of each symbol. The text keeps its EDN syntax: `:name`, `"string"`,
+/// `12345678901234567890N`.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
     texts: Vec<Arc<str>>,
     by_text: Lookup<Arc<str>, u32>,
-    /// Short texts that were asked for lately, by their first letters: a step has the same few
-    /// names each time.
+    /// A direct-mapped cache of recently interned short texts. It avoids a hash map lookup for the
+    /// few keywords that every step repeats.
     recent: [Recent; RECENT_SLOTS],
 }
 
-/// A text of at most eight bytes as a word, with its length above; 0 is none.
+/// A cache entry that maps a text of at most eight bytes, packed into `word`, to its symbol index.
+/// A `length` of 0 marks an empty entry.
 #[derive(Clone, Copy, Debug, Default)]
 struct Recent {
     word: u64,
@@ -128,11 +134,12 @@ struct Recent {
 
 const RECENT_SLOTS: usize = 32;
 
-/// A text of one to eight bytes as a word, and its place among the recent ones.
+/// Packs a text of one to eight bytes into a word and returns it with its cache slot. Returns
+/// `None` for any other length.
 #[inline]
 fn short_word(text: &[u8]) -> Option<(u64, usize)> {
     let length = text.len();
-    // Two loads that overlap, since a copy of unknown length is a call.
+    // Use two overlapping loads, because a variable-length copy compiles to a function call.
     let word = match length {
         0 | 9.. => return None,
         1 => u64::from(text[0]),
@@ -152,7 +159,7 @@ fn short_word(text: &[u8]) -> Option<(u64, usize)> {
 }
 
 impl Names {
-    /// The atom of `text`, the same for equal texts.
+    /// Returns the symbol for `text`, adding it to the table if it is new.
     pub fn intern(&mut self, text: &str) -> Atom {
         if let Some(atom) = self.recall(text.as_bytes()) {
             return atom;
@@ -167,7 +174,7 @@ impl Names {
         Atom::symbol(index)
     }
 
-    /// The atom of a short text that was asked for lately.
+    /// Returns the symbol for `text` if it is in the cache of recent short texts.
     #[inline]
     pub(crate) fn recall(&self, text: &[u8]) -> Option<Atom> {
         let (word, slot) = short_word(text)?;
@@ -176,21 +183,21 @@ impl Names {
         is_same.then_some(Atom::symbol(recent.index))
     }
 
-    /// Adds a text that is not known yet.
+    /// Adds `text`, which must not be in the table yet, and returns its symbol index.
     pub(crate) fn learn(&mut self, text: &Arc<str>) -> u32 {
         let index = u32::try_from(self.texts.len()).expect("fewer than 2^32 distinct names");
         self.texts.push(text.clone());
         let known = self.by_text.insert(text.clone(), index);
-        assert!(known.is_none(), "{text} was known as {known:?}");
+        assert!(known.is_none(), "{text} is already interned as {known:?}");
         index
     }
 
-    /// The texts of all symbols from one on.
+    /// Returns the texts of the symbols with index `first` and above.
     pub(crate) fn texts_from(&self, first: usize) -> impl Iterator<Item = Arc<str>> {
         self.texts[first..].iter().cloned()
     }
 
-    /// The EDN text of an atom.
+    /// Returns the EDN text of an atom.
     pub fn text(&self, atom: Atom) -> String {
         match (atom.as_integer(), atom.as_symbol()) {
             (Some(n), _) => n.to_string(),
@@ -202,22 +209,25 @@ impl Names {
     }
 }
 
-/// Atoms in order of first sight, so that tables can be indexed instead of hashed.
+/// Assigns consecutive indexes to atoms in order of first appearance, so that other tables can be
+/// vectors instead of hash maps.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Dense {
     atoms: Vec<Atom>,
     by_atom: Lookup<Atom, u32>,
-    /// By integer, those below its length. Most keys are small integers, and a table is faster than
-    /// a map.
+    /// The indexes of small nonnegative integers, addressed by value. Most keys are small integers,
+    /// and a vector lookup is faster than `by_atom`.
     small: Vec<u32>,
 }
 
-/// The table has at most so many places for each atom, so that a few large numbers cost little.
+/// Limits the direct table to about this many slots per atom, so that a few large integers do not
+/// waste memory.
 const PLACES_AN_ATOM: usize = 8;
 const FEW_PLACES: usize = 256;
 const ABSENT: u32 = u32::MAX;
 
 impl Dense {
+    /// Returns the index of `atom`, assigning the next free one if the atom is new.
     pub fn index(&mut self, atom: Atom) -> u32 {
         if let Some(found) = self.find(atom) {
             return found;
@@ -241,7 +251,8 @@ impl Dense {
         FEW_PLACES + PLACES_AN_ATOM * self.atoms.len()
     }
 
-    /// Makes room for so many places, and moves what belongs there from the map.
+    /// Grows the direct table to at least `slots` entries and moves the atoms that now fit out of
+    /// the hash map.
     fn grow(&mut self, places: usize) {
         let before = self.small.len();
         self.small.resize(places.next_power_of_two(), ABSENT);
@@ -271,7 +282,8 @@ impl Dense {
     }
 }
 
-/// The place of an atom in a table by integer, were it large enough.
+/// Returns the atom's slot in an unbounded direct table, or `None` unless it is a nonnegative
+/// integer.
 fn small_place(atom: Atom) -> Option<usize> {
     atom.as_integer().and_then(|n| usize::try_from(n).ok())
 }
@@ -329,7 +341,7 @@ mod tests {
     #[test]
     fn a_table_is_as_large_as_there_are_atoms() {
         let mut dense = Dense::default();
-        // First too large for a table, later not.
+        // These integers are too large for the direct table at first, and move into it as it grows.
         let numbers: Vec<i64> = (0..2000).rev().chain(100_000..101_000).collect();
         for (index, &n) in numbers.iter().enumerate() {
             assert_eq!(dense.index(Atom::from(n)), index as u32);

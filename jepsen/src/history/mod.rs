@@ -1,9 +1,11 @@
-//! A history: what each process asked, what it was told, and in which order that happened.
+//! Histories: the operations that each client process invoked, their results, and their real-time
+//! order.
 //!
-//! An *operation* begins with an invocation and ends with `ok`, `fail` (it certainly did not
-//! happen), `info` (nobody knows), or not at all (as `info`). The position of those events in the
-//! history is its real time: `a` precedes `b` if `a` ended before `b` began. An operation is a
-//! list of *steps* (Elle's micro-operations) on keys.
+//! An *operation* starts with an invocation event and completes with `ok` (it took effect), `fail`
+//! (it definitely did not) or `info` (the outcome is unknown). An operation that never completes
+//! counts as `info`. The order of events defines real time: `a` precedes `b` if `a` completed
+//! before `b` was invoked. An operation consists of *steps* on keys, which Elle calls
+//! micro-operations.
 //!
 //! ```text
 //!   event     0        1        2        3
@@ -11,10 +13,11 @@
 //!   process 1          ├─ read x ────────┤ ok [1]
 //! ```
 //!
-//! A history of ten million transactions must fit in memory with every list that was read. Since
-//! almost every list read is a prefix of a longer one of the same key, a history keeps the longest
-//! list of each key and for each read only a length; lists that fit nowhere are kept aside, and
-//! are an anomaly each.
+//! A history of ten million transactions must fit in memory, including every list that was read.
+//! Almost every such list is a prefix of a longer list of the same key, so the history stores the
+//! longest list of each key once and only a length for each read. A *stray* list, which diverges
+//! from the longest one, is stored separately. In the list-append workload, each stray list is an
+//! anomaly.
 
 mod atom;
 mod predicate;
@@ -27,18 +30,18 @@ pub use atom::{Atom, Names};
 pub(crate) use atom::{AtomHasher, Dense, Lookup};
 pub use predicate::Predicate;
 
-/// How an operation ended.
+/// The outcome of an operation as its client observed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It happened, and its values are what the process saw.
+    /// The operation took effect, and its steps hold the values that the client read.
     Ok,
-    /// It did not happen and never will.
+    /// The operation did not take effect and never will.
     Fail,
-    /// It may have happened, may happen later, or never.
+    /// The outcome is unknown: the operation may have taken effect, may do so later, or may never.
     Info,
 }
 
-/// What an operation is for, as far as a writer must repeat it.
+/// The type of an operation (Jepsen's `:f` field), which determines how its value is serialized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Function {
     Transaction,
@@ -48,19 +51,19 @@ pub enum Function {
     Add,
     Transfer,
     Generate,
-    /// Says what is there before everything else.
+    /// Declares the initial state, before all other operations.
     Init,
 }
 
-/// One step of an operation, as callers give and get it.
+/// One micro-operation, in the form that callers pass to and receive from a [`History`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
-    /// A read of a register; `None` where the answer is not known.
+    /// A register read. `value` is `None` if the result is unknown.
     Read {
         key: Atom,
         value: Option<Atom>,
     },
-    /// A read of a list or a set.
+    /// A read of a whole list or set.
     ReadList {
         key: Atom,
         elements: &'a [Atom],
@@ -86,15 +89,15 @@ pub enum Step<'a> {
         key: Atom,
         amount: Atom,
     },
-    /// A value handed out that should be unique.
+    /// The generation of an ID that must be unique.
     Generate {
         value: Atom,
     },
     Delete {
         key: Atom,
     },
-    /// A read of all keys whose values match; `rows` are they, or `None` where the answer is not
-    /// known.
+    /// A predicate read. `rows` holds the `[key, value]` pairs returned, or `None` if the result is
+    /// unknown.
     ReadWhere {
         predicate: Predicate,
         rows: Option<&'a [[Atom; 2]]>,
@@ -102,7 +105,7 @@ pub enum Step<'a> {
 }
 
 impl Step<'_> {
-    /// What is asked, without an answer.
+    /// Returns this step as it appears in an invocation, without its read result.
     fn asked(self) -> Self {
         match self {
             Step::Read { key, .. } | Step::ReadList { key, .. } => Step::Read { key, value: None },
@@ -112,11 +115,11 @@ impl Step<'_> {
     }
 }
 
-/// The place of an operation in its history, in order of invocation.
+/// The index of an operation in its history, in invocation order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(pub u32);
 
-/// A key by order of first sight.
+/// The dense index of a key, in order of first appearance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct KeyId(pub u32);
 
@@ -124,30 +127,33 @@ pub(crate) struct KeyId(pub u32);
 pub(crate) enum StepKind {
     ReadUnknown,
     Read,
-    /// The value is a length: the elements are that many first ones of the key's longest list.
+    /// A list read whose result is a prefix of the key's longest list. The value is the prefix
+    /// length.
     ReadPrefix,
-    /// The value is an index into `History::stray_lists`.
+    /// A list read that diverges from the key's longest list. The value is an index into
+    /// `History::stray_lists`.
     ReadStray,
     Write,
     Append,
-    /// Always followed by a `Swap` of the same key.
+    /// The expected value of a compare-and-set. Always followed by a `Swap` on the same key.
     Compare,
     Swap,
     Debit,
     Credit,
     Generate,
     Delete,
-    /// The value is an index into `History::row_reads`.
+    /// A predicate read. The value is an index into `History::predicate_reads`.
     ReadWhere,
 }
 
-/// What a predicate read asked for and saw.
+/// A predicate and the rows that a read with it returned (`None` if unknown).
 #[derive(Clone, Debug)]
 pub(crate) struct RowRead {
     pub predicate: Predicate,
     pub rows: Option<Box<[[Atom; 2]]>>,
 }
 
+/// The compact stored form of a [`Step`]. The meaning of `value` depends on `kind`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PackedStep {
     value: i64,
@@ -165,15 +171,15 @@ impl PackedStep {
     }
 }
 
-/// An event that never came.
+/// The event index that stands for an event that never occurred. It sorts after all real events.
 pub(crate) const NEVER: u32 = u32::MAX;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
     pub process: u32,
-    /// The position of the invocation among all events.
+    /// The event index of the invocation.
     pub invoked: u32,
-    /// The position of the end among all events, or `NEVER`.
+    /// The event index of the completion, or `NEVER`.
     pub completed: u32,
     first_step: u32,
     step_count: u32,
@@ -184,13 +190,15 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
-    /// The moment after which the effects are certain: never for an unknown outcome.
+    /// Returns the event index by which the operation has definitely taken effect, or `NEVER`
+    /// unless its outcome is `Ok`.
     pub fn deadline(&self) -> u32 {
         if self.outcome == Outcome::Ok { self.completed } else { NEVER }
     }
 }
 
-/// Operations in order of invocation. See the module's page.
+/// The operations that clients ran against a database, in invocation order. Record events with
+/// [`History::invoke`] and [`History::complete`] in the order in which they occurred.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub(crate) names: Names,
@@ -198,7 +206,7 @@ pub struct History {
     keys: Dense,
     operations: Vec<Operation>,
     steps: Vec<PackedStep>,
-    /// For each key, the longest list read of which all `ReadPrefix` are a prefix.
+    /// For each key, the longest list read. Every `ReadPrefix` step of the key is a prefix of it.
     longest: Vec<Vec<Atom>>,
     stray_lists: Vec<Box<[Atom]>>,
     row_reads: Vec<RowRead>,
@@ -210,13 +218,13 @@ impl History {
         History::default()
     }
 
-    /// The atom of a text, for keys and values that are not integers.
+    /// Interns `text` and returns its atom, for use as a key or value that is not an integer.
     pub fn name(&mut self, text: &str) -> Atom {
         self.names.intern(text)
     }
 
-    /// Begins an operation. Its outcome is unknown until [`History::complete`] says otherwise, and
-    /// so is what its steps read, whatever they say.
+    /// Records the invocation of an operation. Read results in `steps` are ignored, and the outcome
+    /// is unknown until [`History::complete`] is called.
     pub fn invoke(
         &mut self,
         process: Atom,
@@ -253,11 +261,11 @@ impl History {
         id
     }
 
-    /// Ends an operation. With `Ok`, `steps` are what happened and replace those of the invocation;
-    /// with `Fail` and `Info` those of the invocation stay and `steps` are not looked at.
+    /// Records the completion of an operation. If `outcome` is `Ok`, `steps` replace the steps of
+    /// the invocation. Otherwise `steps` is ignored.
     ///
     /// # Panics
-    /// Where the operation was completed before.
+    /// Panics if the operation has already completed.
     pub fn complete(
         &mut self,
         id: OperationId,
@@ -293,7 +301,8 @@ impl History {
         event
     }
 
-    /// Steps of a transaction keep their number, so they are written over in place.
+    /// Replaces an operation's steps. They are overwritten in place if their number is unchanged,
+    /// as it is for transactions.
     fn replace_steps<'a>(&mut self, id: OperationId, steps: impl Iterator<Item = Step<'a>>) {
         let start = self.steps.len() as u32;
         self.push_steps(steps);
@@ -402,7 +411,7 @@ impl History {
         &self.longest[key.0 as usize]
     }
 
-    /// Whether any list was read that neither begins nor continues the longest of its key.
+    /// Returns whether any list read diverges from the longest list of its key.
     pub(crate) fn has_stray_lists(&self) -> bool {
         !self.stray_lists.is_empty()
     }
@@ -415,12 +424,12 @@ impl History {
         self.operations.iter().enumerate().map(|(index, op)| (OperationId(index as u32), op))
     }
 
-    /// The operations that certainly happened, with their steps.
+    /// Returns the operations with outcome `Ok`, each with its steps.
     pub(crate) fn committed(&self) -> impl Iterator<Item = (OperationId, &[PackedStep])> {
         self.committed_of(0..self.operations.len() as u32)
     }
 
-    /// The operations of a range that certainly happened, with their steps.
+    /// Returns the operations with outcome `Ok` whose IDs are in `range`, each with its steps.
     pub(crate) fn committed_of(
         &self,
         range: Range<u32>,
@@ -436,7 +445,8 @@ impl History {
         &self.steps[first..first + operation.step_count as usize]
     }
 
-    /// The elements a list step saw; `None` for other steps. A read of nil is an empty list.
+    /// Returns the elements that a list read returned, or `None` for any other step. A read of nil
+    /// counts as an empty list.
     pub(crate) fn elements(&self, step: &PackedStep) -> Option<&[Atom]> {
         match step.kind {
             StepKind::ReadPrefix => Some(&self.longest(step.key)[..step.length()]),
@@ -446,17 +456,17 @@ impl History {
         }
     }
 
-    /// What a predicate read asked for and saw; `None` for other steps.
+    /// Returns the predicate and result of a predicate read, or `None` for any other step.
     pub(crate) fn row_read(&self, step: &PackedStep) -> Option<&RowRead> {
         (step.kind == StepKind::ReadWhere).then(|| &self.row_reads[step.value as usize])
     }
 
-    /// How an operation ended; `Info` where it has not.
+    /// Returns the outcome of an operation, which is `Info` if it has not completed.
     pub fn outcome(&self, id: OperationId) -> Outcome {
         self.operation(id).outcome
     }
 
-    /// The steps of an operation as they were given.
+    /// Returns the steps of an operation, including read results if its outcome is `Ok`.
     pub fn steps(&self, id: OperationId) -> Vec<Step<'_>> {
         self.unpack(self.steps_of(self.operation(id)))
     }
@@ -492,7 +502,7 @@ impl History {
         steps
     }
 
-    /// One line about an operation: `T3 (process 1, events 4–7, ok): append x 1, read y [2]`.
+    /// Formats an operation on one line: `T3 (process 1, events 4–7, ok): append x 1, read y [2]`.
     pub fn describe(&self, id: OperationId) -> String {
         let operation = self.operation(id);
         let end = match operation.completed {
@@ -513,7 +523,7 @@ impl History {
         )
     }
 
-    /// A line each about some operations, and how many more there are.
+    /// Formats up to 40 operations, one per line, followed by a count of any that were omitted.
     pub(crate) fn describe_all(&self, ids: &[OperationId]) -> Vec<String> {
         const TOLD_MAX: usize = 40;
         let mut lines: Vec<String> =
@@ -524,7 +534,7 @@ impl History {
         lines
     }
 
-    /// The steps of an operation in words.
+    /// Formats the steps of an operation: `append x 1, read y [2]`.
     pub fn describe_steps(&self, id: OperationId) -> String {
         let words: Vec<String> = self.steps(id).iter().map(|s| self.step_words(s)).collect();
         words.join(", ")
@@ -558,7 +568,7 @@ impl History {
         }
     }
 
-    /// A list in brackets, its middle left out where it is long.
+    /// Formats a list in brackets, eliding the middle of a long list.
     pub(crate) fn list_words(&self, elements: &[Atom]) -> String {
         const ENDS: usize = 6;
         let texts = |part: &[Atom]| {
@@ -597,7 +607,7 @@ mod tests {
             assert_eq!(history.steps(id), vec![Step::ReadList { key, elements: &atoms(list) }]);
         }
         assert_eq!(history.steps.len(), lists.len(), "steps are replaced in place");
-        assert_eq!(history.stray_lists.len(), 1, "only [2] is no prefix");
+        assert_eq!(history.stray_lists.len(), 1, "only [2] is not a prefix");
         assert_eq!(history.describe(ids[0]), "T0 (process 0, events 0–1, ok): read :x [1 2]");
     }
 

@@ -1,13 +1,14 @@
-//! What a read of many keys asks for.
+//! The conditions that predicate reads can use.
 
 use super::{Atom, Names};
 
-/// A condition on the value of a key. A key that is not there matches none.
+/// A condition on the value of a key. An absent key matches no predicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Predicate {
     All,
     Equals(Atom),
-    /// Integers that leave this remainder; others never match.
+    /// Matches integers whose Euclidean remainder modulo `modulus` is `remainder`. Other values
+    /// never match.
     Modulo {
         modulus: i64,
         remainder: i64,
@@ -15,10 +16,10 @@ pub enum Predicate {
 }
 
 impl Predicate {
-    /// Whether a key of that value is read; nil is no value.
+    /// Returns whether a key with `value` satisfies the predicate. Nil never does.
     ///
     /// # Panics
-    /// With a modulus of 0.
+    /// Panics if the modulus is 0.
     pub fn matches(self, value: Atom) -> bool {
         match self {
             _ if value.is_nil() => false,

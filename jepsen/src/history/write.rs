@@ -1,4 +1,5 @@
-//! Writes a history as EDN or JSON lines, one event a line, such that reading gives it again.
+//! Serializes a history as EDN or JSON Lines, one event per line. Reading the output reproduces the
+//! history.
 
 use std::fs::File;
 use std::io::{BufWriter, Result, Write};
@@ -7,10 +8,10 @@ use std::path::Path;
 use super::read::Format;
 use super::{Atom, Function, History, NEVER, Names, OperationId, Outcome, Predicate, Step};
 
-/// Writes all events in their order.
+/// Writes all events of `history` to `sink` in order.
 ///
 /// # Errors
-/// Those of the sink.
+/// Returns any I/O error from `sink`.
 pub fn write_history(history: &History, format: Format, sink: &mut impl Write) -> Result<()> {
     let mut events: Vec<(u32, OperationId, bool)> = Vec::with_capacity(history.event_count());
     for (id, operation) in history.operations() {
@@ -26,10 +27,11 @@ pub fn write_history(history: &History, format: Format, sink: &mut impl Write) -
     Ok(())
 }
 
-/// Writes all events to a new file: in EDN where its name ends in `.edn`, else as JSON lines.
+/// Creates or truncates the file at `path` and writes the history to it, as EDN if the extension is
+/// `.edn` and as JSON Lines otherwise.
 ///
 /// # Errors
-/// Where it cannot be written.
+/// Fails if the file cannot be created or written.
 pub fn write_history_file(history: &History, path: &Path) -> Result<()> {
     let is_edn = path.extension().is_some_and(|end| end == "edn");
     let format = if is_edn { Format::Edn } else { Format::JsonLines };
@@ -89,11 +91,11 @@ fn event_text(
     }
 }
 
-/// How the two formats differ inside a value.
+/// The syntax of values in one output format.
 struct Dialect {
     nil: &'static str,
     separator: &'static str,
-    /// Between the key of a map and its value.
+    /// The separator between a map key and its value.
     colon: &'static str,
     atom: fn(&Names, Atom) -> String,
     word: fn(&str) -> String,
@@ -229,7 +231,7 @@ fn step_text(history: &History, step: &Step<'_>, hide: bool, form: &Dialect) -> 
             let parts = [(form.word)("rp"), predicate_text(history, *predicate, form), rows];
             return format!("[{}]", parts.join(form.separator));
         }
-        other => unreachable!("{other:?} is no step of a transaction"),
+        other => unreachable!("{other:?} is not a transaction step"),
     };
     let parts = [(form.word)(verb), atom(*key), value];
     format!("[{}]", parts.join(form.separator))

@@ -1,27 +1,31 @@
-//! A bank: money moves between accounts, so every read of all of them has the same total.
+//! The bank checker. Transfers only move money between accounts, so every read of all balances must
+//! have the same total.
 
 use crate::history::{Atom, Function, History, OperationId, Outcome, StepKind};
 use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, Statistics, Verdict};
 
+/// The invariants that [`check_bank`] enforces.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BankOptions {
-    /// What the balances add up to; where it is not given, that of the first read.
+    /// The expected sum of all balances. If `None`, the sum in the first nonempty read is used.
     pub total: Option<i64>,
-    /// Whether an account may be overdrawn.
+    /// Whether negative balances are accepted.
     pub allow_negative: bool,
 }
 
-/// Checks every read of balances.
+/// Checks that every successful read has the expected total and, unless they are allowed, no
+/// negative balances.
 ///
 /// # Errors
-/// Where a balance is no number.
+/// Fails if a balance is not an integer.
 pub fn check_bank(
     history: &History,
     bank: &BankOptions,
     options: &CheckOptions,
 ) -> Result<Verdict, CheckError> {
     let mut found = Vec::new();
-    let mut expected = bank.total.map(|total| (i128::from(total), "the total is".to_string()));
+    let mut expected =
+        bank.total.map(|total| (i128::from(total), "the expected total is".to_string()));
     for (id, operation) in history.operations() {
         if operation.outcome != Outcome::Ok {
             continue;
@@ -31,16 +35,16 @@ pub fn check_bank(
             continue;
         }
         let total = balances.iter().map(|(_, balance)| i128::from(*balance)).sum();
-        let (wanted, source) = expected
-            .get_or_insert_with(|| (total, format!("the first read of all, T{}, shows", id.0)));
+        let (wanted, source) =
+            expected.get_or_insert_with(|| (total, format!("the first read, T{}, totals", id.0)));
         if total != *wanted {
-            let words = format!("the balances add up to {total}, and {source} {wanted}");
+            let words = format!("the balances add up to {total}, but {source} {wanted}");
             found.push(tell(history, AnomalyKind::WrongTotal, id, words));
         }
         for (account, balance) in balances.iter().filter(|(_, balance)| *balance < 0) {
             if !bank.allow_negative {
                 let name = history.names.text(*account);
-                let words = format!("account {name} holds {balance}");
+                let words = format!("account {name} has balance {balance}");
                 found.push(tell(history, AnomalyKind::NegativeBalance, id, words));
             }
         }
@@ -55,7 +59,7 @@ pub fn check_bank(
 
 type Balances = Vec<(Atom, i64)>;
 
-/// The balances an operation read; `None` for operations that are no read.
+/// Returns the account balances that an operation read, or `None` if it is not a read.
 fn balances(history: &History, id: OperationId) -> Result<Option<Balances>, CheckError> {
     let mut balances = Vec::new();
     let operation = history.operation(id);
@@ -65,11 +69,11 @@ fn balances(history: &History, id: OperationId) -> Result<Option<Balances>, Chec
         }
         let Some(balance) = step.atom().as_integer() else {
             let words = history.describe(id);
-            return Err(CheckError(format!("a balance is no integer: {words}")));
+            return Err(CheckError(format!("balance is not an integer: {words}")));
         };
         balances.push((history.key_atom(step.key), balance));
     }
-    // Of no account at all, which is a read too.
+    // A read that returned no accounts still counts, because its total may be wrong.
     let is_read = operation.function == Function::Read || !balances.is_empty();
     Ok(is_read.then_some(balances))
 }

@@ -1,4 +1,4 @@
-//! Checks of what must always hold, without an order of operations.
+//! Invariant checkers that need no dependency graph: bank totals, grow-only sets and unique IDs.
 
 mod bank;
 mod set;

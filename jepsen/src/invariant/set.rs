@@ -1,19 +1,21 @@
-//! Sets that only grow: an element that was added, or was read once, is in every later read.
+//! The grow-only set checker. Once an element has been added successfully or observed by a read,
+//! every later read must contain it.
 
 use crate::history::{Atom, History, KeyId, Lookup, OperationId, Outcome, StepKind};
 use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, Statistics, Verdict};
 
-/// What is known of one element.
+/// The earliest times at which an element may be, and must be, in its set.
 struct Element {
     atom: Atom,
     added_by: OperationId,
-    /// Whether some add of it may have happened, and when the first such began.
+    /// The invocation event of the first add that did not fail, or `None` if every add failed.
     possible_from: Option<u32>,
-    /// The event after which it is certainly there, and the operation that shows it.
+    /// The earliest event after which the element must be present, and the add or read that proves
+    /// it.
     certain: Option<(u32, OperationId)>,
 }
 
-/// One set.
+/// The adds and successful reads of one set.
 #[derive(Default)]
 struct Set {
     elements: Vec<Element>,
@@ -21,13 +23,13 @@ struct Set {
     reads: Vec<(OperationId, Vec<Atom>)>,
 }
 
-/// The event after which an element is certainly there, the operation that shows it, and it.
+/// An element that must be present, as `(from event, proving operation, element)`.
 type Known = (u32, OperationId, Atom);
 
-/// Checks every set of a history.
+/// Checks every set in the history for lost, unexpected and duplicate elements.
 ///
 /// # Errors
-/// Where an operation is no add (or append) and no read of a collection.
+/// Fails if an operation is neither an add (or append) nor a read of a collection.
 pub fn check_set(history: &History, options: &CheckOptions) -> Result<Verdict, CheckError> {
     let mut sets: Vec<Set> = Vec::new();
     sets.resize_with(history.key_count(), Set::default);
@@ -43,7 +45,7 @@ pub fn check_set(history: &History, options: &CheckOptions) -> Result<Verdict, C
                 (_, Some(_)) => {}
                 (_, None) => {
                     let words = history.describe(id);
-                    return Err(CheckError(format!("no operation of a set: {words}")));
+                    return Err(CheckError(format!("not a set operation: {words}")));
                 }
             }
         }
@@ -105,7 +107,7 @@ impl Set {
             let invoked = history.operation(*id).invoked;
             let known = certain.partition_point(|(at, ..)| *at < invoked);
             let is_lost = |(.., atom): &Known| elements.binary_search(atom).is_err();
-            // An element is lost once, however often it is missed.
+            // Remove each lost element from the list so that it is reported only once.
             for (_, shown_by, atom) in certain.extract_if(..known, |known| is_lost(known)) {
                 found.push(tell_lost(history, key, *id, shown_by, atom));
             }
@@ -121,7 +123,7 @@ impl Element {
     }
 }
 
-/// Leaves the elements sorted.
+/// Sorts `elements` in place and reports each duplicate.
 fn find_duplicates(
     history: &History,
     id: OperationId,
@@ -131,7 +133,7 @@ fn find_duplicates(
     elements.sort_unstable();
     for pair in elements.windows(2).filter(|pair| pair[0] == pair[1]) {
         let name = history.names.text(pair[0]);
-        let story = vec![history.describe(id), format!("{name} is in it twice")];
+        let story = vec![history.describe(id), format!("{name} appears more than once")];
         let kind = AnomalyKind::DuplicateElements;
         found.push(Anomaly { kind, operations: vec![id], story, cycle: Vec::new() });
     }
@@ -147,7 +149,7 @@ fn tell_unexpected(
     let mut operations = vec![id];
     let mut story = vec![history.describe(id)];
     match element {
-        None => story.push(format!("nobody added {name}")),
+        None => story.push(format!("{name} was never added")),
         Some(element) => {
             operations.push(element.added_by);
             story.push(history.describe(element.added_by));
@@ -175,7 +177,7 @@ fn tell_lost(
     let story = vec![
         history.describe(shown_by),
         history.describe(id),
-        format!("element {name}{of_key} was there before T{} began and is not in it", id.0),
+        format!("T{} missed element {name}{of_key}, which existed before it began", id.0),
     ];
     let operations = vec![shown_by, id];
     Anomaly { kind: AnomalyKind::LostElement, operations, story, cycle: Vec::new() }

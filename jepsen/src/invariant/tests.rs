@@ -1,11 +1,11 @@
-//! Each invariant broken, and a near miss.
+//! Tests each invariant checker with violations and with similar valid histories.
 
 use super::*;
 use crate::history::History;
 use crate::history::read::{Format, read_history};
 use crate::verdict::{AnomalyKind, CheckError, CheckOptions, Verdict};
 
-/// Lines of `process type function value`, ended by what happened.
+/// Parses a history with one event per line, written as `process type function value`.
 fn history(lines: &str) -> History {
     let mut text = String::new();
     for line in lines.trim().lines() {
@@ -20,7 +20,7 @@ fn set(lines: &str) -> Verdict {
     counted(&history(lines), |history| check_set(history, &CheckOptions::default()))
 }
 
-/// The verdict, whose statistics are those of the history.
+/// Runs `check`, asserts that the verdict's statistics match the history, and returns the verdict.
 fn counted(history: &History, check: impl Fn(&History) -> Result<Verdict, CheckError>) -> Verdict {
     let verdict = check(history).unwrap();
     assert_eq!(verdict.statistics.operations, history.operation_count());
@@ -47,7 +47,7 @@ fn a_set_keeps_what_was_added() {
     }
     let empty = "2 ok read #{}\n2 invoke read nil\n".repeat(9);
     let lost = set(&format!("{adds}{empty}2 ok read #{{2}}"));
-    assert_eq!(lost.counts, [(AnomalyKind::LostElement, 1)], "an element is lost once");
+    assert_eq!(lost.counts, [(AnomalyKind::LostElement, 1)], "an element is reported once");
     let failed = "0 invoke add 1\n0 fail add 1\n2 invoke read nil\n";
     assert!(set(&format!("{failed}2 ok read #{{}}")).is_clean());
     assert_eq!(set(&format!("{failed}2 ok read #{{1}}")).names(), ["unexpected-element"]);
@@ -67,11 +67,11 @@ fn a_bank_has_one_total() {
     assert!(bank(&good, &any).is_empty());
     assert_eq!(bank(&good, &BankOptions { total: Some(30), ..any }), ["wrong-total"]);
     assert_eq!(bank(&(good.clone() + &read("0 5, 1 14")), &any), ["wrong-total"]);
-    assert_eq!(bank(&(good.clone() + &read("")), &any), ["wrong-total"], "no account is there");
-    assert!(bank(&(read("") + &good), &any).is_empty(), "nothing is a total of nothing");
+    assert_eq!(bank(&(good.clone() + &read("")), &any), ["wrong-total"], "all accounts are gone");
+    assert!(bank(&(read("") + &good), &any).is_empty(), "an empty read does not set the total");
     let account = |n: i64| format!("{n} 999999999999999999, ");
     let large = read(&(0..10).map(account).collect::<String>());
-    assert!(bank(&(large.clone() + &large), &any).is_empty(), "a total larger than its parts");
+    assert!(bank(&(large.clone() + &large), &any).is_empty(), "the total exceeds i64");
     let overdrawn = good + &read("0 -1, 1 21");
     assert_eq!(bank(&overdrawn, &any), ["negative-balance"]);
     assert!(bank(&overdrawn, &BankOptions { allow_negative: true, ..any }).is_empty());

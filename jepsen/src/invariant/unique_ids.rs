@@ -1,12 +1,12 @@
-//! Unique ids: no value is handed out twice.
+//! The unique ID checker: no ID may be generated twice.
 
 use crate::history::{Atom, History, OperationId, Outcome, StepKind};
 use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, Statistics, Verdict};
 
-/// Checks that all generated values are different.
+/// Checks that the values of all successful generate operations are distinct.
 ///
 /// # Errors
-/// Where an operation generates nothing.
+/// Fails if the history contains any other kind of step.
 pub fn check_unique_ids(history: &History, options: &CheckOptions) -> Result<Verdict, CheckError> {
     let mut given: Vec<(Atom, OperationId)> = Vec::new();
     for (id, operation) in history.operations() {

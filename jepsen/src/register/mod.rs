@@ -1,10 +1,11 @@
-//! Linearizability of registers: is there one order of the operations, which keeps real time, in
-//! which every read returns the last write and every compare-and-set finds its old value?
+//! The linearizability checker for registers. A history is linearizable if its operations have a
+//! total order, consistent with real time, in which every read returns the latest write and every
+//! compare-and-set finds its expected value.
 //!
-//! Keys are independent (P-compositionality, Herlihy and Wing 1990), so each is decided alone:
-//! by [`zones`] in `n log n` where every value is written once and nothing is compared, by
-//! [`search`] otherwise. Operations of unknown outcome may be placed anywhere after their
-//! invocation, or nowhere. A register holds nil at first.
+//! Linearizability is compositional (Herlihy and Wing 1990), so each key is checked separately.
+//! [`zones`] does so in O(n log n) if every value is written once and there is no compare-and-set,
+//! and [`search`] handles all other cases. An operation with an unknown outcome may take effect at
+//! any time after its invocation, or never. Every register starts as nil.
 
 mod search;
 mod zones;
@@ -17,13 +18,15 @@ use crate::history::{
 use crate::parallel::{map_parts, ranges};
 use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, Model, Statistics, Verdict};
 
-/// One operation on one register. Values are numbered by first sight; nil is 0.
+/// One operation on one register. Values are dense indexes in order of first appearance, with nil
+/// as 0.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Call {
     pub id: OperationId,
     pub action: Action,
     pub invoked: u32,
-    /// The event by which it has certainly happened, or `NEVER`.
+    /// The event index by which the operation has definitely taken effect, or `NEVER` if its
+    /// outcome is unknown.
     pub deadline: u32,
 }
 
@@ -36,24 +39,25 @@ pub(crate) enum Action {
 
 const NIL_VALUE: u32 = 0;
 
-/// Why the operations of a key have no order.
+/// A counterexample to linearizability: the operations involved and an explanation.
 #[derive(Debug)]
 pub(crate) struct Refutation {
     pub operations: Vec<OperationId>,
     pub words: String,
 }
 
-/// The operations of one key, in order of invocation, and the names of its values.
+/// The operations on one key in invocation order, and the dense indexes of its values.
 struct Register {
     key: KeyId,
     calls: Vec<Call>,
     values: Dense,
 }
 
-/// Checks that every register of a history is linearizable.
+/// Checks that every register in the history is linearizable.
 ///
 /// # Errors
-/// Where an operation is no read, write or compare-and-set of one register.
+/// Fails if an operation is not a read, write or compare-and-set of a single key, or if the search
+/// exceeds its limits.
 pub fn check_register(history: &History, options: &CheckOptions) -> Result<Verdict, CheckError> {
     let registers = split(history)?;
     let statistics = Statistics {
@@ -70,7 +74,7 @@ pub fn check_register(history: &History, options: &CheckOptions) -> Result<Verdi
     Ok(Verdict::new(found, options, &[Model::Linearizable], statistics))
 }
 
-/// Sorts the operations by key.
+/// Groups the operations by key, dropping failed operations and reads without a result.
 fn split(history: &History) -> Result<Vec<Register>, CheckError> {
     let mut registers: Vec<Option<Register>> = Vec::new();
     registers.resize_with(history.key_count(), || None);
@@ -87,8 +91,8 @@ fn split(history: &History) -> Result<Vec<Register>, CheckError> {
         });
         let Some(action) = action(steps, &mut register.values) else {
             return Err(CheckError(format!(
-                "the register model knows reads, writes and compare-and-set of one key; {} is \
-                 none of them",
+                "the register model supports only single-key reads, writes and compare-and-set: \
+                 {}",
                 history.describe(id)
             )));
         };
@@ -103,7 +107,8 @@ fn split(history: &History) -> Result<Vec<Register>, CheckError> {
     Ok(registers.into_iter().flatten().collect())
 }
 
-/// The action of one operation: `None` where it is none, `Some(None)` where it says nothing.
+/// Converts an operation's steps to a register action. Returns `None` if they are not a register
+/// operation, and `Some(None)` for a read with an unknown result.
 fn action(steps: &[PackedStep], values: &mut Dense) -> Option<Option<Action>> {
     Some(match steps {
         [step] => match step.kind {
@@ -122,7 +127,8 @@ fn action(steps: &[PackedStep], values: &mut Dense) -> Option<Option<Action>> {
 
 type Decision = Result<Option<Refutation>, CheckError>;
 
-/// Decides each register, on several threads where asked; the order of results is that of keys.
+/// Checks each register on up to `threads` threads. Returns one result per register, in order,
+/// which is `None` if the register is linearizable.
 fn decide_all(
     registers: &[Register],
     threads: usize,
@@ -160,5 +166,5 @@ fn tell(history: &History, register: &Register, refutation: Refutation) -> Anoma
 #[cfg(test)]
 mod tests;
 
-/// Ends of intervals that never come are after all others.
+/// The checkers rely on `NEVER` sorting after every real event index.
 const _: () = assert!(NEVER == u32::MAX);

@@ -1,21 +1,23 @@
-//! Registers with compare-and-set or repeated values: all orders, explored event by event.
+//! Linearizability search for registers with compare-and-set operations or repeated values.
 //!
-//! Wing and Gong's search in the just-in-time form of Lowe (*Testing for Linearizability*, 2017): a
-//! *configuration* is what may be true after the events so far (the value of the register and which
-//! open operations have taken effect). An operation takes effect only when some end of an
-//! operation demands it, so the set of configurations stays small:
+//! This is Wing and Gong's algorithm with Lowe's just-in-time linearization (*Testing for
+//! Linearizability*, 2017). It processes events in order and tracks the possible *configurations*,
+//! each of which is a register value and the set of pending operations that are already linearized.
+//! An operation is linearized only when a completion forces it. Three optimizations keep the set of
+//! configurations small:
 //!
-//! * An open read that matches takes effect at once: that can never harm.
-//! * A write that nobody may see (no open read or compare-and-set of its value) is *silent*. It
-//!   can hide just before any write that took effect while it was open, so those are remembered as
-//!   `covered` instead of trying all subsets of silent writes.
-//! * An operation of unknown outcome is forgotten when nothing is left that needs its value, and of
-//!   several that would do the same, the first to begin is the first to take effect.
+//! * A pending read of the current value is linearized immediately, which never excludes a valid
+//!   order.
+//! * A write is *silent* if no pending read or compare-and-set needs its value. It can be
+//!   linearized just before any other write that took effect while it was pending. The search marks
+//!   such writes as `covered` instead of trying every subset of them.
+//! * An operation with an unknown outcome is dropped once no remaining operation needs its value.
+//!   Identical operations with unknown outcomes are linearized in invocation order.
 //!
-//! When a configuration must let an open operation take effect, it tries all sequences of other
-//! open operations that are not silent before it. If no configuration is left, the history is not
-//! linearizable. The problem is NP-complete (Gibbons and Korach 1997): where there are too many
-//! configurations, the search says so and gives up.
+//! To linearize a completing operation, the search tries every sequence of pending operations,
+//! other than silent writes, before it. If no configuration remains, the history is not
+//! linearizable. The problem is NP-complete (Gibbons and Korach 1997), so the search gives up with
+//! an error if there are too many configurations.
 
 use std::collections::HashSet;
 use std::hash::BuildHasherDefault;
@@ -25,7 +27,7 @@ use crate::verdict::CheckError;
 
 use super::{Action, Call, Decision, NIL_VALUE, Refutation};
 
-/// Open operations, one bit each.
+/// A bit set of up to `64 * W` pending operations, indexed by slot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Slots<const W: usize>([u64; W]);
 
@@ -78,7 +80,8 @@ impl<const W: usize> Slots<W> {
 struct Configuration<const W: usize> {
     value: u32,
     done: Slots<W>,
-    /// Open writes that may have hidden before a write that took effect since they began.
+    /// Pending writes that can be linearized, unobserved, just before a write that took effect
+    /// after their invocation.
     covered: Slots<W>,
 }
 
@@ -88,14 +91,16 @@ type Seen<const W: usize> = HashSet<Configuration<W>, BuildHasherDefault<AtomHas
 enum EventKind {
     Begin,
     End,
-    /// An operation of unknown outcome is of no more use.
+    /// An operation with an unknown outcome is dropped, because no remaining operation needs its
+    /// value.
     Forget,
 }
 
-/// Decides a register.
+/// Checks one register. Returns a counterexample, or `None` if the register is linearizable.
 ///
 /// # Errors
-/// Where more operations are open at once, or more orders possible, than the search has room for.
+/// Fails if more than 2,048 operations are pending at once, or if the search exceeds its step or
+/// memory limit.
 pub(super) fn decide(calls: &[Call], value_count: usize) -> Decision {
     let events = events(calls, value_count);
     let open_max = open_max(&events);
@@ -104,12 +109,12 @@ pub(super) fn decide(calls: &[Call], value_count: usize) -> Decision {
         65..=256 => Search::<4>::new(calls).run(&events),
         257..=2048 => Search::<32>::new(calls).run(&events),
         _ => Err(CheckError(format!(
-            "{open_max} operations on one register are open at once; the search holds 2048"
+            "{open_max} operations on one register are pending at once; the limit is 2048"
         ))),
     }
 }
 
-/// `(time, kind, call)` in order of time.
+/// Returns the search events as `(event index, kind, index into calls)`, sorted by time.
 fn events(calls: &[Call], value_count: usize) -> Vec<(u32, EventKind, u32)> {
     let needed_until = needed_until(calls, value_count);
     let mut events = Vec::with_capacity(calls.len() * 2);
@@ -132,7 +137,8 @@ fn events(calls: &[Call], value_count: usize) -> Vec<(u32, EventKind, u32)> {
     events
 }
 
-/// For each value, the last end of an operation that needs the register to hold it.
+/// Returns, for each value, the last completion event of an operation that requires the register to
+/// hold that value.
 fn needed_until(calls: &[Call], value_count: usize) -> Vec<u32> {
     let mut until = vec![0; value_count];
     for call in calls.iter().filter(|call| call.deadline != NEVER) {
@@ -140,10 +146,12 @@ fn needed_until(calls: &[Call], value_count: usize) -> Vec<u32> {
             until[value as usize] = until[value as usize].max(call.deadline);
         }
     }
-    // An uncertain compare-and-set needs its old value as long as its new one is needed.
+    // A compare-and-set with an unknown outcome needs its old value for as long as its new value is
+    // needed. Propagate this to a fixed point.
     loop {
         let mut changed = false;
-        // A chain of them is mostly in order of time, and is needed from its end on.
+        // Iterate backward, because chains are mostly in time order and the need propagates from
+        // their end.
         for call in calls.iter().rev().filter(|call| call.deadline == NEVER) {
             let Action::Swap { old, new } = call.action else { continue };
             if until[old as usize] < until[new as usize] {
@@ -170,23 +178,23 @@ fn open_max(events: &[(u32, EventKind, u32)]) -> usize {
 }
 
 const NO_SLOT: u32 = u32::MAX;
-/// Configurations explored, all together: some tens of seconds.
+/// Limit on the configurations explored per register, which takes tens of seconds to reach.
 const EXPLORED_MAX: u64 = 1 << 26;
-/// Memory of the configurations tried at one end of an operation.
+/// Limit on the memory for configurations visited while processing one completion.
 const TRIED_BYTES_MAX: usize = 1 << 28;
 
 struct Search<'a, const W: usize> {
     calls: &'a [Call],
     slot_of: Vec<u32>,
-    /// The call in each slot that is taken.
+    /// For each occupied slot, the index of its operation in `calls`.
     open: Vec<u32>,
     taken: Slots<W>,
     reads: Slots<W>,
     writes: Slots<W>,
-    /// Writes that will certainly take effect.
+    /// The pending writes that are known to succeed.
     certain_writes: Slots<W>,
-    /// For each slot of an operation of unknown outcome, those that began before and would do the
-    /// same.
+    /// For each pending operation with an unknown outcome, the identical such operations that were
+    /// invoked earlier.
     twins: Vec<Slots<W>>,
     explored: u64,
     explored_max: u64,
@@ -296,11 +304,12 @@ impl<'a, const W: usize> Search<'a, W> {
         }
     }
 
-    /// Keeps the configurations in which the operation in `slot` took effect. Returns whether
-    /// there are any; if not, the configurations are as before.
+    /// Processes the completion of the operation in `slot` by advancing to all configurations in
+    /// which it is linearized. Returns false, leaving the configurations unchanged, if there are
+    /// none.
     ///
     /// # Errors
-    /// Where they are too many.
+    /// Fails if the search exceeds its step or memory limit.
     fn end(&mut self, slot: usize) -> Result<bool, CheckError> {
         self.next.clear();
         self.next_seen.clear();
@@ -335,8 +344,8 @@ impl<'a, const W: usize> Search<'a, W> {
         let call = &self.calls[self.open[slot] as usize];
         let unknown = self.taken.each().filter(|&slot| !self.is_certain(slot)).count();
         CheckError(format!(
-            "nobody knows: until T{} ended at event {}, the operations on its register have too \
-             many possible orders; the outcome of {unknown} is unknown",
+            "cannot decide linearizability of T{} (completed at event {}): its register has too \
+             many possible orders; {unknown} operations have unknown outcomes",
             call.id.0, call.deadline
         ))
     }
@@ -359,7 +368,7 @@ impl<'a, const W: usize> Search<'a, W> {
         }
     }
 
-    /// Whether a write could take effect without any open operation noticing.
+    /// Returns whether `slot` holds a write whose value no pending read or compare-and-set needs.
     fn is_silent(&self, from: &Configuration<W>, slot: usize) -> bool {
         let Action::Write(value) = self.action(slot) else { return false };
         !self.taken.and_not(&self.writes).and_not(&from.done).each().any(|other| {
@@ -374,7 +383,8 @@ impl<'a, const W: usize> Search<'a, W> {
         self.calls[self.open[slot] as usize].action
     }
 
-    /// What is true after the operation in `slot` took effect, if it could.
+    /// Returns the configuration after linearizing the operation in `slot`, or `None` if the
+    /// register's value does not allow it.
     fn apply(&self, from: &Configuration<W>, slot: usize) -> Option<Configuration<W>> {
         let mut after = *from;
         match self.action(slot) {
@@ -397,7 +407,7 @@ impl<'a, const W: usize> Search<'a, W> {
         Some(after)
     }
 
-    /// Adds a configuration to the next ones, without `slot`.
+    /// Removes `slot` from `configuration` and adds the result to the next set of configurations.
     fn keep(&mut self, mut configuration: Configuration<W>, slot: usize) {
         configuration.done.remove(slot);
         configuration.covered.remove(slot);
@@ -406,8 +416,8 @@ impl<'a, const W: usize> Search<'a, W> {
         }
     }
 
-    /// The operation whose end could not be explained, the writes that could be current, and what
-    /// else was open.
+    /// Builds a counterexample for an operation that cannot be linearized. It lists that operation
+    /// first, then the writers of the possible current values and the other pending operations.
     fn refute(&self, call: u32) -> Refutation {
         let culprit = &self.calls[call as usize];
         let mut values: Vec<u32> = self.configurations.iter().map(|c| c.value).collect();
@@ -429,8 +439,8 @@ impl<'a, const W: usize> Search<'a, W> {
         operations.retain(|&id| id != culprit.id);
         operations.insert(0, culprit.id);
         let words = format!(
-            "the first operation cannot have taken effect by its end; {} possible before it, \
-             written by or open beside it are the others",
+            "the first operation cannot be linearized; {} possible before it, and the other \
+             operations wrote a possible value or were concurrent with it",
             match values.len() {
                 1 => "one value was".to_string(),
                 count => format!("{count} values were"),
@@ -468,7 +478,7 @@ mod tests {
         search.explored_max = 1000;
         let error = search.run(&events(&calls, 8)).unwrap_err();
         assert!(error.0.contains("too many possible orders"), "{error}");
-        assert!(error.0.contains("the outcome of 56 is unknown"), "{error}");
+        assert!(error.0.contains("56 operations have unknown outcomes"), "{error}");
     }
 
     #[test]

@@ -1,9 +1,9 @@
-//! Each way of deciding against all orders, and against the others.
+//! Compares the linearizability search with brute force, and the zone algorithm with the search.
 
 use super::*;
 use crate::history::{Function, Step};
 
-/// A small deterministic generator, so that a failure names its seed.
+/// A seeded linear congruential generator, so that a failure can be reproduced from its seed.
 pub(crate) struct Dice(pub u64);
 
 impl Dice {
@@ -13,7 +13,8 @@ impl Dice {
     }
 }
 
-/// Tries every order.
+/// Returns whether the operations in the bit set `left` are linearizable from `value`, by trying
+/// every order.
 fn brute_force(calls: &[Call], value: u32, left: u32) -> bool {
     let certain = |index: usize| calls[index].deadline != NEVER;
     let remaining: Vec<usize> = (0..calls.len()).filter(|index| left >> index & 1 == 1).collect();
@@ -35,7 +36,8 @@ fn brute_force(calls: &[Call], value: u32, left: u32) -> bool {
     })
 }
 
-/// Random operations; values beyond the writes are unique if `unique`.
+/// Returns random operations and the number of possible values. If `unique` is set, every write has
+/// a distinct value and there is no compare-and-set.
 fn random_calls(dice: &mut Dice, unique: bool) -> (Vec<Call>, usize) {
     let count = 2 + dice.roll(7) as usize;
     let mut moments: Vec<u32> = (0..2 * count as u32).collect();
@@ -74,7 +76,7 @@ fn the_search_agrees_with_trying_every_order() {
         assert_eq!(found.is_none(), expected, "seed {seed}: {calls:#?}");
         linearizable += usize::from(expected);
     }
-    assert!((10_000..50_000).contains(&linearizable), "{linearizable} of both kinds");
+    assert!((10_000..50_000).contains(&linearizable), "{linearizable} linearizable");
 }
 
 #[test]
@@ -90,7 +92,7 @@ fn the_zones_agree_with_the_search() {
     assert!(decided > 30_000, "{decided}");
 }
 
-/// More than a word of slots, and far too many subsets to try them all.
+/// The operations need more than one word of slots, and have too many subsets to enumerate.
 #[test]
 fn a_hundred_writes_at_once_are_decided_soon() {
     let call = |id: u32, action, invoked, deadline| Call {
@@ -109,7 +111,7 @@ fn a_hundred_writes_at_once_are_decided_soon() {
     assert_eq!(refutation.operations[0], OperationId(101));
 }
 
-/// Only what is open at once takes a slot.
+/// Only pending operations occupy slots, so the length of a history is not limited.
 #[test]
 fn any_number_of_operations_one_after_another_is_decided() {
     let calls: Vec<Call> = (0..5000)
@@ -162,7 +164,7 @@ fn a_stale_read_is_told_with_the_operations_that_show_it() {
     assert_eq!(verdict.names(), ["nonlinearizable"]);
     assert_eq!(verdict.ruled_out, [Model::Linearizable]);
     let text = verdict.to_string();
-    assert!(text.contains("register 7: two values were both current at one time"), "{text}");
+    assert!(text.contains("register 7: two values must both have been current"), "{text}");
     assert!(text.contains("T3 (process 1, events 6–7, ok): read 7 1"), "{text}");
 }
 

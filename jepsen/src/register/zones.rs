@@ -1,9 +1,10 @@
-//! Registers whose values are written once each: decided by the zones of their values.
+//! An O(n log n) linearizability check for registers whose values are each written once.
 //!
-//! The operations of one value (its write and its reads) must lie together in any order. Let `f`
-//! be the first end among them and `s` the last beginning. If `f < s`, the register certainly held
-//! the value from `f` to `s` (a *forward* zone); otherwise all of them have the time `s..f` in
-//! common (a *backward* zone), and one moment in it is enough.
+//! In any linearization, the write of a value and its reads are contiguous. Let `f` be the earliest
+//! completion among these operations and `s` the latest invocation. If `f < s`, the register must
+//! hold the value from `f` to `s`, which is a *forward zone*. Otherwise all of the operations
+//! overlap during `s..f`, which is a *backward zone*, and they can be linearized at any one point
+//! in it.
 //!
 //! ```text
 //!   write 1 ├──┤f                    forward zone of 1: f..s
@@ -11,15 +12,16 @@
 //!   write 2      s├─┤f               backward zone of 2, inside that of 1: impossible
 //! ```
 //!
-//! A history is linearizable iff no value is read before its write begins, no two forward zones
-//! overlap, and no backward zone lies inside a forward one (Gibbons and Korach, *Testing Shared
-//! Memories*, 1997, section 4).
+//! A history is linearizable if and only if no read completes before the write of its value is
+//! invoked, no two forward zones overlap, and no backward zone is contained in a forward zone
+//! (Gibbons and Korach, *Testing Shared Memories*, 1997, section 4).
 
 use crate::history::{NEVER, OperationId};
 
 use super::{Action, Call, NIL_VALUE, Refutation};
 
-/// Times are events counted from 1, so that 0 is before all of them.
+/// The time bounds of the operations on one value. `first_end` and `last_start` are event indexes
+/// plus 1, so that 0 precedes all events.
 #[derive(Clone, Copy)]
 struct Zone {
     write: Option<(OperationId, u32)>,
@@ -71,7 +73,9 @@ impl Zone {
     }
 }
 
-/// Decides a register, or returns `None` where its values are not unique.
+/// Checks one register. Returns `None` if the algorithm does not apply because of a compare-and-set
+/// or a repeated value, `Some(None)` if the register is linearizable, and a counterexample
+/// otherwise.
 pub(super) fn decide(calls: &[Call], value_count: usize) -> Option<Option<Refutation>> {
     let mut zones = vec![Zone::EMPTY; value_count];
     for call in calls {
@@ -94,7 +98,8 @@ pub(super) fn decide(calls: &[Call], value_count: usize) -> Option<Option<Refuta
     Some(find_early_read(calls, &zones).or_else(|| find_conflict(zones)))
 }
 
-/// A read that ended before the write of its value began, or of a value without a write.
+/// Finds a read of a value that was never written, or whose write was invoked only after the read
+/// completed.
 fn find_early_read(calls: &[Call], zones: &[Zone]) -> Option<Refutation> {
     for call in calls {
         let Action::Read(value) = call.action else { continue };
@@ -103,7 +108,7 @@ fn find_early_read(calls: &[Call], zones: &[Zone]) -> Option<Refutation> {
         }
         match zones[value as usize].write {
             None => {
-                let words = "a value was read that nobody wrote".to_string();
+                let words = "a read returned a value that was never written".to_string();
                 return Some(Refutation { operations: vec![call.id], words });
             }
             Some((write, invoked)) if call.deadline < invoked => {
@@ -117,13 +122,13 @@ fn find_early_read(calls: &[Call], zones: &[Zone]) -> Option<Refutation> {
 }
 
 fn find_conflict(mut zones: Vec<Zone>) -> Option<Refutation> {
-    // Nil was there before everything.
+    // Nil is the initial value, so its zone starts before all events.
     let nil = &mut zones[NIL_VALUE as usize];
     if nil.has_reads {
         nil.first_end = 0;
         nil.first_ended = None;
     }
-    // A write of unknown outcome that nobody read need not have happened.
+    // A write with an unknown outcome that was never read may not have taken effect.
     zones.retain(|zone| zone.has_reads || zone.is_certain);
     let (mut forward, backward): (Vec<Zone>, Vec<Zone>) =
         zones.into_iter().partition(Zone::is_forward);
@@ -133,8 +138,8 @@ fn find_conflict(mut zones: Vec<Zone>) -> Option<Refutation> {
             return Some(conflict(
                 &pair[0],
                 &pair[1],
-                "two values were both current at one time: each was there before and seen after \
-                 the same moment",
+                "two values must both have been current: each existed before, and was seen after, \
+                 the same point in time",
             ));
         }
     }
@@ -145,7 +150,7 @@ fn find_conflict(mut zones: Vec<Zone>) -> Option<Refutation> {
             return Some(conflict(
                 around,
                 zone,
-                "a value was there before and after another that must have come in between",
+                "a value was current both before and after the write of another value",
             ));
         }
     }

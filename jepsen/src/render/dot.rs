@@ -1,10 +1,10 @@
-//! Cycles in the language of Graphviz.
+//! Renders dependency cycles in the Graphviz DOT language.
 
 use super::color;
 use crate::history::History;
 use crate::verdict::Verdict;
 
-/// One cluster for each cycle of a verdict.
+/// Returns a DOT graph with one cluster per cycle in the verdict.
 pub fn dot(history: &History, verdict: &Verdict) -> String {
     let mut text = "digraph anomalies {\n  node [shape=box, fontname=monospace];\n".to_string();
     let cycles = verdict.anomalies.iter().filter(|anomaly| !anomaly.cycle.is_empty());

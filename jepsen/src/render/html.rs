@@ -1,7 +1,7 @@
-//! A page with the verdict, its cycles, and a timeline: a row for each process, a bar for each
-//! operation, those of anomalies in red.
+//! Renders an HTML report with the verdict, its cycles and a timeline. The timeline has one row per
+//! process and one bar per operation, and outlines the operations involved in anomalies in red.
 //!
-//! A long history is shown only around its anomalies.
+//! For a long history, the timeline shows only the operations near anomalies.
 
 use std::collections::BTreeSet;
 
@@ -11,19 +11,20 @@ use crate::history::{History, NEVER, Operation, OperationId, Outcome};
 use crate::verdict::Verdict;
 
 const BARS_MAX: usize = 2000;
-/// Operations shown before and after one of an anomaly where not all are shown.
+/// Number of operations shown before and after each anomalous operation when the history is too
+/// long to show in full.
 const NEIGHBOURS: u32 = 20;
 const ROW_HEIGHT: usize = 26;
 const EVENT_WIDTH: usize = 28;
 const LABEL_WIDTH: usize = 90;
 
-/// The page.
+/// Returns a self-contained HTML report of the verdict on `history`.
 pub fn html(history: &History, verdict: &Verdict, title: &str) -> String {
     page(history, verdict, title, "")
 }
 
-/// The page of a run that took `length_ns`: throughput and latency over time come first, with what was
-/// broken when.
+/// Returns the HTML report of a cluster test that ran for `length_ns`. It starts with charts of
+/// throughput and latency over time, with the fault intervals shaded.
 pub fn html_of_run(
     history: &History,
     verdict: &Verdict,
@@ -45,7 +46,7 @@ fn page(history: &History, verdict: &Verdict, title: &str, charts: &str) -> Stri
          pre {{ background: #f4f6f7; padding: 1em; overflow-x: auto }}\n\
          .scroll {{ overflow-x: auto; border: 1px solid #d5d8dc }}\n\
          rect.ok {{ fill: #aed6f1 }} rect.fail {{ fill: #e5e7e9 }} rect.info {{ fill: #f9e79f }}\n\
-         rect.guilty {{ stroke: #c0392b; stroke-width: 2.5 }}\n\
+         rect.anomalous {{ stroke: #c0392b; stroke-width: 2.5 }}\n\
          svg.load {{ max-width: 1100px }} rect.fault {{ fill: #f5b7b1; opacity: .45 }}\n\
          svg.load path {{ fill: none }} path.grid {{ stroke: #d5d8dc }}\n\
          path.ok, path.p50 {{ stroke: #1e8449; stroke-width: 1.5 }} path.fail {{ stroke: #7f8c8d }}\n\
@@ -53,7 +54,7 @@ fn page(history: &History, verdict: &Verdict, title: &str, charts: &str) -> Stri
          <h1>{title}</h1>\n<p>{} operations; {}</p>\n{charts}<pre>{}</pre>\n{}\n<h2>Timeline</h2>\n{}",
         history.operation_count(),
         match verdict.is_clean() {
-            true => "nothing was found".to_string(),
+            true => "no anomalies found".to_string(),
             false => format!("found {}", verdict.names().join(", ")),
         },
         escaped(&verdict.to_string()),
@@ -62,6 +63,8 @@ fn page(history: &History, verdict: &Verdict, title: &str, charts: &str) -> Stri
     )
 }
 
+/// Selects the operations for the timeline: all of them in a short history, otherwise those near
+/// anomalies, or the first `BARS_MAX` if there is no anomaly.
 fn shown(history: &History, guilty: &BTreeSet<OperationId>) -> Vec<OperationId> {
     let count = history.operation_count() as u32;
     if count as usize <= BARS_MAX {
@@ -112,7 +115,7 @@ fn timeline(history: &History, shown: &[OperationId], guilty: &BTreeSet<Operatio
     let note = match (count < history.operation_count(), guilty.is_empty()) {
         (false, _) => String::new(),
         (true, true) => format!("<p>The first {count} operations</p>\n"),
-        (true, false) => format!("<p>{count} operations around what was found</p>\n"),
+        (true, false) => format!("<p>{count} operations near the anomalies</p>\n"),
     };
     format!(
         "{note}<div class=\"scroll\"><svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" \
@@ -135,7 +138,7 @@ fn bar(
         Outcome::Fail => "fail",
         Outcome::Info => "info",
     };
-    let guilty = if is_guilty { " guilty" } else { "" };
+    let guilty = if is_guilty { " anomalous" } else { "" };
     let width = (right - left).max(EVENT_WIDTH / 2);
     let (y, text_y) = (row * ROW_HEIGHT + 2, row * ROW_HEIGHT + ROW_HEIGHT / 2 + 4);
     let height = ROW_HEIGHT - 4;

@@ -1,10 +1,10 @@
-//! Throughput and latency over the time of a run, with its faults.
+//! SVG charts of throughput and latency over the course of a test run, with its faults shaded.
 
 use super::escaped;
 use crate::history::History;
 use crate::stats::{Figures, figures};
 
-/// A time in which something was broken.
+/// An interval during which a fault was active, in nanoseconds since the start of the run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shade {
     pub begins_ns: i64,
@@ -20,11 +20,12 @@ const WIDTH: f64 = 960.0;
 const HEIGHT: f64 = 180.0;
 const TOP: f64 = 24.0;
 const BETWEEN: f64 = 48.0;
-/// The latency's axis: each decade from this has the same height.
+/// The bottom of the logarithmic latency axis (0.1 ms).
 const LATENCY_MIN_NS: f64 = 1e5;
 const LATENCY_DECADES: usize = 5;
 
-/// Two charts over one time, the faults behind them numbered as in the list below.
+/// Returns HTML with a throughput chart and a latency chart on a shared time axis. Fault intervals
+/// are shaded and numbered, and described in a list below the charts.
 pub(super) fn charts(history: &History, length_ns: i64, shades: &[Shade]) -> String {
     let width_ns = (length_ns / WINDOWS).max(WINDOW_MIN_NS);
     let windows = figures(history, width_ns);
@@ -66,7 +67,7 @@ fn shade_words(shade: &Shade) -> String {
     format!("{begins:.1} s to {ends:.1} s: {}", escaped(&shade.words))
 }
 
-/// The axis of time.
+/// Returns the SVG labels of the time axis, in seconds.
 fn seconds(length_ns: f64, bottom: f64, x: &dyn Fn(f64) -> f64) -> String {
     let length_s = length_ns / SECOND_NS;
     let step = round_up(length_s / 12.0).max(1.0);
@@ -83,7 +84,7 @@ fn seconds(length_ns: f64, bottom: f64, x: &dyn Fn(f64) -> f64) -> String {
     text
 }
 
-/// The next of 1, 2, 5, 10, 20, 50, … that is no smaller.
+/// Rounds `number` up to the next value in the series 1, 2, 5, 10, 20, 50, ...
 fn round_up(number: f64) -> f64 {
     let decade = 10f64.powf(number.max(1.0).log10().floor());
     let steps = [1.0, 2.0, 5.0, 10.0].map(|step| step * decade);
@@ -95,7 +96,7 @@ fn throughput(windows: &[Figures], window_s: f64, middle: &dyn Fn(usize) -> f64)
     let counts = windows.iter().flat_map(|window| [window.ok, window.failed, window.unknown]);
     let top = round_up(rate(counts.max().unwrap_or(0)));
     let place = |rate: f64| TOP + HEIGHT * (1.0 - rate / top);
-    let mut text = title("operations a second", TOP);
+    let mut text = title("operations per second", TOP);
     for share in [0.0, 0.5, 1.0] {
         text += &grid(&format!("{}", top * share), place(top * share));
     }
@@ -141,7 +142,8 @@ fn grid(label: &str, y: f64) -> String {
     )
 }
 
-/// A line through the windows that have a place, broken where one has none.
+/// Returns an SVG path with one point per window. The path has a gap at each window for which
+/// `position` returns `None`.
 fn line(
     class: &str,
     windows: &[Figures],
@@ -153,7 +155,8 @@ fn line(
     for (index, window) in windows.iter().enumerate() {
         let y = place(window);
         if let Some(y) = y {
-            // A point by itself is seen as well.
+            // Each segment starts with a tiny horizontal stroke so that an isolated point is
+            // visible.
             let step = if is_drawing { "L" } else { "M" };
             path += &format!("{step}{:.1} {y:.1}", middle(index));
             path += if is_drawing { "" } else { "h.1" };

@@ -1,4 +1,5 @@
-//! Pictures of a verdict: cycles as Graphviz or SVG, and as HTML a timeline by process, with the load over time.
+//! Renders a verdict: dependency cycles as Graphviz DOT or SVG, and an HTML report with a
+//! per-process timeline and charts of throughput and latency.
 
 mod dot;
 mod html;
@@ -12,7 +13,7 @@ pub use svg::svg;
 
 use crate::verdict::EdgeReason;
 
-/// Text as it may stand in XML and in HTML.
+/// Escapes `text` for use in XML or HTML content and double-quoted attributes.
 fn escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for letter in text.chars() {

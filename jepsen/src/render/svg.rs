@@ -1,4 +1,5 @@
-//! Cycles drawn as rings: each operation a box, each edge an arrow with its reason.
+//! Renders dependency cycles as SVG. Operations are boxes arranged on an ellipse, and edges are
+//! arrows labeled with the dependency type.
 
 use std::f64::consts::TAU;
 
@@ -10,7 +11,7 @@ const WIDTH: f64 = 900.0;
 const BOX_WIDTH: f64 = 250.0;
 const BOX_HEIGHT: f64 = 44.0;
 
-/// All cycles of a verdict, one under the other.
+/// Returns an SVG image of all cycles in the verdict, stacked vertically.
 pub fn svg(history: &History, verdict: &Verdict) -> String {
     let mut body = String::new();
     let mut top = 10.0;
@@ -26,7 +27,8 @@ pub fn svg(history: &History, verdict: &Verdict) -> String {
     )
 }
 
-/// Draws one cycle and returns its height.
+/// Appends the SVG elements of one cycle to `body`, starting at y coordinate `top`. Returns the
+/// height used.
 fn ring(history: &History, anomaly: &Anomaly, top: f64, body: &mut String) -> f64 {
     let count = anomaly.cycle.len();
     let radius = 60.0 + 30.0 * count as f64;
@@ -42,7 +44,7 @@ fn ring(history: &History, anomaly: &Anomaly, top: f64, body: &mut String) -> f6
     );
     for (index, edge) in anomaly.cycle.iter().enumerate() {
         let (from, to) = (place(index), place(index + 1));
-        // Two arrows between the same boxes must not lie on each other.
+        // Curve each arrow so that two arrows between the same pair of boxes do not overlap.
         let (middle_x, middle_y) = ((from.0 + to.0) / 2.0, (from.1 + to.1) / 2.0);
         let (across_x, across_y) = (from.1 - to.1, to.0 - from.0);
         let length = across_x.hypot(across_y).max(1.0);
@@ -82,7 +84,8 @@ fn ring(history: &History, anomaly: &Anomaly, top: f64, body: &mut String) -> f6
     2.0 * radius + 100.0
 }
 
-/// Where the line from the middle of a box towards a point leaves it.
+/// Returns the point at which the line from the center of a box to `towards` crosses the box's
+/// border.
 fn edge_of_box(middle: (f64, f64), towards: (f64, f64)) -> (f64, f64) {
     let (x, y) = (towards.0 - middle.0, towards.1 - middle.1);
     let by_width = (BOX_WIDTH / 2.0) / x.abs().max(0.001);

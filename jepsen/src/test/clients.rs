@@ -1,4 +1,4 @@
-//! The clients of a run, and what they write down.
+//! The client tasks of a test run and the history that they record.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,18 +14,18 @@ use tokio::time::sleep;
 use super::cluster::Cluster;
 use super::session::{Failure, Session};
 
-/// How long a client waits before it connects again.
+/// Delay before a client retries a connection.
 const RECONNECT: Duration = Duration::from_millis(50);
-/// Between two operations on a set, which grows with each.
+/// Delay between a client's operations in the set workload, which limits how fast the set grows.
 const SET_PAUSE: Duration = Duration::from_millis(5);
-/// When all faults are over, each node must answer within this time.
+/// Time within which each node must serve reads again after all faults are healed.
 pub const HEALED_WITHIN: Duration = Duration::from_secs(30);
 
-/// How often operations failed, by SQLSTATE or in words.
+/// Error counts, keyed by SQLSTATE or, for errors without one, by a short description.
 pub type Errors = BTreeMap<String, usize>;
 
-/// What all clients share. One thread runs them, so the history has their events in the order in which
-/// they happened.
+/// The state shared by all clients of a test run. The clients run on one thread, so the history
+/// records their events in real-time order.
 pub struct Run {
     workload: Workload,
     began: Instant,
@@ -38,7 +38,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// Begins now.
+    /// Creates a run whose clock starts now.
     pub fn new(workload: Workload, seed: u64) -> Rc<Run> {
         Rc::new(Run {
             workload,
@@ -52,7 +52,7 @@ impl Run {
         })
     }
 
-    /// The time since the begin of the run.
+    /// Returns the time elapsed since the start of the run.
     pub fn now(&self) -> Duration {
         self.began.elapsed()
     }
@@ -61,7 +61,8 @@ impl Run {
         self.now().as_nanos() as i64
     }
 
-    /// Starts clients that work until [`Run::end`], each with a node of its own.
+    /// Spawns `count` clients that run until [`Run::end`]. Each connects to one node, assigned
+    /// round-robin.
     pub fn start_clients(self: &Rc<Run>, count: usize, cluster: &Cluster) {
         let nodes = cluster.nodes.iter().map(|node| node.pg).cycle();
         let clients = nodes.take(count).map(|node| spawn_local(self.clone().work(node)));
@@ -90,12 +91,14 @@ impl Run {
         }
     }
 
-    /// Whose operation has an unknown outcome is heard of no more.
+    /// Allocates a new process ID. A client needs one after an unknown outcome, because its
+    /// previous operation may still be in progress.
     fn new_process(&self) -> i64 {
         self.next_process.replace(self.next_process.get() + 1)
     }
 
-    /// Asks a node, and writes down when that began and how it ended.
+    /// Executes a request, records its invocation and completion in the history, and returns its
+    /// outcome.
     async fn perform(&self, session: &Session, process: i64, request: &Request) -> Outcome {
         let id = request.invoke(&mut self.history.borrow_mut(), process, self.now_ns());
         let (outcome, reply) = match session.ask(request).await {
@@ -109,11 +112,12 @@ impl Run {
         outcome
     }
 
-    /// Counts a failure, and says what it means for its operation.
+    /// Counts an error and returns the outcome that it implies: `Fail` if the operation definitely
+    /// had no effect, otherwise `Info`.
     fn failed(&self, failure: &Failure, may_be_done: bool) -> Outcome {
         let (state, words) = match failure {
             Failure::Refused => return Outcome::Fail,
-            Failure::Silence => (None, "no answer"),
+            Failure::Silence => (None, "timeout"),
             Failure::Sql(error) => match error.code() {
                 Some(state) => (Some(state.code()), state.code()),
                 None => (None, "connection lost"),
@@ -123,13 +127,13 @@ impl Run {
         outcome_of_error(state, may_be_done)
     }
 
-    /// Heals the cluster, lets the clients end, and reads everything from each node. Returns what is wrong
-    /// with those that do not answer.
+    /// Heals the cluster, waits for the clients to stop, and performs the final reads on every
+    /// node. Returns a message for each recovery failure or unresponsive node.
     pub async fn end(&self, cluster: &mut Cluster) -> Vec<String> {
         let healed = cluster.heal();
         self.is_over.set(true);
         for client in self.clients.take() {
-            // Its time is bounded by that of one operation.
+            // This wait is bounded by the timeout of one operation.
             let _ = client.await;
         }
         let mut silent: Vec<String> = healed.err().into_iter().collect();
@@ -137,7 +141,7 @@ impl Run {
             if let Err(last) = self.read_all(node.pg).await {
                 let seconds = HEALED_WITHIN.as_secs();
                 silent.push(format!(
-                    "{} does not answer {seconds} s after the last fault: {last}",
+                    "{} is still unavailable {seconds} s after the last fault: {last}",
                     node.name
                 ));
             }
@@ -145,7 +149,8 @@ impl Run {
         silent
     }
 
-    /// Reads everything that is in use, and once more what was not answered. Gives up with the last reason.
+    /// Performs the workload's final reads on `node`, retrying failed ones. Returns the last error
+    /// if they have not all succeeded after `RECOVERY_TIMEOUT`.
     async fn read_all(&self, node: SocketAddr) -> Result<(), String> {
         let begun = Instant::now();
         let mut reads = self.requests.borrow().last_reads();
@@ -159,7 +164,7 @@ impl Run {
                 Ok(session) => {
                     while let Some(read) = reads.last().filter(|_| session.is_usable()) {
                         if self.perform(&session, self.new_process(), read).await != Outcome::Ok {
-                            last = format!("{read:?} fails");
+                            last = format!("{read:?} failed");
                             break;
                         }
                         reads.pop();
@@ -171,7 +176,7 @@ impl Run {
         Ok(())
     }
 
-    /// What happened. The clients have ended.
+    /// Takes the recorded history and error counts. Call this after the clients have stopped.
     pub fn take_history(&self) -> (History, Errors) {
         (self.history.take(), self.errors.take())
     }

@@ -1,4 +1,4 @@
-//! A cluster of real processes on loopback, in a temporary folder.
+//! A cluster of real `basalt` processes on the loopback interface, stored in a temporary directory.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -13,26 +13,27 @@ use super::network::Network;
 use super::node::{Node, SECRET};
 use super::session::Session;
 
-/// How long a new cluster may take until all nodes are online.
+/// Maximum time to wait for the nodes of a new cluster to come online.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(100);
 
-/// What a cluster is made of.
+/// The configuration of a test cluster.
 pub struct Plan {
-    /// The server's program.
+    /// Path of the `basalt` executable.
     pub basalt: PathBuf,
     pub nodes: usize,
-    /// Copies of each row.
+    /// Number of replicas of each row.
     pub copies: u8,
-    /// Whether each node has a small file system of its own.
+    /// Whether each node gets its own small file system, which the disk fault can fill.
     pub has_disks: bool,
 }
 
+/// A running test cluster. Dropping it kills the processes and deletes their files.
 pub struct Cluster {
-    // Processes end before their folder goes.
+    // Fields are dropped in order, so the processes are killed before their directory is removed.
     pub nodes: Vec<Node>,
     pub network: Network,
-    /// Processes that ended by themselves.
+    /// A message for each process that exited unexpectedly.
     ended: Vec<String>,
     basalt: PathBuf,
     disks: Disks,
@@ -40,11 +41,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the nodes and waits until all are online. Buckets do not move yet.
+    /// Starts the nodes and waits until all are online. Bucket rebalancing is initially disabled.
     pub async fn start(plan: Plan) -> Result<Cluster, String> {
         let Plan { basalt, nodes: count, copies, has_disks } = plan;
         let folder = tempfile::Builder::new().prefix("basalt-jepsen-").tempdir();
-        let folder = folder.map_err(|error| format!("cannot make a temporary folder: {error}"))?;
+        let folder =
+            folder.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
         let ports = free_ports(3 * count)?;
         let network = Network::start(ports.iter().step_by(3).copied().collect())?;
         let nodes = ports.as_chunks().0.iter().zip(&network.advertised).enumerate();
@@ -62,7 +64,8 @@ impl Cluster {
         if has_disks {
             cluster.disks = disks::mount(&cluster.nodes)?;
         }
-        // Only the first one starts a cluster, and only this time.
+        // The first node bootstraps the cluster. It is given peers afterward, so that it never
+        // bootstraps again.
         cluster.nodes[0].start()?;
         cluster.wait_online(1).await?;
         move_buckets(&cluster.nodes[0].folder, false).await?;
@@ -80,7 +83,7 @@ impl Cluster {
     async fn wait_online(&mut self, count: usize) -> Result<(), String> {
         const ONLINE: &str = "SELECT name FROM _pico_instance WHERE current_state->>0 = 'Online'";
         let begun = Instant::now();
-        let mut last = "it does not answer".to_owned();
+        let mut last = "no response".to_owned();
         while begun.elapsed() < READY_WITHIN {
             self.notice_ends();
             if let Some(ended) = self.ended.first() {
@@ -98,8 +101,8 @@ impl Cluster {
         Err(format!("{count} nodes were not ready within {} s: {last}", READY_WITHIN.as_secs()))
     }
 
-    /// Waits until each node says that all are online, and means the same ones: nobody is missing, and nobody
-    /// is still on the way in or out.
+    /// Waits until all nodes report the same membership, with every node online and none joining or
+    /// leaving. Has no timeout.
     pub async fn wait_whole(&self) {
         const MEMBERS: &str = "SELECT uuid || ' ' || (current_state->>0) FROM _pico_instance \
              WHERE current_state->>0 <> 'Expelled' ORDER BY 1";
@@ -122,7 +125,8 @@ impl Cluster {
         }
     }
 
-    /// Has a node leave for good.
+    /// Permanently removes a node from the cluster by running `basalt expel --force` against
+    /// another node.
     pub async fn expel(&mut self, node: usize) -> Result<(), String> {
         let advertised = &self.network.advertised;
         let other = (node + 1) % advertised.len();
@@ -132,7 +136,7 @@ impl Cluster {
              WHERE a.address = '{address}' AND i.current_state->>0 <> 'Expelled'"
         );
         let session = Session::of_superuser(&self.nodes[other].folder).await?;
-        let uuid = session.texts(&uuid).await?.pop().ok_or("nobody knows it")?;
+        let uuid = session.texts(&uuid).await?.pop().ok_or("node not found in the cluster")?;
         let mut command = Command::new(&self.basalt);
         command.args(["expel", "--force", &uuid, "--peer", &advertised[other].to_string()]);
         command.arg("--cluster-secret-file").arg(self.folder.path().join(SECRET));
@@ -146,7 +150,7 @@ impl Cluster {
         }
     }
 
-    /// How many buckets each replica set has, in words.
+    /// Returns the bucket count of each replica set, formatted for the report.
     pub async fn buckets(&self) -> Result<String, String> {
         const BUCKETS: &str = "SELECT current_replicaset_name || ' ' || sum(bucket_id_end - bucket_id_start + 1) \
              FROM _pico_bucket GROUP BY current_replicaset_name ORDER BY 1";
@@ -158,16 +162,16 @@ impl Cluster {
         self.folder.path()
     }
 
-    /// Remembers processes that should run and do not.
+    /// Records the processes that have exited unexpectedly.
     fn notice_ends(&mut self) {
         let ended = self.nodes.iter_mut().filter_map(|node| {
             let status = node.unexpected_end()?;
-            Some(format!("{} ended by itself: {status}", node.name))
+            Some(format!("{} exited unexpectedly: {status}", node.name))
         });
         self.ended.extend(ended);
     }
 
-    /// Processes that ended by themselves, and what was logged of broken invariants.
+    /// Returns a message for each unexpected process exit and for each node that logged a panic.
     pub fn surprises(&mut self) -> Vec<String> {
         self.notice_ends();
         let panic = |node: &Node| {
@@ -179,7 +183,8 @@ impl Cluster {
         self.ended.iter().cloned().chain(panics).collect()
     }
 
-    /// Ends everything that was broken on purpose.
+    /// Heals all injected faults: restores the network, frees disk space, and resumes or restarts
+    /// the nodes.
     pub fn heal(&mut self) -> Result<(), String> {
         self.notice_ends();
         self.network.cut(&Default::default());
@@ -187,21 +192,20 @@ impl Cluster {
         self.nodes.iter_mut().try_for_each(Node::recover)
     }
 
-    /// Kills all processes. What they have left goes when the folder is dropped.
+    /// Kills all processes and returns the cluster's directory, which is deleted when dropped.
     pub fn stop(self) -> TempDir {
         drop((self.nodes, self.disks));
         self.folder
     }
 }
 
-/// Lets buckets move to replica sets that have too few, or stay where they are. Asks the node whose folder
-/// this is.
+/// Enables or disables bucket rebalancing through the admin socket in the node directory `folder`.
 pub async fn move_buckets(folder: &Path, moves: bool) -> Result<(), String> {
     let statement = format!("ALTER SYSTEM SET governor_move_buckets = {moves}");
     Session::of_superuser(folder).await?.execute(&statement).await
 }
 
-/// The end of each log.
+/// Returns the last few lines of each node's log.
 fn tail(nodes: &[Node]) -> String {
     const LINES: usize = 3;
     let of_node = |node: &Node| {
@@ -212,11 +216,12 @@ fn tail(nodes: &[Node]) -> String {
     nodes.iter().map(of_node).collect()
 }
 
-/// Ports that are free now. They are below the range outgoing connections are given, so that they are free
-/// again when a node comes back.
+/// Returns `count` loopback addresses whose ports are currently free. They are below the ephemeral
+/// port range, so that an outgoing connection cannot take one while its node is down.
 fn free_ports(count: usize) -> Result<Vec<SocketAddr>, String> {
     const PORTS: std::ops::Range<u16> = 10_000..32_000;
-    // Several clusters that start at once begin to look at different places.
+    // Derive the starting port from the process ID, so that concurrent tests are unlikely to
+    // collide.
     let offset = std::process::id() as usize * 997 % PORTS.len();
     let ports: Vec<SocketAddr> = (PORTS.skip(offset).chain(PORTS))
         .map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
@@ -225,6 +230,6 @@ fn free_ports(count: usize) -> Result<Vec<SocketAddr>, String> {
         .collect();
     match ports.len() == count {
         true => Ok(ports),
-        false => Err(format!("there are no {count} free ports")),
+        false => Err(format!("cannot find {count} free ports")),
     }
 }

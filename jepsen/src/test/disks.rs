@@ -1,6 +1,7 @@
-//! Small disks that can be filled: a file system in memory for each node.
+//! Disk-full faults, using a small tmpfs mount per node.
 //!
-//! Only this process and its children see the mounts, which end with them, however they end.
+//! The mounts are in a private mount namespace, so they disappear when this process and its
+//! children exit, even after a crash.
 
 use std::fs;
 use std::io::Write;
@@ -10,11 +11,12 @@ use std::process::Command;
 
 use super::node::Node;
 
-/// Told to ourselves when we start again with mounts of our own.
+/// The environment variable that marks the re-executed process as already in its mount namespace.
 const ENTERED: &str = "BASALT_JEPSEN_OWN_MOUNTS";
 const DISK_MIB: usize = 512;
 
-/// Starts this program once more, with the same arguments, where it may mount. Returns there.
+/// Re-executes this program with the same arguments in a new mount namespace. Returns `Ok` only in
+/// the re-executed process, and an error if the namespace cannot be created.
 pub fn enter_own_mounts() -> Result<(), String> {
     if std::env::var_os(ENTERED).is_some() {
         return Ok(());
@@ -28,7 +30,7 @@ pub fn enter_own_mounts() -> Result<(), String> {
         command
     };
     let refused = |why: String| {
-        format!("disks cannot be mounted here, so --nemesis disk cannot fill them: {why}")
+        format!("cannot create the mount namespace that --nemesis disk requires: {why}")
     };
     let tried =
         unshare().arg("true").output().map_err(|error| refused(format!("unshare: {error}")))?;
@@ -37,25 +39,25 @@ pub fn enter_own_mounts() -> Result<(), String> {
     }
     let program = std::env::current_exe().map_err(|error| refused(error.to_string()))?;
     let arguments = std::env::args_os().skip(1);
-    // It only returns where it has failed.
+    // `exec` returns only on failure.
     let error = unshare().arg(program).args(arguments).env(ENTERED, "1").exec();
     Err(refused(error.to_string()))
 }
 
-/// The disks of a cluster. They and what is on them are gone when this is dropped.
+/// The mount points of a cluster. Dropping this unmounts them and discards their contents.
 #[derive(Default)]
 pub struct Disks(Vec<PathBuf>);
 
 impl Drop for Disks {
     fn drop(&mut self) {
         if !self.0.is_empty() {
-            // Should it fail, an empty folder is left behind.
+            // A failure only leaves an empty directory.
             let _ = Command::new("umount").arg("--lazy").args(&self.0).status();
         }
     }
 }
 
-/// Gives each node a disk for its folder.
+/// Mounts a tmpfs of `DISK_MIB` MiB on each node's directory.
 pub fn mount(nodes: &[Node]) -> Result<Disks, String> {
     let mut disks = Disks::default();
     for node in nodes {
@@ -77,24 +79,24 @@ fn ballast(node: &Node) -> PathBuf {
     node.folder.join("ballast")
 }
 
-/// Leaves no room on the node's disk.
+/// Fills the node's file system with a ballast file.
 pub async fn fill(node: &Node) {
     static BLOCK: [u8; 1 << 16] = [0; 1 << 16];
     let path = ballast(node);
     let filled = tokio::task::spawn_blocking(move || {
         if let Ok(mut file) = fs::File::create(path) {
-            // The first error says that it is full.
+            // Write until the first error, which means that the disk is full.
             while file.write_all(&BLOCK).is_ok() {}
         }
     });
-    // It cannot panic.
+    // The task cannot panic.
     let _ = filled.await;
 }
 
-/// Gives all disks their room back.
+/// Frees the space on all nodes by deleting their ballast files.
 pub fn empty(nodes: &[Node]) {
     for node in nodes {
-        // Most are not there.
+        // Most nodes have no ballast file.
         let _ = fs::remove_file(ballast(node));
     }
 }

@@ -1,4 +1,4 @@
-//! The nemesis: breaks what the plan says when it says so, and heals it.
+//! The nemesis: injects and heals faults according to the schedule.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -11,11 +11,13 @@ use super::clients::Run;
 use super::cluster::{Cluster, move_buckets as set_moving};
 use super::disks;
 
-/// Buckets move for so long in each period of the run, so that some do under each fault.
+/// How long rebalancing stays enabled in each of the run's periods. The bursts are short so that
+/// buckets are still migrating during later faults.
 const MOVING: Duration = Duration::from_millis(150);
 const MOVING_PERIODS: u32 = 30;
 
-/// Breaks and heals until `length` is over. What could not be done is said in the words of its episode.
+/// Injects and heals each fault at its scheduled time, and returns once `length` has elapsed. If a
+/// fault cannot be injected, the reason is appended to its episode's description.
 pub async fn carry_out(
     episodes: &mut [Episode],
     cluster: &mut Cluster,
@@ -29,8 +31,8 @@ pub async fn carry_out(
         eprintln!("{:7.1} s  {} for {lasts:.1} s", run.now().as_secs_f64(), episode.words);
         let ends = at(episode.ends);
         if let Err(why) = begin(&episode.fault, cluster, ends).await {
-            eprintln!("           not done: {why}");
-            episode.words += &format!(" (not done: {why})");
+            eprintln!("           skipped: {why}");
+            episode.words += &format!(" (skipped: {why})");
         }
         sleep_until(ends).await;
         if let Err(error) = cluster.heal() {
@@ -40,14 +42,16 @@ pub async fn carry_out(
     sleep_until(at(length)).await;
 }
 
-/// Breaks something that is healed at `ends`.
+/// Injects a fault that is scheduled to be healed at `ends`. Waiting for its preconditions is
+/// limited to that deadline.
 async fn begin(fault: &Fault, cluster: &mut Cluster, ends: Instant) -> Result<(), String> {
     match fault {
         Fault::Kill(nodes) => nodes.iter().for_each(|&node| cluster.nodes[node].kill()),
         Fault::Pause(nodes) => nodes.iter().for_each(|&node| cluster.nodes[node].pause()),
         Fault::Cut(links) => cluster.network.cut(links),
         Fault::FillDisk(node) => {
-            // Its log has room for a while; to start it needs more.
+            // A running node's WAL has enough space for a while, so restart the node to make it
+            // need more.
             let node = &mut cluster.nodes[*node];
             node.kill();
             disks::fill(node).await;
@@ -66,17 +70,19 @@ async fn begin(fault: &Fault, cluster: &mut Cluster, ends: Instant) -> Result<()
     Ok(())
 }
 
-/// Waits until no copy is missing: the next one to go might be the last.
+/// Waits until every node is online, because otherwise removing a node could destroy the last
+/// replica. Fails at `until`.
 async fn wait_whole(cluster: &Cluster, until: Instant) -> Result<(), String> {
     let whole = timeout_at(until, cluster.wait_whole()).await;
-    whole.map_err(|_| "a copy of the rows is still missing".to_owned())
+    whole.map_err(|_| "not all nodes are online".to_owned())
 }
 
-/// Lets some buckets move again and again. `superusers` are the folders of the nodes.
+/// Repeatedly enables rebalancing for a short burst, and never returns. `node_dirs` are the node
+/// directories, which contain the admin sockets.
 pub async fn move_buckets(superusers: Vec<PathBuf>, length: Duration) -> Infallible {
     for folder in superusers.iter().cycle() {
         for moves in [true, false] {
-            // A node that is broken now says nothing; the next one is asked the next time.
+            // Ignore errors from a node that is down, since the next period uses another node.
             let _ = set_moving(folder, moves).await;
             sleep(MOVING).await;
         }

@@ -1,15 +1,16 @@
-//! `basalt-jepsen test`: a real cluster on this machine, clients, and a nemesis between its nodes.
+//! `basalt-jepsen test`: runs a workload against a real local cluster while a nemesis injects
+//! faults.
 //!
 //! ```text
-//!   clients ───────────▶ nodes ◀── network ──▶ nodes     a process each
-//!      │                   ▲ kill, pause, fill   ▲ cut
+//!   clients ───────────▶ nodes ◀── network ──▶ nodes     one process per node
+//!      │                   ▲ kill, pause, fill   ▲ partition
 //!      │                   └────── nemesis ──────┘
 //!      ▼
-//!   history ─▶ verdict, figures, page
+//!   history ─▶ verdict, statistics, HTML report
 //! ```
-//! What is asked and what breaks is planned from a seed in [`basalt_jepsen::workload`] and
-//! [`basalt_jepsen::nemesis`]; how processes are scheduled is up to the machine, so a seed gives the
-//! same faults again, and not the same history.
+//! [`basalt_jepsen::workload`] and [`basalt_jepsen::nemesis`] derive the requests and faults from a
+//! seed. Process scheduling is not deterministic, so a seed reproduces the faults but not the
+//! history.
 
 mod clients;
 mod cluster;
@@ -33,43 +34,50 @@ use clients::Run;
 use cluster::{Cluster, Plan};
 use report::Report;
 
+/// Command-line options of `basalt-jepsen test`.
 #[derive(Args)]
 pub struct Arguments {
-    /// What the clients do: register, list-append, bank or set.
+    /// Client workload: register (checked for linearizability), list-append (strict
+    /// serializability), bank (constant total) or set (no lost elements).
     #[arg(long, value_parser = workload)]
     workload: Workload,
-    /// Processes, spread over three data centres.
+    /// Number of server processes, from 1 to 30, distributed across three simulated data centers.
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = value_parser!(u8).range(1..=30))]
     nodes: u8,
-    /// Copies of each row; as many as nodes, up to 3, where not given.
+    /// Number of replicas of each row, from 1 to 9. Defaults to 3, or to --nodes if that is
+    /// smaller.
     #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=9))]
     replication_factor: Option<u8>,
-    /// What breaks, with commas between: kill, pause, partition, dc (cuts off a data centre), disk (fills
-    /// one and restarts its node), member (replaces a node).
+    /// Comma-separated faults to inject: kill, pause, partition, dc (isolate a data center), disk
+    /// (fill a node's disk and restart it) or member (replace a node; requires a replication factor
+    /// of at least 3). By default no faults are injected.
     #[arg(long, value_name = "FAULT,...", value_delimiter = ',', value_parser = fault)]
     nemesis: Vec<FaultKind>,
-    /// How long the clients work.
+    /// Duration of the workload in seconds, from 5 to 86400.
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = value_parser!(u64).range(5..=86_400))]
     seconds: u64,
-    /// Writes the history, in EDN (`.edn`) or JSON lines (any other name).
+    /// Write the history to this file, as EDN if its name ends in .edn and as JSON Lines otherwise.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// Draws a page with throughput and latency over time, the faults, and the verdict.
+    /// Write an HTML report with throughput and latency charts, the faults and the verdict to this
+    /// file.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
-    /// Chooses the faults and the requests; another one each time where not given.
+    /// Random seed for the fault schedule and the requests. By default it is derived from the
+    /// clock.
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// Runs the test so many times, each time with the next seed; ends early where one fails.
+    /// Number of runs, with consecutive seeds. Stops at the first run that fails.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u32).range(1..))]
     runs: u32,
-    /// Keeps the logs, the data, the history and the page also where nothing is wrong.
+    /// Keep the logs, data, history and HTML report of a successful run. They are always kept after
+    /// a failed check.
     #[arg(long)]
     keep: bool,
-    /// Clients at one time; two a node where not given.
+    /// Number of concurrent clients, from 1 to 1000. Defaults to two per node.
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=1000))]
     clients: Option<u16>,
-    /// The server's program; `basalt` beside this one where not given.
+    /// Path of the `basalt` executable. Defaults to the one in the same directory as this program.
     #[arg(long, value_name = "PATH")]
     basalt: Option<PathBuf>,
 }
@@ -77,22 +85,23 @@ pub struct Arguments {
 fn workload(name: &str) -> Result<Workload, String> {
     let known = || Workload::ALL.map(Workload::name).join(", ");
     let workload = Workload::ALL.into_iter().find(|workload| workload.name() == name);
-    workload.ok_or_else(|| format!("known are {}", known()))
+    workload.ok_or_else(|| format!("expected one of {}", known()))
 }
 
 fn fault(name: &str) -> Result<FaultKind, String> {
     if name == "clock" {
-        return Err("a process cannot be given a wrong clock without changing that of the whole \
-                    machine; `basalt-sim run --scenario clock` runs clusters whose clocks jump, \
-                    drift and stand still"
+        return Err("clock faults are not supported, because they would affect the whole \
+                    machine; `basalt-sim run --scenario clock` simulates clocks that jump, \
+                    drift and stop"
             .into());
     }
     let known = || FaultKind::ALL.map(FaultKind::name).join(", ");
     let kind = FaultKind::ALL.into_iter().find(|kind| kind.name() == name);
-    kind.ok_or_else(|| format!("known are {}", known()))
+    kind.ok_or_else(|| format!("expected one of {}", known()))
 }
 
-/// Runs the test and prints what came of it. Returns whether the database kept its promise.
+/// Runs the test and prints a report for each run. Returns whether every history was valid and the
+/// cluster recovered each time.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let basalt = basalt(arguments)?;
     let copies = copies(arguments)?;
@@ -100,7 +109,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         disks::enter_own_mounts()?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| format!("cannot start: {error}"))?;
+    let runtime = runtime.map_err(|error| format!("cannot start the runtime: {error}"))?;
     let first = arguments.seed.unwrap_or_else(any_seed);
     for seed in (0..arguments.runs).map(|run| first.wrapping_add(run.into())) {
         let plan = Plan {
@@ -122,45 +131,47 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Copies of each row, where nodes and faults leave enough of them.
+/// Returns the replication factor. Fails if there are too few nodes for it, or if it is too low for
+/// the `member` fault.
 fn copies(arguments: &Arguments) -> Result<u8, String> {
     let nodes = arguments.nodes;
     let copies = arguments.replication_factor.unwrap_or(nodes.min(3));
     if copies > nodes {
         return Err(format!(
-            "{copies} copies of each row need as many nodes, and --nodes is {nodes}"
+            "replication factor {copies} requires at least {copies} nodes, but --nodes is {nodes}"
         ));
     }
     if arguments.nemesis.contains(&FaultKind::Member) && copies < 3 {
         return Err(format!(
-            "--nemesis member takes one copy away for good, and the rest must be a majority: that \
-             takes a --replication-factor of 3 or more, and it is {copies}"
+            "--nemesis member removes a replica and the rest must form a quorum, so it \
+             requires a --replication-factor of at least 3, not {copies}"
         ));
     }
     Ok(copies)
 }
 
-/// The server's program.
+/// Returns the path of the `basalt` executable, or an error if that file does not exist.
 fn basalt(arguments: &Arguments) -> Result<PathBuf, String> {
     const NAME: &str = "basalt";
     let beside = || std::env::current_exe().map(|path| path.with_file_name(NAME));
     let path = match &arguments.basalt {
         Some(path) => path.clone(),
         None => {
-            beside().map_err(|error| format!("cannot find {NAME}: {error}; give --basalt PATH"))?
+            beside().map_err(|error| format!("cannot find {NAME}: {error}; use --basalt PATH"))?
         }
     };
     match path.is_file() {
         true => Ok(path),
         false => Err(format!(
-            "there is no {}; build it with `cargo build --release -p basalt-server`, or give \
+            "{} does not exist; build it with `cargo build --release -p basalt-server`, or use \
              --basalt PATH",
             path.display()
         )),
     }
 }
 
-/// From the start of the cluster to the end of its last process.
+/// Performs one run: starts a cluster, runs the workload and the faults, does the final reads and
+/// stops the cluster. The returned report has not been checked yet.
 async fn attempt(arguments: &Arguments, cluster: Plan, seed: u64) -> Result<Report, String> {
     let mut signals = Signals::listen()?;
     let length = Duration::from_secs(arguments.seconds);
@@ -174,7 +185,7 @@ async fn attempt(arguments: &Arguments, cluster: Plan, seed: u64) -> Result<Repo
         cluster = prepare(cluster, arguments.workload) => cluster?,
     };
     eprintln!(
-        "ready; http://{}/ shows the cluster, {} has its logs",
+        "cluster is ready; web UI: http://{}/, logs: {}",
         cluster.nodes[0].http,
         cluster.folder().display()
     );
@@ -186,7 +197,7 @@ async fn attempt(arguments: &Arguments, cluster: Plan, seed: u64) -> Result<Repo
     let is_interrupted = tokio::select! {
         biased;
         () = signals.next() => {
-            eprintln!("interrupted: ending early");
+            eprintln!("interrupted; stopping early");
             true
         }
         never = faults::move_buckets(superusers, length) => match never {},
@@ -218,14 +229,14 @@ async fn attempt(arguments: &Arguments, cluster: Plan, seed: u64) -> Result<Repo
     })
 }
 
-/// A cluster with the tables of the workload.
+/// Starts a cluster and creates the workload's tables.
 async fn prepare(plan: Plan, workload: Workload) -> Result<Cluster, String> {
     let cluster = Cluster::start(plan).await?;
     session::make_tables(&cluster, workload).await?;
     Ok(cluster)
 }
 
-/// The command that asks and breaks the same again.
+/// Returns the command line that repeats this run's requests and faults.
 fn again(arguments: &Arguments, seed: u64) -> String {
     let Arguments { workload, nodes, replication_factor, nemesis, seconds, clients, .. } =
         arguments;
@@ -243,13 +254,13 @@ fn again(arguments: &Arguments, seed: u64) -> String {
     command + &format!(" --seconds {seconds} --seed {seed}")
 }
 
-/// A seed from the clock.
+/// Returns a seed derived from the system clock.
 fn any_seed() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     now.map_or(0, |now| u64::from(now.subsec_micros()))
 }
 
-/// Ctrl-C, and what a supervisor sends.
+/// Listeners for SIGINT and SIGTERM.
 struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -258,7 +269,7 @@ struct Signals {
 impl Signals {
     fn listen() -> Result<Signals, String> {
         let listen =
-            |kind| signal(kind).map_err(|error| format!("cannot wait for signals: {error}"));
+            |kind| signal(kind).map_err(|error| format!("cannot install signal handler: {error}"));
         Ok(Signals {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,

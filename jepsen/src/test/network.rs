@@ -1,13 +1,13 @@
-//! The network between the nodes, which the nemesis can cut.
+//! A TCP proxy between the nodes, which lets the nemesis partition the network.
 //!
-//! Each node advertises a port of ours, and what others send there is passed on to it:
+//! Each node advertises a proxy port, and the proxy forwards traffic from there to the node:
 //!
 //! ```text
 //!   n1 ──▶ port that n2 advertises ──▶ port that n2 listens on
 //! ```
-//! Who calls says so in the first frame. What is on its way over a link that is cut stays there until the
-//! link is healed, and arrives then, late: as TCP does it on a network that loses everything for a while.
-//! Nobody is told that a connection is broken.
+//! The proxy identifies the connecting node from the first frame. Data on a cut link is held back
+//! and delivered when the link heals, as TCP retransmission would do after a period of total packet
+//! loss. Connections are not reset.
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener as StdListener};
@@ -22,27 +22,27 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{LocalSet, spawn_local};
 
-/// Room for the first frame, which is smaller.
+/// Buffer size for the first frame of a connection, which is always smaller.
 const HELLO_BYTES_MAX: usize = 4096;
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// One port for each node, served by a thread until this is dropped.
+/// A proxy with one port per node. A background thread serves it until this is dropped.
 pub struct Network {
-    /// What others reach each node at.
+    /// The proxy address that each node advertises to its peers.
     pub advertised: Vec<SocketAddr>,
     cuts: Option<watch::Sender<BTreeSet<Link>>>,
     thread: Option<JoinHandle<()>>,
 }
 
 struct Routes {
-    /// As the nodes write them.
+    /// The advertised address of each node, as it appears in the node's first frame.
     advertised: Vec<String>,
-    /// Where each node listens.
+    /// The real listen address of each node.
     nodes: Vec<SocketAddr>,
 }
 
 impl Network {
-    /// Opens a port for each of the nodes, which listen at these addresses, now or later.
+    /// Opens a proxy port for each listen address in `nodes`. The nodes need not be running yet.
     pub fn start(nodes: Vec<SocketAddr>) -> Result<Network, String> {
         let failed = |error: std::io::Error| format!("cannot open a port: {error}");
         let open = |_: &SocketAddr| -> std::io::Result<(StdListener, SocketAddr)> {
@@ -64,7 +64,8 @@ impl Network {
         Ok(Network { advertised, cuts: Some(cuts), thread: Some(thread) })
     }
 
-    /// From now on nothing arrives over these links, and what was held back on others does.
+    /// Replaces the set of blocked links. Data held back on links that are no longer blocked is
+    /// delivered.
     pub fn cut(&self, links: &BTreeSet<Link>) {
         if let Some(cuts) = &self.cuts {
             cuts.send_replace(links.clone());
@@ -76,7 +77,7 @@ impl Drop for Network {
     fn drop(&mut self) {
         self.cuts = None;
         if let Some(thread) = self.thread.take() {
-            // It has ended or panicked; nothing is left to be done about that.
+            // A panic in the proxy thread cannot be handled during drop.
             let _ = thread.join();
         }
     }
@@ -84,20 +85,22 @@ impl Drop for Network {
 
 type Cuts = watch::Receiver<BTreeSet<Link>>;
 
-/// Serves all ports until nobody can cut links any more.
+/// Serves all proxy ports until the sender of `cuts` is dropped.
 async fn serve(listeners: Vec<StdListener>, routes: Rc<Routes>, mut cuts: Cuts) {
     for (node, listener) in listeners.into_iter().enumerate() {
-        let listener = TcpListener::from_std(listener).expect("a listener that does not block");
+        let listener = TcpListener::from_std(listener).expect("the listener is nonblocking");
         let (routes, cuts) = (routes.clone(), cuts.clone());
         spawn_local(async move {
             loop {
                 match listener.accept().await {
                     Ok((caller, _)) => {
                         let (routes, cuts) = (routes.clone(), cuts.clone());
-                        // Either side may end a connection at any time.
+                        // Errors are expected, because either side may close the connection at any
+                        // time.
                         spawn_local(async move { pass_on(caller, node, &routes, cuts).await.ok() });
                     }
-                    // Out of descriptors, say: there may be some later.
+                    // Retry after a delay, because errors such as running out of file descriptors
+                    // are transient.
                     Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
                 }
             }
@@ -106,14 +109,14 @@ async fn serve(listeners: Vec<StdListener>, routes: Rc<Routes>, mut cuts: Cuts) 
     while cuts.changed().await.is_ok() {}
 }
 
-/// Passes on what a connection to `callee` says in both directions, until either side ends it.
+/// Proxies a connection to node `callee` in both directions until either side closes it.
 async fn pass_on(
     mut caller: TcpStream,
     callee: usize,
     routes: &Routes,
     mut cuts: Cuts,
 ) -> std::io::Result<()> {
-    // It is written at once, so it is read at once.
+    // The first frame is sent in a single write, so one read is assumed to return all of it.
     let mut hello = vec![0; HELLO_BYTES_MAX];
     let count = caller.read(&mut hello).await?;
     let hello = &hello[..count];
@@ -135,7 +138,8 @@ async fn pass_on(
     }
 }
 
-/// The node that a first frame is from; `None` for who is no node, as `basalt status`.
+/// Returns the node that sent the first frame `hello`, or `None` for another client such as
+/// `basalt status`.
 fn calling(hello: &[u8], advertised: &[String]) -> Option<usize> {
     let is_from =
         |address: &String| hello.windows(address.len()).any(|part| part == address.as_bytes());
@@ -159,10 +163,10 @@ async fn pump(
     }
 }
 
-/// Waits until the link is whole.
+/// Waits until `link` is not cut. Returns immediately for `None`.
 async fn healed(cuts: &mut Cuts, link: Option<Link>) {
     if let Some(link) = link {
-        // An error says that the network is going away, and this with it.
+        // An error means that the proxy is shutting down, which also ends this task.
         let _ = cuts.wait_for(|cuts| !cuts.contains(&link)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! One node: a `basalt run` process, its flags and its files.
+//! One node of a test cluster: a `basalt run` process with its options and files.
 
 use std::fs::{File, OpenOptions};
 use std::net::SocketAddr;
@@ -8,45 +8,47 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
-/// A process that is killed when this is dropped, and by the kernel should we be killed ourselves.
+/// A server process. It is killed when this is dropped, or by the kernel if the test process dies.
 pub struct Node {
-    /// `n1`, `n2`, …
+    /// The node's name: `n1`, `n2` and so on.
     pub name: String,
-    /// Where clients connect.
+    /// The address for PostgreSQL clients.
     pub pg: SocketAddr,
-    /// The cluster page.
+    /// The address of the web UI.
     pub http: SocketAddr,
-    /// Its data, and the socket of the superuser.
+    /// The directory that holds the node's data directory and admin socket.
     pub folder: PathBuf,
     log: PathBuf,
     basalt: PathBuf,
     flags: Vec<String>,
-    /// The nodes it finds its cluster through; without any it starts one.
+    /// The addresses passed as `--peer`. A new node without peers bootstraps a cluster.
     pub peers: Vec<SocketAddr>,
     process: Option<Child>,
     state: State,
 }
 
-/// What the nemesis has done to a process, and with it what recovery takes.
+/// The fault last applied to a process, which determines how the node recovers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// It runs or is paused: should it end, that is a surprise.
+    /// The process is running or paused, so an exit is unexpected.
     Runs,
     MayEnd,
     Killed,
-    /// The next process is a new node, in the place of this one.
+    /// Recovery deletes the data directory, so the next process joins as a replacement node.
     LosesData,
 }
 
-/// What PostgreSQL's clients call the socket of port 5432 in a directory.
+/// The socket file name that PostgreSQL clients look for in a directory when connecting to port
+/// 5432.
 const ADMIN_SOCKET: &str = ".s.PGSQL.5432";
-/// What the nodes prove that they belong together with, in the cluster's folder.
+/// Name of the cluster secret file in the cluster's directory.
 pub const SECRET: &str = "cluster.secret";
-/// The data directory, in the node's folder.
+/// Name of the data directory within the node's directory.
 const DATA: &str = "data";
 
 impl Node {
-    /// A node that does not run yet. `flags` are those that differ from node to node.
+    /// Creates a node without starting it. `cluster` is the cluster's directory, and `flags` are
+    /// additional options for `basalt run`.
     pub fn new(
         name: String,
         basalt: &Path,
@@ -80,6 +82,8 @@ impl Node {
         }
     }
 
+    /// Starts the process, killing the previous one first. Its output is appended to the node's
+    /// log.
     pub fn start(&mut self) -> Result<(), String> {
         self.reap();
         let failed = |error: std::io::Error| format!("cannot start {}: {error}", self.name);
@@ -92,9 +96,10 @@ impl Node {
             let peers: Vec<String> = self.peers.iter().map(SocketAddr::to_string).collect();
             command.arg("--peer").arg(peers.join(","));
         }
-        // Ctrl-C is for us alone.
+        // Use a separate process group so that Ctrl-C reaches only the test process.
         command.process_group(0);
-        // SAFETY: between fork and exec it makes one system call and allocates nothing.
+        // SAFETY: The closure runs between fork and exec. It makes one system call and does not
+        // allocate.
         unsafe {
             command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?));
         }
@@ -103,34 +108,35 @@ impl Node {
         Ok(())
     }
 
-    /// Ends the process as a crash does, without waiting for its end.
+    /// Sends SIGKILL to simulate a crash, without waiting for the process to exit.
     pub fn kill(&mut self) {
         self.state = State::Killed;
         self.signal(Signal::KILL);
     }
 
-    /// Ends the process as a crash does; the one that recovers has none of its data.
+    /// Kills the process and arranges for recovery to delete its data.
     pub fn lose_data(&mut self) {
         self.kill();
         self.state = State::LosesData;
     }
 
-    /// The process ends by itself; the one that recovers has none of its data.
+    /// Marks the node as expelled: the process is expected to exit, and recovery deletes its data.
     pub fn may_leave(&mut self) {
         self.state = State::LosesData;
     }
 
-    /// Makes it stand still until it recovers.
+    /// Suspends the process with SIGSTOP until the node recovers.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// Until it recovers it is no surprise if the process ends.
+    /// Allows the process to exit before the next recovery without failing the test.
     pub fn may_end(&mut self) {
         self.state = State::MayEnd;
     }
 
-    /// Goes on, or starts again where it has ended.
+    /// Resumes the process if it is still alive and otherwise restarts it. Deletes the data first
+    /// if the node is to be replaced.
     pub fn recover(&mut self) -> Result<(), String> {
         let end = self.process.as_mut().map(Child::try_wait);
         let has_ended = end.is_none_or(|end| end.is_ok_and(|status| status.is_some()));
@@ -156,23 +162,24 @@ impl Node {
 
     fn signal(&self, signal: Signal) {
         if let Some(process) = &self.process {
-            // It may have ended by itself; its number stays taken until we have waited for it.
+            // The process may already have exited. Its PID cannot be reused until it has been
+            // reaped.
             let _ = kill_process(Pid::from_child(process), signal);
         }
     }
 
-    /// How a process ended that should run.
+    /// Returns the exit status if the process has exited although it should be running.
     pub fn unexpected_end(&mut self) -> Option<ExitStatus> {
         let process = self.process.as_mut().filter(|_| self.state == State::Runs)?;
         process.try_wait().ok().flatten()
     }
 
-    /// What it has logged.
+    /// Returns the node's log, or an empty string if it cannot be read.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    /// Kills the process and waits for its end.
+    /// Kills the process and waits for it to exit.
     fn reap(&mut self) {
         self.kill();
         if let Some(mut process) = self.process.take() {

@@ -1,4 +1,4 @@
-//! What came of a run: figures, the verdict, and files to look at.
+//! The report of a test run: statistics, the verdict and output files.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,35 +18,36 @@ use tempfile::TempDir;
 use super::clients::Errors;
 use crate::check;
 
-/// Clients may be left without any success for so long, besides the time in which something is broken.
+/// A run fails if no operation succeeds for this long, not counting time during which a fault is
+/// active.
 const STALL_MAX: Duration = Duration::from_secs(10);
 
+/// The raw results of one test run, before its history is checked.
 pub struct Report {
     pub workload: Workload,
     pub seed: u64,
-    /// The command that repeats it.
+    /// The command line that repeats the run.
     pub again: String,
-    /// How long the clients worked.
+    /// The duration of the workload.
     pub length: Duration,
-    /// Whether somebody ended it early.
+    /// Whether a signal stopped the run early.
     pub is_interrupted: bool,
     pub episodes: Vec<Episode>,
     pub history: History,
     pub errors: Errors,
-    /// Buckets of each replica set at the end, in words.
+    /// The final bucket count of each replica set, formatted for printing.
     pub buckets: String,
-    /// What is wrong with the cluster, whatever its history says: nodes that crashed or do not answer.
+    /// Failures that are independent of the history, such as crashed or unresponsive nodes.
     pub troubles: Vec<String>,
-    /// Whether the data is on disks that vanish with us.
+    /// Whether the data is on tmpfs mounts, and so cannot be kept after the run.
     pub has_disks: bool,
-    /// Logs and data.
+    /// The directory that holds the logs and data.
     pub folder: TempDir,
 }
 
 impl Report {
-    /// Checks the history, writes the files that were asked for, and prints everything. Returns whether
-    /// the database kept its promise; where it did not, and where that was asked for, its logs, its data and
-    /// the history are kept.
+    /// Checks the history, writes the requested files and prints the report. Returns whether the
+    /// run passed. The logs, data and history are kept if the run failed or `keep_files` is set.
     pub fn conclude(
         self,
         history: Option<&Path>,
@@ -74,7 +75,8 @@ impl Report {
         Ok(is_good)
     }
 
-    /// Whether the cluster did nothing for long though nothing was broken.
+    /// Returns a failure message if no operation succeeded for at least `STALL_MAX` of fault-free
+    /// time.
     fn stall(&self) -> Option<String> {
         let broken = self.episodes.iter().map(|e| (nanoseconds(e.begins), nanoseconds(e.ends)));
         let broken: Vec<(i64, i64)> = broken.collect();
@@ -82,7 +84,7 @@ impl Report {
         let stall_ns = Successes::of(&self.history).longest_stall_ns(&broken, until_ns);
         (stall_ns >= nanoseconds(STALL_MAX)).then(|| {
             let seconds = stall_ns as f64 / 1e9;
-            format!("nothing succeeded for {seconds:.1} s in which nothing was broken")
+            format!("no operation succeeded for {seconds:.1} s while no fault was active")
         })
     }
 
@@ -102,7 +104,8 @@ impl Report {
         Ok((verdict.map_err(|error| error.to_string())?, promise))
     }
 
-    /// The lines before the verdict.
+    /// Formats the statistics that precede the verdict, including the longest outage after each
+    /// fault.
     fn figures(&self) -> String {
         let whole = figures(&self.history, i64::MAX).pop().unwrap_or_default();
         let Figures { ok, failed, unknown, latency } = whole;
@@ -112,11 +115,11 @@ impl Report {
             self.errors.iter().map(|(words, count)| format!("{words} × {count}")).collect();
         let mut text = format!(
             "{}, seed {}, {seconds:.0} s\n\
-             operations   {ok} ok, {failed} refused, {unknown} unknown; {:.0} a second\n\
+             operations   {ok} ok, {failed} failed, {unknown} unknown; {:.0} ok per second\n\
              latency      p50 {:.1} ms, p99 {:.1} ms, max {:.0} ms\n\
              errors       {}\n\
              buckets      {}\n\
-             again        {}\n",
+             reproduce    {}\n",
             self.workload.name(),
             self.seed,
             ok as f64 / seconds,
@@ -153,7 +156,7 @@ impl Report {
         html_of_run(&self.history, verdict, &title, nanoseconds(self.length), &shades)
     }
 
-    /// Leaves the folder in place, with the history and the page in it.
+    /// Keeps the run's directory and writes the history and the HTML report into it.
     fn keep(self, verdict: &Verdict) -> Result<(), String> {
         let page = self.page(verdict);
         let folder = self.folder.keep();
@@ -161,8 +164,8 @@ impl Report {
         write(&history, write_history_file(&self.history, &history))?;
         let html = folder.join("history.html");
         write(&html, std::fs::write(&html, page))?;
-        let data = if self.has_disks { "" } else { "the data, " };
-        println!("the logs, {data}the history and its page are in {}", folder.display());
+        let data = if self.has_disks { "" } else { "data, " };
+        println!("logs, {data}history and report are in {}", folder.display());
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! One connection to a node, and the requests of each workload in SQL.
+//! A connection to one node, and the SQL for each workload's requests.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -16,18 +16,19 @@ use super::cluster::Cluster;
 
 const USER: &str = "jepsen";
 const PASSWORD: &str = "Jepsen-password1";
-/// How long a connection may take to come about.
+/// Timeout for establishing a connection.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(3);
-/// How long any one operation may take; after that nobody listens to its answer.
+/// Timeout for one operation, after which its response is ignored.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// Why an operation did not succeed.
+/// The reason that an operation did not succeed.
 #[derive(Debug)]
 pub enum Failure {
-    /// The rows are not such that it could be done; nothing was.
+    /// A precondition did not hold (a compare-and-set mismatch or insufficient funds), so nothing
+    /// was changed.
     Refused,
     Sql(tokio_postgres::Error),
-    /// No answer came in time.
+    /// No response arrived within `OPERATION_TIMEOUT`.
     Silence,
 }
 
@@ -41,21 +42,22 @@ pub struct Session {
     client: Client,
     connection: JoinHandle<()>,
     prepared: RefCell<BTreeMap<&'static str, Statement>>,
-    /// Whether the statement under way could make a change by itself.
+    /// Whether the current statement can commit a change. This holds for autocommit statements and
+    /// COMMIT.
     may_be_done: Cell<bool>,
-    /// Not where an earlier operation may still be under way.
+    /// False if an earlier operation may still be in progress on this connection.
     is_usable: Cell<bool>,
 }
 
 impl Session {
-    /// Connects as a client over the network.
+    /// Connects over TCP as the workload's user.
     pub async fn open(node: SocketAddr) -> Result<Session, String> {
         let mut config = Config::new();
         config.host(node.ip().to_string()).port(node.port()).user(USER).password(PASSWORD);
         Session::connect(config.dbname("basalt")).await
     }
 
-    /// Connects over the socket in the folder of a node.
+    /// Connects as the superuser through the admin socket in the node directory `folder`.
     pub async fn of_superuser(folder: &Path) -> Result<Session, String> {
         Session::connect(Config::new().host_path(folder).user("admin").dbname("basalt")).await
     }
@@ -63,39 +65,39 @@ impl Session {
     async fn connect(config: &Config) -> Result<Session, String> {
         let connected = timeout(CONNECTED_WITHIN, config.connect(NoTls)).await;
         let (client, connection) = connected
-            .map_err(|_| "no connection in time".to_owned())?
+            .map_err(|_| "connection timed out".to_owned())?
             .map_err(|error| words(&error))?;
-        // Its errors are those of the statements under way.
+        // Connection errors are ignored, because the pending statements also fail.
         let connection = spawn_local(async move { connection.await.unwrap_or_default() });
         let prepared = RefCell::default();
         let (may_be_done, is_usable) = (Cell::new(false), Cell::new(true));
         Ok(Session { client, connection, prepared, may_be_done, is_usable })
     }
 
-    /// Whether it can be asked again.
+    /// Returns whether the connection can run another operation.
     pub fn is_usable(&self) -> bool {
         self.is_usable.get() && !self.client.is_closed()
     }
 
-    /// Whether the operation that was asked last, and failed, could have been carried out.
+    /// Returns whether the last operation may have committed even though it reported an error.
     pub fn may_be_done(&self) -> bool {
         self.may_be_done.get()
     }
 
     pub async fn execute(&self, statements: &str) -> Result<(), String> {
         let done = timeout(ANSWER_WITHIN, self.client.batch_execute(statements)).await;
-        done.map_err(|_| "no answer in time".to_owned())?.map_err(|error| words(&error))
+        done.map_err(|_| "request timed out".to_owned())?.map_err(|error| words(&error))
     }
 
-    /// The first column of a query, which is text.
+    /// Runs a query and returns its first column, which must be of type text.
     pub async fn texts(&self, query: &str) -> Result<Vec<String>, String> {
         let rows = timeout(ANSWER_WITHIN, self.client.query(query, &[])).await;
-        let rows = rows.map_err(|_| "no answer in time".to_owned())?;
+        let rows = rows.map_err(|_| "request timed out".to_owned())?;
         let rows = rows.map_err(|error| words(&error))?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 
-    /// Carries out one operation.
+    /// Executes one request with a timeout. A timeout makes the session unusable.
     pub async fn ask(&self, request: &Request) -> Result<Reply, Failure> {
         let answered = timeout(ANSWER_WITHIN, self.answer(request)).await;
         answered.unwrap_or_else(|_| {
@@ -123,7 +125,7 @@ impl Session {
                 let swapped = self.query(SWAP, &[key, old, new]).await?;
                 if swapped.is_empty() { Err(Failure::Refused) } else { Ok(Reply::Done) }
             }
-            // One statement is a transaction by itself.
+            // A single statement runs in autocommit mode.
             Request::Lists(steps) if steps.len() == 1 => self.lists(steps).await,
             Request::Lists(steps) => self.transaction(self.lists(steps)).await,
             Request::Transfer { from, to, amount } => {
@@ -144,7 +146,7 @@ impl Session {
         }
     }
 
-    /// Does `work` between BEGIN and COMMIT.
+    /// Runs `work` between BEGIN and COMMIT, and rolls back if it fails.
     async fn transaction(
         &self,
         work: impl Future<Output = Result<Reply, Failure>>,
@@ -172,7 +174,8 @@ impl Session {
                     const READ: &str = "SELECT elements FROM list WHERE id = $1";
                     let rows = self.query(READ, &[key]).await?;
                     let text = rows.first().map_or("", |row| row.get(0));
-                    // What is no number nobody wrote; the checker says so of this one, too.
+                    // Map a non-numeric element to -1, which is never written, so that the checker
+                    // reports it.
                     let elements = text.split_whitespace().map(|word| word.parse().unwrap_or(-1));
                     lists.push(elements.collect());
                 }
@@ -198,7 +201,7 @@ impl Session {
         Ok(Reply::Done)
     }
 
-    /// Runs a statement that is prepared once a connection.
+    /// Runs a statement, preparing it on its first use in this connection.
     async fn query(
         &self,
         sql: &'static str,
@@ -218,13 +221,13 @@ impl Session {
 }
 
 impl Drop for Session {
-    /// Closes the connection, whatever still waits for an answer on it.
+    /// Closes the connection, abandoning any pending request.
     fn drop(&mut self) {
         self.connection.abort();
     }
 }
 
-/// An error with what the server said, in one line.
+/// Formats an error on one line, with the SQLSTATE and message if it came from the server.
 fn words(error: &tokio_postgres::Error) -> String {
     match error.as_db_error() {
         Some(said) => format!("{} {}", said.code().code(), said.message()),
@@ -232,7 +235,7 @@ fn words(error: &tokio_postgres::Error) -> String {
     }
 }
 
-/// Makes the clients' user and the tables of the workload.
+/// Creates the workload's user and tables.
 pub async fn make_tables(cluster: &Cluster, workload: Workload) -> Result<(), String> {
     let superuser = Session::of_superuser(&cluster.nodes[0].folder).await?;
     superuser.execute(&format!("CREATE USER {USER} WITH PASSWORD '{PASSWORD}'")).await?;
@@ -252,5 +255,5 @@ pub async fn make_tables(cluster: &Cluster, workload: Workload) -> Result<(), St
         Workload::Set => "CREATE TABLE element (value BIGINT PRIMARY KEY)".to_owned(),
     };
     let client = Session::open(cluster.nodes[0].pg).await?;
-    client.execute(&tables).await.map_err(|error| format!("cannot make the tables: {error}"))
+    client.execute(&tables).await.map_err(|error| format!("cannot create the tables: {error}"))
 }

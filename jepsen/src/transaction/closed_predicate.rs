@@ -1,25 +1,25 @@
-//! Predicate reads in a closed universe: each key changes at most once.
+//! The closed-predicate checker, for predicate reads over keys that each change at most once.
 //!
-//! A read of all keys that match a predicate chooses a version of *every* key, also of those that
-//! it does not return. Which, is known by elimination: a key has few versions, and one that
-//! matches would have been returned.
+//! A predicate read selects a version of *every* key, including the keys that it does not return
+//! (Adya's version set). For those keys the version is inferred by elimination: a key has few
+//! versions, and a matching one would have been returned.
 //!
 //! ```text
-//!   x: unborn ─▶ 1 ─▶ dead       read where = 1 gives {}: it chose unborn or dead
-//!   y: 0 (from the beginning) ─▶ 1                         it chose y = 0
+//!   x: unborn ─▶ 1 ─▶ dead       a read of "= 1" that returns {} selected unborn or dead
+//!   y: 0 (initial state) ─▶ 1                                    and selected y = 0
 //!
 //!   ww   the writer of a version ─▶ the writer of the next
-//!   wr   the writer of the version that was read or chosen ─▶ the reader
-//!   rw   the reader of a version, also as a row that matched ─▶ the writer of the next
-//!   rwp  the reader of a predicate ─▶ the writer of a later version of a key it did not return,
-//!        where the one matches that did not
+//!   wr   the writer of the version that was read or selected ─▶ the reader
+//!   rw   the reader of a version, including a matching row ─▶ the writer of the next
+//!   rwp  a predicate reader ─▶ the writer of a later, matching version of a key
+//!        that the read did not return
 //! ```
 //!
-//! The history begins with an `:init` that says what is there, if anything; it is trusted to be
-//! there. This is Elle's closed-predicate workload, after Adya, *Weak Consistency* (1999), section
-//! 3.1.2: only here can an anti-dependency be one of a predicate, and only here can there be G2
-//! beyond G2-item, and their kin G-single-predicate and G-nonadjacent-predicate. Every predicate
-//! read costs the number of keys.
+//! An optional `:init` operation declares the initial state, which the checker trusts. This is
+//! Elle's closed-predicate workload, based on Adya, *Weak Consistency* (1999), section 3.1.2. It is
+//! the only workload with predicate anti-dependencies, and so the only one that can show G2 (as
+//! opposed to G2-item), G-single-predicate and G-nonadjacent-predicate. Each predicate read takes
+//! time proportional to the number of keys.
 
 use std::collections::BTreeMap;
 
@@ -31,11 +31,12 @@ use crate::history::{
 };
 use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, EdgeReason, Verdict};
 
-/// Checks a history of writes, inserts, deletes, reads of keys and predicate reads.
+/// Checks a history of writes, inserts, deletes, key reads and predicate reads for isolation
+/// anomalies.
 ///
 /// # Errors
-/// Where an operation does anything else, a key is changed twice or to the value that it had, or
-/// there are two inits.
+/// Fails if the history has any other step, changes a key twice or to its initial value, or has
+/// more than one `:init`.
 pub fn check_closed_predicate(
     history: &History,
     options: &CheckOptions,
@@ -58,18 +59,19 @@ pub fn check_closed_predicate(
     Ok(tell(history, found, statistics, options, &explain))
 }
 
-/// A state of a key; nil where it is not there.
+/// One version of a key. The value is nil if the key is absent (unborn or deleted).
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Version {
     value: Atom,
-    /// `None` for the unborn version.
+    /// The operation that wrote this version, or `None` for the unborn version.
     writer: Option<OperationId>,
 }
 
-/// All versions of a key: unborn, what the init wrote, and what the one change made of it.
+/// The versions of one key in order: unborn, the initial value if any, and the result of the key's
+/// one change if any.
 struct Versions {
     all: Vec<Version>,
-    /// The first version that a read may choose: the init's, where it wrote the key.
+    /// The index of the first version visible to reads: 1 if `:init` wrote the key, otherwise 0.
     first: usize,
 }
 
@@ -78,13 +80,14 @@ impl Versions {
         Versions { all: vec![Version { value: Atom::NIL, writer: None }], first: 0 }
     }
 
-    /// The place of the only version a read can have chosen, if there is only one.
+    /// Returns the index of the visible version that satisfies `accepts`, or `None` unless exactly
+    /// one does.
     fn only(&self, fits: impl Fn(Atom) -> bool) -> Option<usize> {
         let mut places = (self.first..self.all.len()).filter(|&place| fits(self.all[place].value));
         places.next().filter(|_| places.next().is_none())
     }
 
-    /// Whether the key was given one value twice, so that reads do not tell which they saw.
+    /// Returns whether the key was written twice with the same value, which makes reads ambiguous.
     fn repeat(&self) -> bool {
         self.all.len() > 2 && self.all[1].value == self.all[2].value
     }
@@ -94,10 +97,10 @@ impl Versions {
     }
 }
 
-/// The versions of all keys.
+/// The versions of all keys in the history.
 struct Universe {
     keys: Vec<Versions>,
-    /// What failed operations would have written.
+    /// The failed operation that attempted each `(key, value)` write.
     aborted: BTreeMap<(KeyId, Atom), OperationId>,
 }
 
@@ -110,7 +113,7 @@ impl Universe {
         for (id, operation) in history.operations() {
             let is_init = operation.function == Function::Init;
             if is_init && let Some(before) = init.replace(id) {
-                return Err(CheckError(format!("T{} and T{} are both an init", before.0, id.0)));
+                return Err(CheckError(format!("T{} and T{} are both :init", before.0, id.0)));
             }
             for step in history.steps_of(operation) {
                 universe.take_step(history, id, step)?;
@@ -148,14 +151,15 @@ impl Universe {
             _ => {
                 let words = history.describe(id);
                 Err(CheckError(format!(
-                    "closed-predicate knows writes, inserts, deletes and reads; {words} is \
-                     something else"
+                    "closed-predicate supports only writes, inserts, deletes and reads: \
+                     {words}"
                 )))
             }
         }
     }
 
-    /// Orders what the init wrote before the change of the key, wherever it stands.
+    /// Moves each version written by `init` before the key's change, wherever `init` appears in the
+    /// history.
     fn put_first(&mut self, history: &History, init: OperationId) {
         for step in history.steps_of(history.operation(init)) {
             let versions = &mut self.keys[step.key.0 as usize];
@@ -171,7 +175,7 @@ impl Universe {
         let writers = self.versions(key).all.iter().filter_map(|version| version.writer);
         let writers: Vec<String> = writers.map(|id| format!("T{}", id.0)).collect();
         CheckError(format!(
-            "{} change {}; a closed-predicate history changes each key once, to a new value",
+            "{} change {}; a closed-predicate history must change each key at most once, to a new value",
             writers.join(" and "),
             history.key_name(key)
         ))
@@ -182,7 +186,7 @@ impl Universe {
     }
 }
 
-/// A step that reads, within its transaction.
+/// A read step and the transaction that contains it.
 #[derive(Clone, Copy)]
 struct Reading<'a> {
     id: OperationId,
@@ -191,7 +195,8 @@ struct Reading<'a> {
 }
 
 impl Reading<'_> {
-    /// What the transaction itself made of a key in earlier steps; nil where it deleted it.
+    /// Returns the value that the transaction itself last wrote to `key` before this step (nil for
+    /// a delete), or `None` if it has not changed the key.
     fn own(&self, key: KeyId) -> Option<Atom> {
         let change = |step: &&PackedStep| {
             step.key == key && matches!(step.kind, StepKind::Write | StepKind::Delete)
@@ -200,15 +205,15 @@ impl Reading<'_> {
     }
 }
 
-/// A dependency and the key that shows it.
+/// A dependency edge, with the key and version needed to explain it.
 struct Dependency {
     from: OperationId,
     to: OperationId,
     reason: EdgeReason,
     key: KeyId,
-    /// The place of the version that was read or written over.
+    /// The index of the version that was read or overwritten.
     place: usize,
-    /// Where a predicate read shows it.
+    /// The predicate, if the dependency comes from a predicate read.
     predicate: Option<Predicate>,
 }
 
@@ -250,13 +255,13 @@ impl Checker<'_> {
         };
         let mut seen: BTreeMap<KeyId, Atom> = BTreeMap::new();
         for [key, value] in rows {
-            let key = history.find_key(*key).expect("a history knows the keys of its rows");
+            let key = history.find_key(*key).expect("the keys of returned rows are indexed");
             seen.insert(key, *value);
             if predicate.matches(*value) {
                 self.take_value(reading, key, *value, Some(*predicate));
             } else {
                 let words = format!(
-                    "{} of {} does not match the predicate by which T{} read it",
+                    "value {} of {} does not match the predicate of T{}",
                     self.text(*value),
                     self.history.key_name(key),
                     id.0
@@ -271,7 +276,8 @@ impl Checker<'_> {
         }
     }
 
-    /// A read of a key, alone or as a row of a predicate read, gave a value.
+    /// Records the dependencies or anomalies implied by reading `value` from `key`, either directly
+    /// or as a row of a predicate read.
     fn take_value(
         &mut self,
         reading: Reading<'_>,
@@ -292,7 +298,8 @@ impl Checker<'_> {
             true => match versions.only(Atom::is_nil) {
                 Some(place) => Some(place),
                 None if versions.all[versions.first..].iter().any(|v| v.value.is_nil()) => return,
-                // The init is denied: it must have come after.
+                // The read missed the initial value, so it saw the unborn version and precedes
+                // `:init`.
                 None => Some(0),
             },
         };
@@ -302,7 +309,7 @@ impl Checker<'_> {
         };
         if versions.all[place].writer == Some(id) {
             let words = format!(
-                "T{} read {} of {} before it wrote it",
+                "T{} read {} from {} before writing it",
                 id.0,
                 self.text(value),
                 self.history.key_name(key)
@@ -317,7 +324,7 @@ impl Checker<'_> {
         }
     }
 
-    /// A predicate read did not return a key.
+    /// Records the dependencies or anomalies implied by a predicate read that did not return `key`.
     fn take_absence(&mut self, reading: Reading<'_>, key: KeyId, predicate: Predicate) {
         let id = reading.id;
         if let Some(own) = reading.own(key) {
@@ -328,14 +335,20 @@ impl Checker<'_> {
         }
         let versions = self.universe.versions(key);
         if versions.all[versions.first..].iter().all(|v| predicate.matches(v.value)) {
-            let words = format!("all versions of {} match", self.history.key_name(key));
+            let words = format!(
+                "{} was not returned, but all its versions match",
+                self.history.key_name(key)
+            );
             self.add(AnomalyKind::PredicateReadMiss, vec![id], words);
             return;
         }
         let Some(place) = versions.only(|value| !predicate.matches(value)) else { return };
         if versions.all[place].writer == Some(id) {
-            let words =
-                format!("T{} read {} before it changed it", id.0, self.history.key_name(key));
+            let words = format!(
+                "T{} saw its change to {} before making it",
+                id.0,
+                self.history.key_name(key)
+            );
             self.add(AnomalyKind::FutureRead, vec![id], words);
             return;
         }
@@ -351,7 +364,7 @@ impl Checker<'_> {
         }
     }
 
-    /// The reader of a version comes after its writer.
+    /// Adds a wr edge from the writer of version `position` of `key` to the reader `to`.
     fn depend(&mut self, to: OperationId, key: KeyId, place: usize, predicate: Option<Predicate>) {
         if let Some(from) = self.universe.versions(key).all[place].writer {
             let reason = EdgeReason::WriteRead;
@@ -365,7 +378,7 @@ impl Checker<'_> {
 
     fn add_internal(&mut self, id: OperationId, key: KeyId, own: Atom) {
         let (key, own) = (self.history.key_name(key), self.text(own));
-        let words = format!("T{} should have read {key} as {own}, after its own steps", id.0);
+        let words = format!("T{} should have read {key} as {own}, given its earlier steps", id.0);
         self.add(AnomalyKind::Internal, vec![id], words);
     }
 
@@ -377,7 +390,7 @@ impl Checker<'_> {
                 self.add(AnomalyKind::G1a, vec![by, id], words);
             }
             None => {
-                let words = format!("nobody wrote {text} to {name}");
+                let words = format!("{text} was never written to {name}");
                 self.add(AnomalyKind::GarbageRead, vec![id], words);
             }
         }
@@ -394,23 +407,25 @@ impl Checker<'_> {
         let versions = &self.universe.versions(edge.key).all;
         let state = |place: usize| match versions[place] {
             Version { value, .. } if !value.is_nil() => self.text(value),
-            Version { writer: None, .. } => "not there yet".to_string(),
+            Version { writer: None, .. } => "absent".to_string(),
             Version { .. } => "deleted".to_string(),
         };
         let read = match edge.predicate {
             None => format!("read {name} as {}", state(edge.place)),
             Some(predicate) => {
                 let question = predicate.words(&self.history.names);
-                format!("read {question} and so chose {name} as {}", state(edge.place))
+                format!("read {question}, observing {name} as {}", state(edge.place))
             }
         };
         match reason {
-            EdgeReason::WriteRead => format!("T{} {read}, by T{}", to.0, from.0),
+            EdgeReason::WriteRead => format!("T{} {read}, as written by T{}", to.0, from.0),
             EdgeReason::WriteWrite => {
                 let (before, after) = (state(edge.place), state(edge.place + 1));
-                format!("T{} made {name} {after}, which T{} had made {before}", to.0, from.0)
+                format!("T{} set {name} to {after} after T{} set it to {before}", to.0, from.0)
             }
-            _ => format!("T{} {read}, which T{} made {}", from.0, to.0, state(edge.place + 1)),
+            _ => {
+                format!("T{} {read}, which T{} changed to {}", from.0, to.0, state(edge.place + 1))
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! From the edges of a history to its cyclic anomalies.
+//! Builds the dependency graph of a history and reports its cycles as anomalies.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,8 @@ const ALL: Mask = Mask::of(&[
     EdgeReason::Realtime,
 ]);
 
-/// Finds all cyclic anomalies of a history whose data dependencies are `edges`, without words.
+/// Adds real-time edges to the data dependencies in `edges`, and returns the cyclic anomalies with
+/// the graph's statistics. The anomalies have no explanation text yet.
 pub(super) fn cyclic_anomalies(
     history: &History,
     mut edges: Vec<EdgeList>,
@@ -39,8 +40,8 @@ pub(super) fn cyclic_anomalies(
     (found, statistics)
 }
 
-/// A component as a graph of its own, with the order of processes, which real time contains and
-/// which is therefore not in the large graph.
+/// Extracts the strongly connected component `part` as a separate graph and adds process-order
+/// edges. The full graph omits them, because real-time order implies process order.
 fn cut_out(history: &History, graph: &Graph, instants: &[u32], part: &[u32]) -> Component {
     let operation_count = part.partition_point(|&node| (node as usize) < history.operation_count());
     let mut edges = EdgeList::default();
@@ -58,13 +59,14 @@ fn cut_out(history: &History, graph: &Graph, instants: &[u32], part: &[u32]) -> 
         let operation = history.operation(OperationId(node));
         times.push((operation.invoked, operation.deadline()));
         processes.push(operation.process);
-        // A caller may let a process do two things at once; they have no order.
+        // Library callers may run concurrent operations on one process, and those are unordered.
         if let Some(&before) = last_of_process.get(&operation.process)
             && times[before as usize].1 < operation.invoked
         {
             edges.push(before, index as u32, EdgeReason::Process);
         }
-        // What nobody knows the end of may happen after what its process did next.
+        // An operation with an unknown outcome may take effect after the process's later
+        // operations.
         if operation.outcome == Outcome::Ok {
             last_of_process.insert(operation.process, index as u32);
         }

@@ -1,25 +1,26 @@
-//! What was found, in words.
+//! Generates the explanations of transactional anomalies.
 //!
-//! A broken database shows millions of anomalies, and few of them are told. So they are found
-//! without words, and only those that a verdict keeps as examples get them.
+//! A faulty database can produce millions of anomalies, of which only a few are printed. Operations
+//! and cycle edges are therefore described only for the examples that the verdict keeps.
 
 use crate::history::{History, OperationId};
 use crate::verdict::{
     Anomaly, AnomalyKind, CheckOptions, CycleEdge, EdgeReason, Model, Statistics, Verdict,
 };
 
-/// Says why one operation precedes another by their data.
+/// A callback that explains the data dependency of the given type from one operation to another.
 pub(super) type Explain<'a> = &'a dyn Fn(OperationId, OperationId, EdgeReason) -> String;
 
-/// Edges of a cycle that are told.
+/// Maximum number of edges explained per cycle.
 const EDGES_MAX: usize = 40;
 
-/// An anomaly that is no cycle: the operations that show it and the reason.
+/// Creates a noncyclic anomaly from the operations involved and a one-line reason.
 pub(super) fn anomaly(kind: AnomalyKind, operations: Vec<OperationId>, reason: String) -> Anomaly {
     Anomaly { kind, operations, story: vec![reason], cycle: Vec::new() }
 }
 
-/// The verdict on transactions, its examples with their operations and reasons in words.
+/// Builds the verdict for a transactional history and adds descriptions of the operations and cycle
+/// edges to each example anomaly.
 pub(super) fn tell(
     history: &History,
     found: Vec<Anomaly>,

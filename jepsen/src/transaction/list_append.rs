@@ -1,7 +1,9 @@
-//! List-append: transactions append unique elements to lists and read whole lists.
+//! The list-append checker, for transactions that append unique elements to lists and read whole
+//! lists.
 //!
-//! A read of `[1 2 4]` shows that the appends of 1, 2 and 4 came in this order and that no other
-//! append of the key came before it. So of each key the longest list read gives
+//! A read of `[1 2 4]` shows that 1, 2 and 4 were appended in that order, with no other append to
+//! the key before or between them. The longest list read from each key therefore gives its version
+//! order, and with it these dependencies:
 //!
 //! ```text
 //!   ww  the writer of an element ─▶ the writer of the next
@@ -9,8 +11,8 @@
 //!   rw  the reader of a list ─▶ the writer of the element after its last
 //! ```
 //!
-//! An element that no read shows, although its operation was acknowledged, comes after all that
-//! any read shows; only the order among such elements is unknown.
+//! A committed append that no read observed is ordered after all observed elements. The order among
+//! such appends is unknown.
 
 use std::ops::Range;
 
@@ -25,10 +27,11 @@ use crate::history::{Atom, History, KeyId, OperationId, Outcome, PackedStep, Ste
 use crate::parallel::{map_parts, ranges};
 use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, EdgeReason, Verdict};
 
-/// Checks a history of appends and list reads.
+/// Checks a history of appends and list reads for isolation anomalies.
 ///
 /// # Errors
-/// Where an operation does anything else, or two append the same element to the same key.
+/// Fails if the history has any other step, or if two appends that did not fail add the same
+/// element to one key.
 pub fn check_list_append(history: &History, options: &CheckOptions) -> Result<Verdict, CheckError> {
     refuse_others(history)?;
     let versions = ListVersions::new(history)?;
@@ -54,7 +57,7 @@ fn refuse_others(history: &History) -> Result<(), CheckError> {
             if !fits {
                 let words = history.describe(id);
                 return Err(CheckError(format!(
-                    "list-append knows appends and reads of lists; {words} is something else"
+                    "list-append supports only appends and list reads: {words}"
                 )));
             }
         }
@@ -67,22 +70,23 @@ struct Checker<'a> {
     versions: ListVersions,
 }
 
-/// A first read of a key in a transaction, without what the transaction appended itself before.
+/// The result of a transaction's first read of a key, without the transaction's own earlier
+/// appends.
 #[derive(Clone, Copy)]
 enum ExternalRead {
-    /// The first so many elements of the longest list.
+    /// A prefix of the key's longest list, with this length.
     Prefix(usize),
-    /// A list that is no prefix, by its last element.
+    /// A list that diverges from the longest list, represented by its last element.
     Stray(Option<Atom>),
 }
 
-/// A list of a key, by its length, that an operation read and appended to.
+/// A read-modify-write, as `(key, length of the list read, operation)`.
 type Update = (KeyId, u32, OperationId);
 
 impl Checker<'_> {
-    /// The external version that the read at `index` shows; `None` where it is not the first read
-    /// of its key, is no read, or does not end in what the transaction appended before, so that
-    /// nobody knows what came from outside.
+    /// Returns the version written by other transactions that step `index` read. Returns `None` if
+    /// the step is not the first read of its key, or if the result does not end with the
+    /// transaction's own appends, so that the external part cannot be identified.
     fn external_read(&self, steps: &[PackedStep], index: usize) -> Option<ExternalRead> {
         let step = &steps[index];
         let elements = self.history.elements(step)?;
@@ -102,7 +106,8 @@ impl Checker<'_> {
         })
     }
 
-    /// All dependencies, and how many are left out because they were too many.
+    /// Returns all data dependencies, and the number of anti-dependencies omitted because of the
+    /// per-version limit.
     fn edges(&self, threads: usize) -> (Vec<EdgeList>, usize) {
         let reads = ranges(self.history.operation_count() as u32, threads);
         let mut lists = map_parts(reads, |range| self.read_edges(range));
@@ -151,7 +156,8 @@ impl Checker<'_> {
         edges
     }
 
-    /// The last operation whose append a read shows, aborted ones left out.
+    /// Returns the writer of the last element that a read observed, skipping elements with an
+    /// aborted or unknown writer.
     fn writer_of_version(&self, key: KeyId, read: ExternalRead) -> Option<OperationId> {
         match read {
             ExternalRead::Prefix(length) => {
@@ -162,8 +168,8 @@ impl Checker<'_> {
         }
     }
 
-    /// The first operation that changed what was read, other than the reader and the writer whose
-    /// intermediate version it was.
+    /// Returns the operation that appended next after the version that was read, skipping further
+    /// appends by that version's own writer. Returns `None` if it is unknown or is `reader` itself.
     fn next_writer(
         &self,
         key: KeyId,
@@ -178,7 +184,8 @@ impl Checker<'_> {
         (next != reader).then_some(next)
     }
 
-    /// From the readers of all that is known of a key to what was appended unseen.
+    /// Returns the rw edges from the readers of each key's last observed version to its unobserved
+    /// appends, and the number of edges omitted.
     fn unread_edges(&self) -> (EdgeList, usize) {
         let mut edges = EdgeList::default();
         if self.keys().all(|key| self.versions.unread(key).is_empty()) {
@@ -221,7 +228,8 @@ impl Checker<'_> {
         found
     }
 
-    /// What single operations of a range show, and the versions that they read and changed.
+    /// Checks each read of the committed operations in `range`. Returns the anomalies and the
+    /// read-modify-writes, which are needed to detect lost updates.
     fn find_in_reads(&self, range: Range<u32>) -> (Vec<Anomaly>, Vec<Update>) {
         let mut found = Vec::new();
         let mut updates: Vec<Update> = Vec::new();
@@ -246,7 +254,8 @@ impl Checker<'_> {
         (found, updates)
     }
 
-    /// Duplicates, elements nobody wrote, and elements of failed operations.
+    /// Reports duplicate elements, elements that were never appended, and elements of failed
+    /// operations (G1a) in one list read.
     fn find_in_list(&self, id: OperationId, step: &PackedStep, found: &mut Vec<Anomaly>) {
         let key = step.key;
         let elements = self.history.elements(step).unwrap_or_default();
@@ -268,11 +277,11 @@ impl Checker<'_> {
         let name = self.history.key_name(key);
         let text = |atom: Atom| self.history.names.text(atom);
         if let Some(element) = odd[0] {
-            let words = format!("{} is twice in the list of {name}", text(element));
+            let words = format!("{} appears more than once in {name}", text(element));
             found.push(anomaly(AnomalyKind::DuplicateElements, vec![id], words));
         }
         if let Some(element) = odd[1] {
-            let words = format!("nobody appended {} to {name}", text(element));
+            let words = format!("{} was never appended to {name}", text(element));
             found.push(anomaly(AnomalyKind::GarbageRead, vec![id], words));
         }
         if let Some(element) = odd[2] {
@@ -283,7 +292,8 @@ impl Checker<'_> {
         }
     }
 
-    /// The first duplicate, unwritten and aborted element of a list.
+    /// Returns one duplicate, one unwritten and one aborted element of a list, in that order, where
+    /// they exist.
     fn oddities_of(&self, key: KeyId, elements: &[Atom]) -> [Option<Atom>; 3] {
         let mut sorted = elements.to_vec();
         sorted.sort_unstable();
@@ -294,7 +304,8 @@ impl Checker<'_> {
         [duplicate, by(Writer::NOBODY), by(Writer::ABORTED)]
     }
 
-    /// A read that contradicts what its own transaction read, wrote or will write.
+    /// Reports a read that observes its transaction's later append, or that contradicts the
+    /// transaction's earlier reads and appends.
     fn find_internal(
         &self,
         id: OperationId,
@@ -313,7 +324,7 @@ impl Checker<'_> {
         if let Some(later) = future {
             let element = self.history.names.text(later.atom());
             let words = format!(
-                "T{} read {element} of {} before it appended it",
+                "T{} read {element} from {} before appending it",
                 id.0,
                 self.history.key_name(step.key)
             );
@@ -340,7 +351,7 @@ impl Checker<'_> {
         if !fits {
             let expected = [known.unwrap_or_default(), &own].concat();
             let words = format!(
-                "T{} should have read {} {}{}, after its own steps",
+                "T{} should have read {} {}{}, given its earlier steps",
                 id.0,
                 self.history.key_name(step.key),
                 if known.is_some() { "as " } else { "ending in " },
@@ -350,7 +361,8 @@ impl Checker<'_> {
         }
     }
 
-    /// G1b: the last element was not the last its writer appended.
+    /// Reports G1b if the last element read is not the final one that its writer appended to the
+    /// key.
     fn find_intermediate(
         &self,
         id: OperationId,
@@ -377,7 +389,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Elements of one transaction that are not in the order in which it appended them.
+    /// Reports an element that appears without the element that its transaction appended to the key
+    /// just before it.
     fn find_disordered(&self, found: &mut Vec<Anomaly>) {
         for key in self.keys() {
             let longest = self.history.longest(key);
@@ -394,7 +407,8 @@ impl Checker<'_> {
                 else {
                     continue;
                 };
-                // What others put in between is told as a cycle.
+                // Appends of other transactions between the two elements are reported as a cycle
+                // instead.
                 if !longest[..place].contains(&before) {
                     let text = |atom| self.history.names.text(atom);
                     let words = format!(
@@ -430,7 +444,7 @@ impl Checker<'_> {
         for (key, id) in strays {
             let operations = longest[key.0 as usize].into_iter().chain([id]).collect();
             let words =
-                format!("neither list of {} begins with the other", self.history.key_name(key));
+                format!("neither read of {} is a prefix of the other", self.history.key_name(key));
             found.push(anomaly(AnomalyKind::IncompatibleOrder, operations, words));
         }
     }
@@ -449,7 +463,7 @@ impl Checker<'_> {
             let element = self.history.longest(key)[first];
             let aborted = self.versions.aborted_by(key, element);
             let words = format!(
-                "T{} appended to {} on top of {}, which failed",
+                "T{} appended to {} after {}, whose append failed",
                 committed.0,
                 self.history.key_name(key),
                 self.history.names.text(element)
@@ -466,7 +480,7 @@ impl Checker<'_> {
             let operations: Vec<OperationId> = same.iter().map(|update| update.2).collect();
             let list = &self.history.longest(same[0].0)[..same[0].1 as usize];
             let words = format!(
-                "all of them read {} as {} and appended to it",
+                "these transactions all read {} as {} and appended to it",
                 self.history.key_name(same[0].0),
                 self.history.list_words(list)
             );
@@ -474,7 +488,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Why `from` precedes `to`: finds the steps again that made the edge.
+    /// Explains the edge of type `reason` from `from` to `to` by finding the steps that produced
+    /// it.
     fn explain(&self, from: OperationId, to: OperationId, reason: EdgeReason) -> String {
         let steps_of = |id| self.history.steps_of(self.history.operation(id));
         let (before, after) = (steps_of(from), steps_of(to));
@@ -527,14 +542,14 @@ impl Checker<'_> {
                 let shown = appended.iter().rev().find(|value| list.contains(value));
                 let shown = shown.copied().map_or_else(String::new, text);
                 let name = self.history.key_name(step.key);
-                return format!("T{} read {shown} of {name}, which T{} appended", to.0, from.0);
+                return format!("T{} read {shown} from {name}, which T{} appended", to.0, from.0);
             }
         }
         format!("T{} precedes T{}", from.0, to.0)
     }
 
-    /// Whether `next` is the first element after `element` in the versions of a key, those of the
-    /// same and of failed operations left out.
+    /// Returns whether the writer of `next` directly follows the writer of `element` in the key's
+    /// version order, ignoring failed operations.
     fn follows(&self, key: KeyId, element: Atom, next: Atom) -> bool {
         let longest = self.history.longest(key);
         let Some(place) = longest.iter().position(|&other| other == element) else { return false };

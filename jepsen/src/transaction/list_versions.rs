@@ -1,10 +1,10 @@
-//! The versions of every list: which operation appended each element, in the order of the longest
-//! list that was read.
+//! The version order of each list: the operation that appended each element of the longest list
+//! read.
 //!
 //! ```text
 //!   key x: longest list read [1 2 4]          appends of x sorted by element
 //!          writers           [T0 T3 T5]       1→T0 2→T3 3→T4 4→T5
-//!          never read        3 by T4: after all of [1 2 4], since they do not hold it
+//!          never read        3 by T4: ordered after [1 2 4], which does not contain it
 //! ```
 
 use std::collections::BTreeSet;
@@ -13,7 +13,8 @@ use super::writers::{Write, Writer, Writers};
 use crate::history::{Atom, History, KeyId, OperationId, Outcome, StepKind};
 use crate::verdict::CheckError;
 
-/// What is odd about the versions of a key: the first place in its longest list.
+/// The positions of the first aborted, unwritten and duplicate element in a key's longest list, or
+/// `NO_POSITION` where there is none.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Oddities {
     pub first_aborted: u32,
@@ -23,22 +24,25 @@ pub(super) struct Oddities {
 
 const NOWHERE: u32 = u32::MAX;
 
+/// The inferred version order of every key in a list-append history.
 pub(super) struct ListVersions {
     appends: Writers,
     writer_starts: Vec<u32>,
-    /// By key, in the order of its longest list.
+    /// The writer of each element of each key's longest list, concatenated in key order.
     writers: Vec<Writer>,
     pub oddities: Vec<Oddities>,
-    /// For each key, how many elements of its longest list all reads agree on. What comes after is
-    /// the order of some reads only, and nothing is inferred from it.
+    /// For each key, the length of the prefix of its longest list that no read contradicts. No
+    /// version order is inferred beyond this prefix.
     agreed: Vec<u32>,
-    /// For each key, certain operations whose last append no read shows.
+    /// For each key, the committed operations whose last append to it was never read.
     unread: Vec<Vec<OperationId>>,
 }
 
 impl ListVersions {
+    /// Infers the version order of every key.
+    ///
     /// # Errors
-    /// As [`Writers::new`].
+    /// See [`Writers::new`].
     pub fn new(history: &History) -> Result<ListVersions, CheckError> {
         let appends = Writers::new(history, StepKind::Append)?;
         let keys = history.key_count();
@@ -61,18 +65,18 @@ impl ListVersions {
         Ok(ListVersions { appends, writer_starts, writers, oddities, agreed, unread: unread_of })
     }
 
-    /// The writers of a key's longest list.
+    /// Returns the writer of each element of the key's longest list.
     pub fn writers(&self, key: KeyId) -> &[Writer] {
         let key = key.0 as usize;
         &self.writers[self.writer_starts[key] as usize..self.writer_starts[key + 1] as usize]
     }
 
-    /// The writers of what all reads of a key agree on.
+    /// Returns the writers of the prefix of the key's longest list that no read contradicts.
     pub fn agreed(&self, key: KeyId) -> &[Writer] {
         &self.writers(key)[..self.agreed[key.0 as usize] as usize]
     }
 
-    /// Operations that certainly appended to the key, last, what no read shows.
+    /// Returns the committed operations whose last append to `key` was never read.
     pub fn unread(&self, key: KeyId) -> &[OperationId] {
         &self.unread[key.0 as usize]
     }
@@ -81,13 +85,13 @@ impl ListVersions {
         self.appends.writer(key, value)
     }
 
-    /// The failed operation that appended a value.
+    /// Returns the operation that appended `value` to `key` if that operation failed.
     pub fn aborted_by(&self, key: KeyId, value: Atom) -> Option<OperationId> {
         self.appends.aborted_by(key, value)
     }
 }
 
-/// For each key, the length of the longest list that begins all lists that fit.
+/// Returns, for each key, the length of the prefix of its longest list that no read contradicts.
 fn agreed(history: &History) -> Vec<u32> {
     let keys = (0..history.key_count() as u32).map(KeyId);
     let mut agreed: Vec<u32> = keys.map(|key| history.longest(key).len() as u32).collect();
@@ -106,7 +110,8 @@ fn agreed(history: &History) -> Vec<u32> {
     agreed
 }
 
-/// Adds the writers of the longest list and marks the appends that are in it.
+/// Pushes the writer of each element of `longest` onto `writers`, marks the observed appends in
+/// `is_read`, and returns the positions of the first invalid elements.
 fn follow(
     longest: &[Atom],
     of_key: &[Write],
@@ -139,11 +144,13 @@ fn follow(
     oddities
 }
 
-/// The certain operations whose last element of the key is unread, each once.
+/// Returns the committed operations whose last append to the key was never read, sorted and without
+/// duplicates.
 fn unread(history: &History, of_key: &[Write], is_read: &[bool]) -> Vec<OperationId> {
     let mut unread: Vec<OperationId> = Vec::new();
     for (index, append) in of_key.iter().enumerate() {
-        // Of equal elements, which a failed operation leaves behind, the first stands for all.
+        // An element appears several times if it was retried after a failure. The first entry
+        // represents all of them.
         let is_same = index > 0 && of_key[index - 1].value == append.value;
         if is_read[index] || is_same {
             continue;

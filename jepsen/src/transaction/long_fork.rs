@@ -1,12 +1,13 @@
-//! Long fork: every key is written once, and two reads must not see two writes in opposite orders.
+//! The long-fork checker. Every key is written once, and no two reads may observe two writes in
+//! opposite orders.
 //!
 //! ```text
 //!   T1 writes x    T2 writes y    T3 reads x, not y    T4 reads y, not x
 //! ```
 //!
-//! That is what parallel snapshot isolation allows and snapshot isolation does not (Sovran et al.,
-//! *Transactional storage for geo-replicated systems*, 2011). For each pair of keys the first read
-//! of either kind is remembered, so a read of `k` keys costs `k²`.
+//! Parallel snapshot isolation allows this anomaly, and snapshot isolation forbids it (Sovran et
+//! al., *Transactional storage for geo-replicated systems*, 2011). The checker records the first
+//! read of each ordered pair of keys, so a read of `k` keys takes O(k²) time.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +15,11 @@ use super::explain::{anomaly, tell};
 use crate::history::{Atom, History, KeyId, OperationId, Outcome, PackedStep, StepKind};
 use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, Statistics, Verdict};
 
-/// Checks a history of single writes and of reads of several keys.
+/// Checks a history of single-key writes and multi-key reads for long forks, aborted reads and
+/// garbage reads.
 ///
 /// # Errors
-/// Where a key is written twice, or an operation is neither a write nor a read.
+/// Fails if a key has two writes that did not fail, or if a step is neither a write nor a read.
 pub fn check_long_fork(history: &History, options: &CheckOptions) -> Result<Verdict, CheckError> {
     let written = writes(history)?;
     let found = find(history, &written);
@@ -29,14 +31,15 @@ pub fn check_long_fork(history: &History, options: &CheckOptions) -> Result<Verd
     Ok(tell(history, found, statistics, options, &|_, _, _| String::new()))
 }
 
-/// The one write of a key.
+/// The single write to a key.
 #[derive(Clone, Copy)]
 struct Written {
     by: OperationId,
     value: Atom,
 }
 
-/// The write of each key that has one. One that failed counts where no other follows.
+/// Returns the write to each key, if there is one. A failed write is returned only if the key has
+/// no other kind.
 fn writes(history: &History) -> Result<Vec<Option<Written>>, CheckError> {
     let mut written: Vec<Option<Written>> = vec![None; history.key_count()];
     let has_failed = |id: OperationId| history.operation(id).outcome == Outcome::Fail;
@@ -48,7 +51,7 @@ fn writes(history: &History) -> Result<Vec<Option<Written>>, CheckError> {
                 (StepKind::Write, Some(before)) if !has_failed(before.by) && !has_failed(id) => {
                     let key = history.key_name(step.key);
                     return Err(CheckError(format!(
-                        "T{} and T{} both write {key}; a long-fork history writes each key once",
+                        "T{} and T{} both write {key}; a long-fork history must write each key once",
                         before.by.0, id.0
                     )));
                 }
@@ -64,12 +67,14 @@ fn writes(history: &History) -> Result<Vec<Option<Written>>, CheckError> {
     Ok(written)
 }
 
-/// Two keys of which one operation saw the write of the first and not that of the second.
+/// A pair of keys for which one operation observed the write to the first but not the write to the
+/// second.
 type Pair = (KeyId, KeyId);
 
 fn find(history: &History, written: &[Option<Written>]) -> Vec<Anomaly> {
     let mut found = Vec::new();
-    // The first operation that saw a pair; `None` once a fork of it was told.
+    // The first operation that observed each pair, or `None` once a fork on the pair has been
+    // reported.
     let mut seen: BTreeMap<Pair, Option<OperationId>> = BTreeMap::new();
     for (id, steps) in history.committed() {
         let reads = steps.iter().filter(|step| step.kind == StepKind::Read);
@@ -88,7 +93,8 @@ fn find(history: &History, written: &[Option<Written>]) -> Vec<Anomaly> {
     found
 }
 
-/// What is wrong with the value that was read, if it is not the one that was written.
+/// Returns a garbage-read or G1a anomaly if `step` read a value that was never written or whose
+/// write failed.
 fn unwritten(
     history: &History,
     id: OperationId,
@@ -97,7 +103,9 @@ fn unwritten(
 ) -> Option<Anomaly> {
     let text = history.names.text(step.atom());
     match written[step.key.0 as usize].filter(|written| written.value == step.atom()) {
-        None => Some(anomaly(AnomalyKind::GarbageRead, vec![id], format!("nobody wrote {text}"))),
+        None => {
+            Some(anomaly(AnomalyKind::GarbageRead, vec![id], format!("{text} was never written")))
+        }
         Some(Written { by, .. }) if history.operation(by).outcome == Outcome::Fail => {
             let words = format!("{text} was written by a failed operation");
             Some(anomaly(AnomalyKind::G1a, vec![by, id], words))
@@ -106,7 +114,8 @@ fn unwritten(
     }
 }
 
-/// The second operation saw the pair, and the first saw it the other way round.
+/// Builds the long-fork anomaly in which `second` observed `one` without `other`, and `first`
+/// observed the opposite.
 fn fork(
     history: &History,
     (one, other): Pair,

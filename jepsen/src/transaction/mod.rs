@@ -1,16 +1,17 @@
-//! Histories of transactions: the graph of what depends on what, and the cycles in it.
+//! Checkers for transactional histories, which infer a dependency graph and search it for cycles.
 //!
 //! ```text
 //! history ─▶ versions of each key ─▶ edges ww, wr, rw ─┐
-//!         └▶ instants of real time ────────────────────┴▶ components ─▶ cycles ─▶ verdict
+//!         └▶ real-time edges ──────────────────────────┴▶ components ─▶ cycles ─▶ verdict
 //! ```
 //!
-//! Three workloads give versions: [`list_append`], where every read shows the order of all writes
-//! before it, [`rw_register`], where only some of the order can be known, and
-//! [`closed_predicate`], where each key changes once and reads may ask for all that match. What they
-//! find has no words until [`story`] tells the examples that a verdict keeps. Follows Kingsbury and
-//! Alvaro, *Elle: Inferring Isolation Anomalies from Experimental Observations* (2020), and Adya,
-//! *Weak Consistency* (1999).
+//! Three workloads allow a version order to be inferred. In [`list_append`], every read reveals the
+//! order of all earlier writes. In [`rw_register`], only a partial order is known. In
+//! [`closed_predicate`], each key changes once and reads may use predicates. Full explanations are
+//! generated only for the anomalies that the verdict keeps as examples.
+//!
+//! The approach follows Kingsbury and Alvaro, *Elle: Inferring Isolation Anomalies from
+//! Experimental Observations* (2020), and Adya, *Weak Consistency* (1999).
 
 mod closed_predicate;
 mod cycles;
@@ -30,7 +31,7 @@ pub use rw_register::check_rw_register;
 
 use crate::history::PackedStep;
 
-/// Whether an earlier step of the transaction is on the same key.
+/// Returns whether an earlier step of the transaction accesses the same key as step `index`.
 pub(crate) fn is_repeated(steps: &[PackedStep], index: usize) -> bool {
     steps[..index].iter().any(|earlier| earlier.key == steps[index].key)
 }

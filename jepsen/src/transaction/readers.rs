@@ -1,15 +1,15 @@
-//! The anti-dependencies of one version: from all who read it to all who wrote over it.
+//! Anti-dependencies from the readers of a version to the transactions that overwrote it.
 
 use crate::graph::EdgeList;
 use crate::history::{History, OperationId};
 use crate::verdict::EdgeReason;
 
-/// Where readers and writers of one version make more edges than this, only the writers that ended
-/// first take part: in real time those are the first to be missed.
+/// Limit on the anti-dependencies of one version. Above it, only the writers that completed first
+/// get edges, because a stale read is most likely to violate real-time order against them.
 const EDGES_MAX: usize = 1 << 16;
 
-/// Relates the readers of a version to those who wrote over it, and returns how many edges are left
-/// out because they were too many.
+/// Adds an rw edge from each reader of a version to each of the `writers` that overwrote it.
+/// Returns the number of edges omitted because of `EDGES_MAX`.
 pub(super) fn relate(
     history: &History,
     readers: &[OperationId],

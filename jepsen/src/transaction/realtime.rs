@@ -1,9 +1,9 @@
-//! Real time as a chain of instants.
+//! Encodes real-time order with a linear number of edges.
 //!
-//! That every operation precedes all that began after it ended would be a quadratic number of
-//! edges, and their transitive reduction still one for each pair of concurrent operations. An
-//! *instant* is placed before a beginning that follows an end; then four edges or fewer an
-//! operation have the same paths:
+//! Linking each operation to all that start after it completes takes a quadratic number of edges,
+//! and even the transitive reduction grows with the square of the concurrency. Instead, an
+//! auxiliary node called an *instant* is inserted before each invocation that follows a completion.
+//! The chain of instants gives the same reachability with at most four edges per operation:
 //!
 //! ```text
 //!   T1 ├────┤─┐               T3 ├───
@@ -14,8 +14,8 @@ use crate::graph::EdgeList;
 use crate::history::{History, NEVER, Outcome};
 use crate::verdict::EdgeReason;
 
-/// The edges of real time, and of each instant the event before it. The nodes of instants follow
-/// those of operations.
+/// Returns the real-time edges and, for each instant, the index of the event just before it.
+/// Instants are numbered after the operation nodes.
 pub(super) fn instants(history: &History) -> (EdgeList, Vec<u32>) {
     let mut edges = EdgeList::default();
     let mut moments: Vec<u32> = Vec::new();
@@ -30,7 +30,7 @@ pub(super) fn instants(history: &History) -> (EdgeList, Vec<u32>) {
         }
         if !ended.is_empty() {
             let instant = operation_count + moments.len() as u32;
-            // An end came before, so this is not the first event.
+            // A completion precedes this event, so `at` is at least 1.
             moments.push(at as u32 - 1);
             for before in ended.drain(..).chain(current) {
                 edges.push(before, instant, EdgeReason::Realtime);
@@ -44,7 +44,8 @@ pub(super) fn instants(history: &History) -> (EdgeList, Vec<u32>) {
     (edges, moments)
 }
 
-/// An event that matters: an operation and whether it is its end.
+/// An invocation or successful completion, packed as `operation << 1 | is_completion`. `OTHER`
+/// marks events that impose no order.
 #[derive(Clone, Copy)]
 struct Event(u32);
 

@@ -1,8 +1,8 @@
-//! Rw-register: transactions write unique values to registers and read them.
+//! The rw-register checker, for transactions that read registers and write unique values to them.
 //!
-//! A read shows which write it saw, but not what came before that. The order of versions is known
-//! only in part: nil comes before everything, and what a transaction read comes before what it
-//! wrote to the same key.
+//! A read identifies the write that it observed, but not the earlier versions. The version order is
+//! therefore partial: nil precedes every value, and a value that a transaction read precedes the
+//! value that it then wrote to the same key.
 //!
 //! ```text
 //!   T1: r x nil, w x 1        T2: r x 1, w x 2        versions nil ─▶ 1 ─▶ 2
@@ -20,17 +20,18 @@ use crate::graph::EdgeList;
 use crate::history::{Atom, History, KeyId, OperationId, Outcome, PackedStep, StepKind};
 use crate::verdict::{Anomaly, AnomalyKind, CheckError, CheckOptions, EdgeReason, Verdict};
 
-/// Checks a history of register writes and reads.
+/// Checks a history of register writes and reads for isolation anomalies.
 ///
 /// # Errors
-/// Where an operation does anything else, or two write the same value to the same key.
+/// Fails if the history has any other step, or if two writes that did not fail give one key the
+/// same value.
 pub fn check_rw_register(history: &History, options: &CheckOptions) -> Result<Verdict, CheckError> {
     for (id, operation) in history.operations() {
         for step in history.steps_of(operation) {
             if !matches!(step.kind, StepKind::Write | StepKind::Read | StepKind::ReadUnknown) {
                 let words = history.describe(id);
                 return Err(CheckError(format!(
-                    "rw-register knows writes and reads of registers; {words} is something else"
+                    "rw-register supports only register writes and reads: {words}"
                 )));
             }
         }
@@ -45,7 +46,7 @@ pub fn check_rw_register(history: &History, options: &CheckOptions) -> Result<Ve
     Ok(Verdict { edges_left_out, ..verdict })
 }
 
-/// What a committed transaction read of a key before it wrote it.
+/// A read that is a committed transaction's first access to the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ExternalRead {
     key: KeyId,
@@ -53,7 +54,7 @@ struct ExternalRead {
     reader: OperationId,
 }
 
-/// A version and the transaction that wrote the next one.
+/// An edge in the version order: transaction `next` overwrote `value` with `next_value`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Successor {
     key: KeyId,
@@ -65,11 +66,12 @@ struct Successor {
 struct Checker<'a> {
     history: &'a History,
     writers: Writers,
-    /// Sorted.
+    /// All external reads, sorted by key and value.
     reads: Vec<ExternalRead>,
-    /// Sorted. Of nil, those that follow nothing else.
+    /// The version order, sorted by key and value. It includes edges from nil to versions with no
+    /// other predecessor.
     successors: Vec<Successor>,
-    /// Keys whose versions go round in a cycle, with the transactions that say so.
+    /// The keys whose version order is cyclic, each with the transactions that form the cycle.
     cyclic: Vec<(KeyId, Vec<OperationId>)>,
 }
 
@@ -100,7 +102,8 @@ impl<'a> Checker<'a> {
                     continue;
                 }
                 let (key, value) = (step.key, step.atom());
-                // Its own value, read before it was written, comes from no other version.
+                // A read of the transaction's own later write is a future read and implies no
+                // dependency.
                 if self.writers.writer(key, value).operation() == Some(reader) {
                     continue;
                 }
@@ -124,7 +127,8 @@ impl<'a> Checker<'a> {
         &rest[..rest.partition_point(|read| (read.key, read.value) == (key, value))]
     }
 
-    /// Each version follows at most one other, so cycles are found by following back.
+    /// Finds the cycles in the version order. Each version has at most one predecessor, so
+    /// following predecessors is sufficient.
     fn find_cycles(&self) -> Vec<(KeyId, Vec<OperationId>)> {
         let mut before: Vec<(KeyId, Atom, Atom, OperationId)> =
             self.successors.iter().map(|s| (s.key, s.next_value, s.value, s.next)).collect();
@@ -145,14 +149,18 @@ impl<'a> Checker<'a> {
                 at = find(before[place].0, before[place].2);
             }
             let Some(end) = at.filter(|&place| visited[place] == walk) else { continue };
-            let from = path.iter().position(|&place| place == end).expect("it is on this path");
+            let from = path
+                .iter()
+                .position(|&place| place == end)
+                .expect("the node was visited on this path");
             let operations = path[from..].iter().rev().map(|&place| before[place].3).collect();
             cycles.push((before[end].0, operations));
         }
         cycles
     }
 
-    /// Nil comes before all versions; it is enough to say so of those that follow nothing else.
+    /// Orders nil before every version that has no other predecessor. The remaining versions follow
+    /// nil transitively.
     fn add_successors_of_nil(&mut self, cyclic: &BTreeSet<KeyId>) {
         let follows: BTreeSet<(KeyId, Atom)> =
             self.successors.iter().map(|s| (s.key, s.next_value)).collect();
@@ -180,7 +188,8 @@ impl<'a> Checker<'a> {
         self.successors.dedup();
     }
 
-    /// All dependencies, and how many are left out because they were too many.
+    /// Returns all data dependencies, and the number of anti-dependencies omitted because of the
+    /// per-version limit.
     fn edges(&self) -> (EdgeList, usize) {
         let mut edges = EdgeList::default();
         for read in &self.reads {
@@ -208,7 +217,7 @@ impl<'a> Checker<'a> {
         let mut found = Vec::new();
         for (key, operations) in &self.cyclic {
             let words = format!(
-                "each of them wrote {} over what another wrote",
+                "these transactions overwrote each other's versions of {}",
                 self.history.key_name(*key)
             );
             found.push(anomaly(AnomalyKind::CyclicVersions, operations.clone(), words));
@@ -241,7 +250,7 @@ impl<'a> Checker<'a> {
         let is_write = |other: &&PackedStep| other.key == key && other.kind == StepKind::Write;
         let mut later = steps[index..].iter().filter(is_write);
         if !value.is_nil() && later.any(|later| later.atom() == value) {
-            let words = format!("T{} read {text} of {name} before it wrote it", id.0);
+            let words = format!("T{} read {text} from {name} before writing it", id.0);
             push(AnomalyKind::FutureRead, vec![id], words);
             return;
         }
@@ -254,7 +263,7 @@ impl<'a> Checker<'a> {
             }
             let expected = self.history.names.text(earlier.atom());
             let words =
-                format!("T{} should have read {name} as {expected}, after its own steps", id.0);
+                format!("T{} should have read {name} as {expected}, given its earlier steps", id.0);
             push(AnomalyKind::Internal, vec![id], words);
         }
         if value.is_nil() {
@@ -262,21 +271,21 @@ impl<'a> Checker<'a> {
         }
         let writer = self.writers.writer(key, value);
         if writer == Writer::NOBODY {
-            push(AnomalyKind::GarbageRead, vec![id], format!("nobody wrote {text} to {name}"));
+            push(AnomalyKind::GarbageRead, vec![id], format!("{text} was never written to {name}"));
         } else if writer == Writer::ABORTED {
             let by: Vec<OperationId> = self.writers.aborted_by(key, value).into_iter().collect();
             let operations: Vec<OperationId> = by.into_iter().chain([id]).collect();
             let words = format!("{text} was written to {name} by a failed operation");
             push(AnomalyKind::G1a, operations.clone(), words);
             if steps[index..].iter().any(|later| is_write(&later)) {
-                let words = format!("T{} wrote {name} on top of {text}, which failed", id.0);
+                let words = format!("T{} overwrote aborted value {text} of {name}", id.0);
                 push(AnomalyKind::DirtyUpdate, operations, words);
             }
         } else if let Some(by) =
             writer.operation().filter(|&by| by != id && writer.is_intermediate())
         {
             let words =
-                format!("T{} read {text} of {name}, over which T{} wrote itself", id.0, by.0);
+                format!("T{} read {text} from {name}, an intermediate write of T{}", id.0, by.0);
             push(AnomalyKind::G1b, vec![by, id], words);
         }
     }
@@ -296,7 +305,7 @@ impl<'a> Checker<'a> {
         for same in updates.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1)).filter(|s| s.len() >= 2) {
             let operations = same.iter().map(|update| update.2).collect();
             let words = format!(
-                "all of them read {} as {} and wrote it",
+                "these transactions all read {} as {} and overwrote it",
                 self.history.key_name(same[0].0),
                 self.history.names.text(same[0].1)
             );
@@ -317,7 +326,7 @@ impl<'a> Checker<'a> {
                 let read = self.reads.iter().find(|r| r.reader == to && by_from(r.key, r.value));
                 read.map(|read| {
                     let (value, name) = (text(read.value), self.history.key_name(read.key));
-                    format!("T{} read {value} of {name}, which T{} wrote", to.0, from.0)
+                    format!("T{} read {value} from {name}, which T{} wrote", to.0, from.0)
                 })
             }
             (_, Some(s)) => {
@@ -325,7 +334,7 @@ impl<'a> Checker<'a> {
                 let verb = if reason == EdgeReason::WriteWrite { "wrote" } else { "read" };
                 let name = self.history.key_name(s.key);
                 Some(format!(
-                    "T{} {verb} {name} as {value}, over which T{} wrote {next}",
+                    "T{} {verb} {name} as {value}, which T{} overwrote with {next}",
                     from.0, to.0
                 ))
             }

@@ -1,37 +1,35 @@
-//! Who wrote each value of each key.
+//! An index from each key and value to the operation that wrote it.
 
 use crate::history::{Atom, History, KeyId, OperationId, Outcome, PackedStep, StepKind};
 use crate::verdict::CheckError;
 
-/// Who wrote a value, in one word: the operation, and whether it wrote to the key before and again.
+/// The writer of a value, packed into a `u32`: the operation ID, and two flags for whether the
+/// operation wrote the same key earlier and later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Writer(u32);
 
 impl Writer {
-    /// Nobody wrote it. Neither this nor the next has a bit for a repetition.
+    /// No operation wrote the value. Both flag bits are clear, as they are in `ABORTED`.
     pub const NOBODY: Writer = Writer(u32::MAX << 2);
-    /// Only an operation that failed.
+    /// Only failed operations wrote the value.
     pub const ABORTED: Writer = Writer((u32::MAX - 1) << 2);
 
     fn new(id: OperationId, is_repeat: bool, is_intermediate: bool) -> Writer {
-        assert!(
-            id.0 < Writer::ABORTED.0 >> 2,
-            "a history of transactions holds fewer than 2^30 of them"
-        );
+        assert!(id.0 < Writer::ABORTED.0 >> 2, "a history must have fewer than 2^30 transactions");
         Writer(id.0 << 2 | u32::from(is_repeat) << 1 | u32::from(is_intermediate))
     }
 
-    /// The operation, unless it is nobody or failed.
+    /// Returns the writing operation, or `None` for `UNWRITTEN` and `ABORTED`.
     pub fn operation(self) -> Option<OperationId> {
         (self.0 < Writer::ABORTED.0).then_some(OperationId(self.0 >> 2))
     }
 
-    /// Whether the operation wrote to the key before.
+    /// Returns whether the operation wrote the same key in an earlier step.
     pub fn is_repeat(self) -> bool {
         self.0 >> 1 & 1 == 1
     }
 
-    /// Whether the operation wrote to the key again.
+    /// Returns whether the operation wrote the same key again in a later step.
     pub fn is_intermediate(self) -> bool {
         self.0 & 1 == 1
     }
@@ -44,19 +42,19 @@ pub(super) struct Write {
     failed_by: Option<OperationId>,
 }
 
-/// All writes of a history, by key and value.
+/// All writes of a history, sorted by key and value.
 pub(super) struct Writers {
-    /// Where the writes of each key start; one more at the end.
+    /// The offset of each key's first write in `writes`, followed by the total number of writes.
     starts: Vec<u32>,
     writes: Vec<Write>,
 }
 
 impl Writers {
-    /// The writes of one kind of step.
+    /// Indexes all steps of type `kind` (writes or appends).
     ///
     /// # Errors
-    /// Where two operations that did not fail write the same value to the same key: then no read
-    /// says which of them it saw.
+    /// Fails if two writes that did not fail give one key the same value, because a read of that
+    /// value would be ambiguous.
     pub fn new(history: &History, kind: StepKind) -> Result<Writers, CheckError> {
         let (starts, mut writes) = writes_by_key(history, kind);
         for key in 0..history.key_count() {
@@ -67,7 +65,7 @@ impl Writers {
         Ok(Writers { starts, writes })
     }
 
-    /// The writes of a key, by value.
+    /// Returns the writes to `key`, sorted by value.
     pub fn of(&self, key: KeyId) -> &[Write] {
         let key = key.0 as usize;
         &self.writes[self.starts[key] as usize..self.starts[key + 1] as usize]
@@ -82,13 +80,13 @@ impl Writers {
         self.find(key, value).map_or(Writer::NOBODY, |write| write.writer)
     }
 
-    /// The failed operation that wrote a value.
+    /// Returns the operation that wrote `value` to `key` if that operation failed.
     pub fn aborted_by(&self, key: KeyId, value: Atom) -> Option<OperationId> {
         self.find(key, value).and_then(|write| write.failed_by)
     }
 }
 
-/// All writes, grouped by key in order of operations, and where each group starts.
+/// Returns the start offset of each key's group, and all writes grouped by key in operation order.
 fn writes_by_key(history: &History, kind: StepKind) -> (Vec<u32>, Vec<Write>) {
     let mut starts = vec![0u32; history.key_count() + 1];
     for (_, operation) in history.operations() {
@@ -128,14 +126,14 @@ fn writes_by_key(history: &History, kind: StepKind) -> (Vec<u32>, Vec<Write>) {
     (starts, writes)
 }
 
-/// Where an element was written again after a failure, makes all of its entries the one that did
-/// not fail.
+/// Resolves values that were retried after a failure by replacing all of their entries with the
+/// write that did not fail. Returns an error if more than one did not fail.
 fn settle_repeats(history: &History, key: KeyId, of_key: &mut [Write]) -> Result<(), CheckError> {
     for same in of_key.chunk_by_mut(|a, b| a.value == b.value).filter(|same| same.len() >= 2) {
         let done: Vec<OperationId> = same.iter().filter_map(|a| a.writer.operation()).collect();
         if let [first, second, ..] = done[..] {
             let who = match first == second {
-                true => format!("T{} writes twice", first.0),
+                true => format!("T{} repeatedly writes", first.0),
                 false => format!("T{} and T{} both write", first.0, second.0),
             };
             return Err(CheckError(format!(

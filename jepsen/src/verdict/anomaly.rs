@@ -1,38 +1,39 @@
-//! The kinds of anomalies, named as Elle names them, and one found anomaly with its story.
+//! Anomaly kinds, named as in Elle, and individual anomalies with their explanations.
 
 use std::fmt;
 
 use crate::history::OperationId;
 
-/// The shape of a cycle of dependencies, worst first.
+/// The class of a dependency cycle in Adya's terminology, from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum CycleClass {
-    /// Only writes over writes.
+    /// Only write-write dependencies: a write cycle.
     G0,
-    /// Writes and reads of writes.
+    /// Write-write and write-read dependencies: circular information flow.
     G1c,
-    /// Exactly one anti-dependency: a read skew.
+    /// Exactly one anti-dependency, as in read skew.
     GSingle,
-    /// As `GSingle`, the anti-dependency being of a predicate.
+    /// Exactly one anti-dependency, which is a predicate anti-dependency.
     GSinglePredicate,
-    /// Several anti-dependencies, no two in a row: a long fork.
+    /// Several anti-dependencies of which no two are adjacent, as in a long fork.
     GNonadjacent,
-    /// As `GNonadjacent`, with an anti-dependency of a predicate.
+    /// Like `GNonadjacent`, with at least one predicate anti-dependency.
     GNonadjacentPredicate,
-    /// Anti-dependencies in a row, all on single items: a write skew.
+    /// Adjacent anti-dependencies, all on individual items, as in write skew.
     G2Item,
-    /// As `G2Item`, with an anti-dependency of a predicate.
+    /// Like `G2Item`, with at least one predicate anti-dependency.
     G2,
 }
 
 impl CycleClass {
-    /// Whether an anti-dependency of a predicate is in the cycle.
+    /// Returns whether cycles of this class contain a predicate anti-dependency.
     pub(crate) fn has_predicate(self) -> bool {
         use CycleClass::{G2, GNonadjacentPredicate, GSinglePredicate};
         matches!(self, GSinglePredicate | GNonadjacentPredicate | G2)
     }
 
-    /// How bad it is, 0 the worst, whether of items or of predicates.
+    /// Returns the severity rank, where 0 is the most severe. The item and predicate forms of a
+    /// class have the same rank.
     pub(crate) fn rank(self) -> u32 {
         match self {
             CycleClass::G0 => 0,
@@ -44,60 +45,60 @@ impl CycleClass {
     }
 }
 
-/// What orders operations besides their data.
+/// The ordering edges that a cycle needs in addition to data dependencies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {
-    /// Nothing.
+    /// Data dependencies only.
     Plain,
-    /// What one process did before and after.
+    /// The order of operations within each process (session order).
     Process,
-    /// What ended before something else began.
+    /// Real-time order: one operation completed before the other was invoked.
     Realtime,
 }
 
-/// What can be found. The order is by severity, worst first.
+/// The kinds of anomalies that the checkers report, from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AnomalyKind {
-    /// A list holds an element twice.
+    /// A read returned a list or set with a duplicate element.
     DuplicateElements,
-    /// The versions of a key have no order.
+    /// The inferred version order of a key contains a cycle.
     CyclicVersions,
-    /// Two reads of a list, neither a prefix of the other.
+    /// Two reads of a list disagree: neither is a prefix of the other.
     IncompatibleOrder,
-    /// A read of what nobody wrote.
+    /// A read returned a value that was never written.
     GarbageRead,
-    /// A committed write over an aborted one.
+    /// A committed write was based on an aborted write.
     DirtyUpdate,
-    /// A read of an aborted write.
+    /// Aborted read: a read observed the write of a failed transaction.
     G1a,
-    /// A read of a version its transaction wrote over.
+    /// Intermediate read: a read observed a version that the writing transaction later overwrote.
     G1b,
-    /// A transaction read what it wrote only later.
+    /// A transaction observed one of its own writes before making it.
     FutureRead,
-    /// A transaction contradicts itself.
+    /// A transaction's read contradicts its own earlier reads or writes.
     Internal,
-    /// Two transactions changed the same version.
+    /// Several transactions read the same version of a key and then modified it.
     LostUpdate,
-    /// Two reads saw two writes in opposite orders.
+    /// Two reads observed two writes in opposite orders.
     LongFork,
-    /// A predicate read missed a key all of whose versions match.
+    /// A predicate read omitted a key although all of the key's versions match.
     PredicateReadMiss,
     Cycle(Family, CycleClass),
-    /// No order of a register's operations explains what they returned.
+    /// The operations on a register have no linearization.
     Nonlinearizable,
-    /// An element of a set that was added and is gone.
+    /// A read of a set omitted an element that had been added or observed earlier.
     LostElement,
-    /// An element of a set that was never added.
+    /// A read of a set returned an element whose add failed, began later or does not exist.
     UnexpectedElement,
-    /// A bank whose balances do not add up.
+    /// The balances in a bank read do not add up to the expected total.
     WrongTotal,
     NegativeBalance,
-    /// A value that was handed out twice.
+    /// The same ID was generated more than once.
     DuplicateId,
 }
 
 impl AnomalyKind {
-    /// The name as Elle writes it, where Elle has one.
+    /// Returns the anomaly's name, using Elle's name where Elle has one.
     pub fn name(self) -> &'static str {
         use AnomalyKind as Kind;
         use CycleClass as Class;
@@ -150,66 +151,66 @@ impl AnomalyKind {
         }
     }
 
-    /// The kind in words.
+    /// Returns a one-line description of this kind of anomaly.
     pub fn meaning(self) -> &'static str {
         use AnomalyKind as Kind;
         use CycleClass as Class;
         match self {
-            Kind::DuplicateElements => "a list was read that holds an element twice",
+            Kind::DuplicateElements => "a read returned a duplicate element",
             Kind::CyclicVersions => "the versions of a key cannot be ordered",
             Kind::IncompatibleOrder => "two reads of a list, neither a prefix of the other",
-            Kind::GarbageRead => "a value was read that nobody wrote",
-            Kind::DirtyUpdate => "a committed write was made on top of an aborted one",
+            Kind::GarbageRead => "a read returned a value that was never written",
+            Kind::DirtyUpdate => "a committed write was based on an aborted write",
             Kind::G1a => "an aborted write was read",
-            Kind::G1b => "a version was read that its own transaction had written over",
-            Kind::FutureRead => "a transaction read what it wrote only later",
-            Kind::Internal => "a transaction contradicts what it read or wrote itself",
+            Kind::G1b => "another transaction's intermediate write was read",
+            Kind::FutureRead => "a transaction read its own later write",
+            Kind::Internal => "a transaction contradicts its own reads or writes",
             Kind::LostUpdate => "several transactions changed the same version of a key",
-            Kind::PredicateReadMiss => "a predicate read missed a key all versions of which match",
+            Kind::PredicateReadMiss => "a predicate read missed a key that always matches",
             Kind::LongFork => "two reads saw two independent writes in opposite orders",
-            Kind::Cycle(_, Class::G0) => "writes depend on each other in a cycle",
-            Kind::Cycle(_, Class::G1c) => "writes and reads of them form a cycle",
-            Kind::Cycle(_, Class::GSingle) => "a cycle with one read of an overwritten version",
-            Kind::Cycle(_, Class::GSinglePredicate) => {
-                "a cycle with one predicate that was changed after it was read"
-            }
+            Kind::Cycle(_, Class::G0) => "a cycle of write dependencies",
+            Kind::Cycle(_, Class::G1c) => "a cycle of write and read dependencies",
+            Kind::Cycle(_, Class::GSingle) => "a cycle with one anti-dependency",
+            Kind::Cycle(_, Class::GSinglePredicate) => "a cycle with one predicate anti-dependency",
             Kind::Cycle(_, Class::GNonadjacentPredicate) => {
-                "a cycle with predicates that were changed after, no two of them in a row"
+                "a cycle with nonadjacent anti-dependencies, at least one on a predicate"
             }
-            Kind::Cycle(_, Class::GNonadjacent) => {
-                "a cycle with reads of overwritten versions, no two of them in a row"
+            Kind::Cycle(_, Class::GNonadjacent) => "a cycle with nonadjacent anti-dependencies",
+            Kind::Cycle(_, Class::G2Item) => "a cycle with adjacent anti-dependencies",
+            Kind::Cycle(_, Class::G2) => {
+                "a cycle with adjacent anti-dependencies, at least one on a predicate"
             }
-            Kind::Cycle(_, Class::G2Item) => "a cycle with reads of overwritten versions in a row",
-            Kind::Cycle(_, Class::G2) => "a cycle through a predicate that was changed after",
-            Kind::Nonlinearizable => "no order of the operations explains what they returned",
-            Kind::LostElement => "an element was added and is gone",
-            Kind::UnexpectedElement => "an element is there that was not added",
+            Kind::Nonlinearizable => "no order of the operations explains their results",
+            Kind::LostElement => "an added element is missing from a later read",
+            Kind::UnexpectedElement => "a read returned an element that was not added",
             Kind::WrongTotal => "the balances do not add up",
             Kind::NegativeBalance => "an account is overdrawn",
-            Kind::DuplicateId => "a value was handed out twice",
+            Kind::DuplicateId => "an ID was generated more than once",
         }
     }
 }
 
-/// Why one operation of a cycle comes before the next.
+/// The type of an edge in the dependency graph, which is the reason that its source must precede
+/// its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EdgeReason {
-    /// The second wrote over what the first wrote.
+    /// Write dependency (ww): the target overwrote the source's write.
     WriteWrite,
-    /// The second read what the first wrote.
+    /// Read dependency (wr): the target read the source's write.
     WriteRead,
-    /// The second wrote over what the first read.
+    /// Anti-dependency (rw): the target overwrote a version that the source read.
     ReadWrite,
-    /// The second changed which keys match what the first asked for.
+    /// Predicate anti-dependency (rwp): the target changed the set of keys that match the source's
+    /// predicate.
     PredicateReadWrite,
-    /// The same process ran both in this order.
+    /// The same process ran the source and then the target.
     Process,
-    /// The first ended before the second began.
+    /// The source completed before the target was invoked.
     Realtime,
 }
 
 impl EdgeReason {
-    /// Whether the second changed what the first read.
+    /// Returns whether this is an item or predicate anti-dependency.
     pub fn is_anti(self) -> bool {
         matches!(self, EdgeReason::ReadWrite | EdgeReason::PredicateReadWrite)
     }
@@ -226,25 +227,26 @@ impl EdgeReason {
     }
 }
 
-/// One step of a cycle.
+/// One edge of a dependency cycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CycleEdge {
     pub from: OperationId,
     pub to: OperationId,
     pub reason: EdgeReason,
-    /// The reason in words, with the key and the values.
+    /// A human-readable explanation of the edge, with the key and values involved.
     pub words: String,
 }
 
-/// One thing that was found.
+/// One anomaly found in a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anomaly {
     pub kind: AnomalyKind,
-    /// The operations that show it, in the order of the story.
+    /// The operations involved, in the order in which the explanation lists them.
     pub operations: Vec<OperationId>,
-    /// The story, a line each: first the operations, then why they cannot be.
+    /// The lines of the explanation: first the operations, then the reason that they are anomalous.
     pub story: Vec<String>,
-    /// The shortest cycle, where it is one; the last edge leads back to the first operation.
+    /// The edges of the cycle, or an empty list for a noncyclic anomaly. The last edge leads back
+    /// to the first operation.
     pub cycle: Vec<CycleEdge>,
 }
 

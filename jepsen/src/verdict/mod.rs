@@ -1,4 +1,4 @@
-//! What a check found, and what that says about the database.
+//! The result of a check: the anomalies found and the consistency models that they rule out.
 
 mod anomaly;
 mod model;
@@ -8,12 +8,12 @@ use std::fmt;
 pub use anomaly::{Anomaly, AnomalyKind, CycleClass, CycleEdge, EdgeReason, Family};
 pub use model::Model;
 
-/// How a check should run.
+/// Options common to all checkers.
 #[derive(Clone, Copy, Debug)]
 pub struct CheckOptions {
-    /// Threads to use; the verdict does not depend on it.
+    /// Number of threads to use. It does not affect the verdict.
     pub threads: usize,
-    /// How many anomalies of one kind are explained; all are counted.
+    /// Maximum number of anomalies of each kind to keep as examples. All anomalies are counted.
     pub examples_max: usize,
 }
 
@@ -23,43 +23,43 @@ impl Default for CheckOptions {
     }
 }
 
-/// The history does not fit the model it was to be checked against.
+/// An error that prevents a verdict: the history is not valid for the checker's workload, or it is
+/// too complex to decide.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct CheckError(pub String);
 
-/// Sizes of what was looked at.
+/// The size of a checked history and of its dependency graph.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
     pub operations: usize,
     pub keys: usize,
-    /// Dependencies between operations; none for models without a graph.
+    /// Number of edges in the dependency graph, or 0 for checkers that build no graph.
     pub edges: usize,
-    /// Strongly connected components of more than one operation.
+    /// Number of strongly connected components with more than one node.
     pub components: usize,
 }
 
-/// The result of one check.
+/// The result of checking one history.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
-    /// Worst first; at most `examples_max` of a kind.
+    /// Example anomalies, most severe first, with at most `examples_max` of each kind.
     pub anomalies: Vec<Anomaly>,
-    /// How often each kind was found, worst first.
+    /// The number of anomalies of each kind, most severe first.
     pub counts: Vec<(AnomalyKind, usize)>,
-    /// The strongest models that nothing found rules out. Empty for checks that say nothing about
-    /// isolation.
+    /// The strongest consistency models that no anomaly rules out. Empty for invariant checkers.
     pub strongest: Vec<Model>,
-    /// The weakest models that are ruled out. Every stronger one is too.
+    /// The weakest consistency models that are ruled out. All stronger models are ruled out too.
     pub ruled_out: Vec<Model>,
     pub statistics: Statistics,
-    /// Dependencies between the readers and the writers of one version that were too many to look
-    /// at; an anomaly that only they show may be missed.
+    /// Number of anti-dependencies omitted from the graph because a version had too many readers
+    /// and writers. If it is nonzero, anomalies may have been missed.
     pub edges_left_out: usize,
 }
 
 impl Verdict {
-    /// Sorts what was found and draws the line between surviving and impossible models.
-    /// `candidates` are the models the check can speak about.
+    /// Sorts and counts the anomalies, and determines which models they rule out. `candidates` are
+    /// the consistency models that the checker can decide.
     pub(crate) fn new(
         found: Vec<Anomaly>,
         options: &CheckOptions,
@@ -84,17 +84,17 @@ impl Verdict {
         verdict
     }
 
-    /// Whether nothing at all was found.
+    /// Returns whether no anomaly was found.
     pub fn is_clean(&self) -> bool {
         self.counts.is_empty()
     }
 
-    /// Whether nothing was found that `model` forbids.
+    /// Returns whether `model` permits every anomaly that was found.
     pub fn satisfies(&self, model: Model) -> bool {
         self.counts.iter().all(|(kind, _)| !model.forbids(*kind))
     }
 
-    /// The names of what was found, worst first.
+    /// Returns the names of the anomaly kinds that were found, most severe first.
     pub fn names(&self) -> Vec<&'static str> {
         self.counts.iter().map(|(kind, _)| kind.name()).collect()
     }
@@ -111,7 +111,7 @@ impl fmt::Display for Verdict {
         if self.edges_left_out > 0 {
             writeln!(
                 f,
-                "left out: {} dependencies on versions that very many read and very many wrote over",
+                "omitted: {} dependencies on versions with too many readers and writers",
                 self.edges_left_out
             )?;
         }

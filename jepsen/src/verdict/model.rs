@@ -1,4 +1,4 @@
-//! Consistency models, which implies which, and which anomaly rules out which.
+//! The hierarchy of consistency models, strongest first, and the anomalies that each prohibits.
 //!
 //! ```text
 //!                       strict serializable
@@ -24,7 +24,7 @@
 
 use super::anomaly::{AnomalyKind, CycleClass, Family};
 
-/// What a database may promise. See the page of this module for their order.
+/// A consistency model. The module documentation shows which models imply which.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Model {
     ReadUncommitted,
@@ -43,14 +43,14 @@ pub enum Model {
     StrongReadCommitted,
     StrongSnapshotIsolation,
     StrictSerializable,
-    /// Of single registers.
+    /// Linearizability of individual registers.
     Linearizable,
 }
 
 use Model as M;
 
 impl Model {
-    /// The models a history of transactions can be held against.
+    /// The models that apply to transactional histories.
     pub const TRANSACTIONAL: [Model; 16] = [
         M::ReadUncommitted,
         M::ReadCommitted,
@@ -92,7 +92,7 @@ impl Model {
         }
     }
 
-    /// The model of that name, in Elle's spelling.
+    /// Parses a model name as Elle spells it. Returns `None` if the name is unknown.
     pub fn named(name: &str) -> Option<Model> {
         let all = M::TRANSACTIONAL.into_iter().chain([M::Linearizable]);
         all.into_iter().find(|model| model.name() == name).or(match name {
@@ -101,7 +101,7 @@ impl Model {
         })
     }
 
-    /// The next weaker models.
+    /// Returns the models directly below this one in the hierarchy.
     fn weaker(self) -> &'static [Model] {
         match self {
             M::ReadUncommitted | M::Linearizable => &[],
@@ -126,18 +126,18 @@ impl Model {
         }
     }
 
-    /// Whether every history of this model is one of `other`.
+    /// Returns whether every history that satisfies this model also satisfies `other`.
     pub fn implies(self, other: Model) -> bool {
         self == other || self.weaker().iter().any(|weaker| weaker.implies(other))
     }
 
-    /// Whether no history of this model shows that anomaly.
+    /// Returns whether this model prohibits anomalies of type `kind`.
     pub fn forbids(self, kind: AnomalyKind) -> bool {
         first_forbidding(kind).iter().any(|model| self.implies(*model))
     }
 }
 
-/// The weakest models that forbid an anomaly.
+/// Returns the weakest models that prohibit anomalies of type `kind`.
 fn first_forbidding(kind: AnomalyKind) -> &'static [Model] {
     use AnomalyKind as Kind;
     match kind {
@@ -184,7 +184,7 @@ fn first_forbidding_cycle(family: Family, class: CycleClass) -> &'static [Model]
     }
 }
 
-/// The strongest candidates that survive, and the weakest that do not.
+/// Returns the strongest `candidates` that permit all of `kinds`, and the weakest that do not.
 pub(super) fn boundary(kinds: &[AnomalyKind], candidates: &[Model]) -> (Vec<Model>, Vec<Model>) {
     let (ruled_out, surviving): (Vec<Model>, Vec<Model>) =
         candidates.iter().partition(|model| kinds.iter().any(|kind| model.forbids(*kind)));

@@ -1,14 +1,14 @@
-//! What the clients of a database under test ask of it, and how a history tells that.
+//! Client workloads for a database under test, and their representation in a history.
 //!
-//! | workload | operations | checked as |
+//! | workload | operations | checked for |
 //! |---|---|---|
-//! | register | read, write or compare-and-set one row | linearizable registers |
-//! | list-append | one to four reads and appends in a transaction | strictly serializable transactions |
-//! | bank | move money between two accounts, read all balances | a total that never changes |
-//! | set | add an element, read all | elements that are never lost |
+//! | register | read, write or compare-and-set one row | linearizability |
+//! | list-append | one to four reads and appends in a transaction | strict serializability |
+//! | bank | transfer between two accounts, read all balances | a constant total |
+//! | set | add an element, read all elements | no lost elements |
 //!
-//! Nothing here speaks with a database: [`Requests`] says what to ask next, [`Request::invoke`] and
-//! [`Request::complete`] write down what was asked and answered.
+//! This module does no I/O. [`RequestGenerator`] produces the requests, and [`Request::invoke`] and
+//! [`Request::complete`] record them and their results.
 
 mod record;
 mod requests;
@@ -16,7 +16,7 @@ mod requests;
 pub use record::outcome_of_error;
 pub use requests::{ACCOUNT_START, ACCOUNTS, ListStep, Reply, Request, Requests};
 
-/// A kind of clients, with the check that fits them.
+/// A client workload, which also determines the checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Workload {
     Register,

@@ -1,15 +1,16 @@
-//! Requests and their outcomes as a history has them.
+//! Records workload requests and their outcomes in a history.
 
 use super::{ListStep, Reply, Request};
 use crate::history::{Atom, Function, History, OperationId, Outcome, Step};
 
 impl Request {
-    /// Writes down that `process` asks this now.
+    /// Records that `process` invoked this request at `time_ns`.
     pub fn invoke(&self, history: &mut History, process: i64, time_ns: i64) -> OperationId {
         history.invoke(Atom::from(process), time_ns, self.function(), &self.steps())
     }
 
-    /// Writes down how the operation ended. `reply` counts only where it is `Ok`, and fits the request.
+    /// Records the completion of this request. `reply` must match the request, and is ignored
+    /// unless `outcome` is `Ok`.
     pub fn complete(
         &self,
         history: &mut History,
@@ -54,7 +55,8 @@ impl Request {
         }
     }
 
-    /// Whether it changes nothing, so that it does no harm where nobody knows its outcome.
+    /// Returns whether the request is read-only, in which case an unknown outcome can be treated as
+    /// a failure.
     pub fn is_read(&self) -> bool {
         match self {
             Request::Read { .. } | Request::ReadBalances | Request::ReadSet => true,
@@ -74,7 +76,7 @@ impl Request {
         }
     }
 
-    /// What is asked, without answers.
+    /// Returns the request's steps, without read results.
     fn steps(&self) -> Vec<Step<'static>> {
         let atom = |number: &i64| Atom::from(*number);
         match self {
@@ -110,13 +112,13 @@ fn atoms(numbers: &[i64]) -> Vec<Atom> {
     numbers.iter().copied().map(Atom::from).collect()
 }
 
-/// How an operation ended whose statement failed.
+/// Returns the outcome of an operation whose statement failed: `Fail` if it definitely had no
+/// effect, otherwise `Info`.
 ///
-/// `state` is the SQLSTATE, `None` where the connection broke or nothing was heard. `may_be_done` says
-/// whether the statement could have made a change by itself: COMMIT can, and so can one outside of a
-/// transaction.
+/// `state` is the SQLSTATE, or `None` after a lost connection or a timeout. `may_have_committed` is
+/// whether the statement could commit a change, as COMMIT and autocommit statements can.
 pub fn outcome_of_error(state: Option<&str>, may_be_done: bool) -> Outcome {
-    /// After these the server promises that nothing was done: the classes, then single states.
+    /// The SQLSTATE classes and codes which guarantee that the statement had no effect.
     const REFUSALS: [&str; 9] = ["21", "22", "23", "25", "40", "42", "53", "55", "57P03"];
     const UNKNOWN: &str = "40003";
     let is_refusal =

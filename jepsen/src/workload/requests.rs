@@ -1,25 +1,26 @@
-//! What to ask next, drawn from a seed.
+//! Generates workload requests from a seed.
 
 use super::Workload;
 use crate::rng::Dice;
 
-/// Accounts of the bank, numbered from 0.
+/// Number of bank accounts. Their IDs start at 0.
 pub const ACCOUNTS: i64 = 24;
-/// What each account holds at first.
+/// The initial balance of each account.
 pub const ACCOUNT_START: i64 = 100;
 const TRANSFER_MAX: usize = 5;
-/// Registers and lists in use at one time.
+/// Number of registers or lists in use at any time.
 const KEYS: usize = 8;
-/// A key is replaced by a new one after so many writes: the search for an order of a register's
-/// operations takes longer the more of them have an unknown outcome.
+/// Number of writes after which a register is replaced by a new key. This bounds the cost of the
+/// linearizability search, which grows with the number of unknown outcomes per register.
 const WRITES_PER_REGISTER: i64 = 60;
-/// A list is read and written as a whole.
+/// Number of appends after which a list is replaced by a new key, because every operation reads or
+/// rewrites the whole list.
 const WRITES_PER_LIST: i64 = 120;
 const STEPS_MAX: usize = 4;
-/// A set is read once in so many operations: each read returns all of it.
+/// Average number of operations per set read. Reads are rare because each returns the whole set.
 const OPERATIONS_PER_SET_READ: usize = 400;
 
-/// One operation of a client.
+/// One operation that a client sends to the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     Read {
@@ -34,7 +35,7 @@ pub enum Request {
         old: i64,
         new: i64,
     },
-    /// In one transaction, in this order.
+    /// List reads and appends, executed in order in one transaction.
     Lists(Vec<ListStep>),
     Transfer {
         from: i64,
@@ -54,25 +55,25 @@ pub enum ListStep {
     Append { key: i64, value: i64 },
 }
 
-/// What a request that was carried out returned.
+/// The result of a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// Of a request that reads nothing.
+    /// The result of a request that reads nothing.
     Done,
-    /// Of [`Request::Read`]; `None` where there is no such row.
+    /// The result of [`Request::Read`], which is `None` if the row does not exist.
     Value(Option<i64>),
-    /// Of [`Request::Lists`], one for each read.
+    /// The result of [`Request::Lists`], with one list per read.
     Lists(Vec<Vec<i64>>),
-    /// Accounts with their balances.
+    /// The result of [`Request::ReadBalances`], as `(account, balance)` pairs.
     Balances(Vec<(i64, i64)>),
     Elements(Vec<i64>),
 }
 
-/// An endless supply of requests for all clients together. Of one seed it is always the same.
+/// An infinite, deterministic sequence of requests, shared by all clients.
 pub struct Requests {
     workload: Workload,
     dice: Dice,
-    /// Keys in use, and the value written to each last; 0 is none.
+    /// The keys in use, each with the last value generated for it (0 if none).
     keys: Vec<(i64, i64)>,
     next_key: i64,
     next_element: i64,
@@ -102,7 +103,7 @@ impl Requests {
         }
     }
 
-    /// Reads of everything that is in use, to ask when all faults are over.
+    /// Returns requests that read all keys in use, to be run after the last fault is healed.
     pub fn last_reads(&self) -> Vec<Request> {
         let keys = self.keys.iter().map(|&(key, _)| key);
         match self.workload {
@@ -120,7 +121,8 @@ impl Requests {
         if self.dice.chance(0.4) {
             return Request::Read { key: self.keys[place].0 };
         }
-        // A guess, which others may have made wrong meanwhile.
+        // Expect the last generated value. The guess may be wrong, because other clients run
+        // concurrently.
         let old = self.keys[place].1;
         let swaps = old > 0 && self.dice.chance(0.4);
         let (key, new) = self.write(place, WRITES_PER_REGISTER);
@@ -139,7 +141,8 @@ impl Requests {
         ListStep::Append { key, value }
     }
 
-    /// The key at `place` and a value that was never written to it.
+    /// Returns the key in `slot` and a value never written to it. Replaces the key after
+    /// `writes_max` writes.
     fn write(&mut self, place: usize, writes_max: i64) -> (i64, i64) {
         let (key, last) = self.keys[place];
         let value = last + 1;
@@ -190,7 +193,7 @@ mod tests {
         }
         let steps = draw(Workload::ListAppend, 1).into_iter().flat_map(|request| match request {
             Request::Lists(steps) => steps,
-            other => panic!("{other:?} is no transaction on lists"),
+            other => panic!("{other:?} is not a list transaction"),
         });
         let mut appended = BTreeSet::new();
         for step in steps {

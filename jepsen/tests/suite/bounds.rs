@@ -1,11 +1,11 @@
-//! What is related with everything stays within bounds.
+//! Tests that graph size, search time and report length stay bounded on pathological histories.
 
 use basalt_jepsen::history::{Atom, Outcome};
 use basalt_jepsen::{AnomalyKind, CheckOptions, Verdict, check_list_append, check_rw_register};
 
 use crate::story::{OwnedStep, Told, record};
 
-/// A thousand readers of nothing and a thousand writers, all at once.
+/// Returns 1,000 writes to one key and 1,000 copies of `read`, all concurrent.
 fn crowd(read: &OwnedStep, write: fn(Atom, Atom) -> OwnedStep) -> Vec<Told> {
     let told = |process, step| Told {
         process,
@@ -34,14 +34,14 @@ fn unread_appends_and_readers_of_nothing_are_not_all_related() {
     is_bounded(&verdict);
 }
 
-/// The verdict says that something was left out.
+/// Asserts that the graph stayed small and that the verdict reports the omitted edges.
 fn is_bounded(verdict: &Verdict) {
     assert!((1000..EDGES_MAX).contains(&verdict.statistics.edges), "{:?}", verdict.statistics);
     assert!(verdict.edges_left_out > 900_000, "{}", verdict.edges_left_out);
-    assert!(verdict.to_string().contains("left out: "), "{verdict}");
+    assert!(verdict.to_string().contains("omitted: "), "{verdict}");
 }
 
-/// A database that gives everyone the first version, to write over.
+/// Every transaction reads the first version and overwrites it.
 #[test]
 fn a_version_that_all_read_and_write_over_is_told_in_short() {
     let key = Atom::from(7);
@@ -66,7 +66,7 @@ fn a_version_that_all_read_and_write_over_is_told_in_short() {
     assert!(lost.story.iter().any(|line| line == "… and 1959 more"), "{verdict}");
 }
 
-/// A process misses at the end what it did at the beginning, and there is a way in many steps.
+/// A process's last operation misses its first write, with thousands of operations in between.
 #[test]
 fn a_cycle_around_a_long_history_is_told_in_short() {
     let mut told = Vec::new();
@@ -88,8 +88,8 @@ fn a_cycle_around_a_long_history_is_told_in_short() {
     assert_eq!(verdict.anomalies[0].cycle.len(), 2, "{verdict}");
 }
 
-/// Reads and appends of ever new keys, and at the end a read that misses the very first append: what
-/// lies between is one component, in which almost every read has an anti-dependency.
+/// The last read misses the very first append. This makes the whole history one strongly connected
+/// component, in which almost every read has an anti-dependency.
 #[test]
 fn a_read_that_is_stale_by_a_whole_history_is_found_soon() {
     let told = |process, begin, step| Told {

@@ -1,6 +1,7 @@
-//! Small random histories against every serial order.
+//! Compares the checkers with a brute-force search over all serial orders of small random
+//! histories.
 //!
-//! `JEPSEN_HISTORIES=1000000` runs more of them.
+//! Set `JEPSEN_HISTORIES` to change the number of histories from the default of 100,000.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +26,8 @@ impl Dice {
 
 const KEYS: i64 = 2;
 
-/// Transactions over few keys. Each key has an order of its appends, every read is a prefix of it,
-/// and a last transaction reads everything.
+/// Returns random list-append transactions over a few keys. Every read is a prefix of its key's
+/// version order, and a final transaction reads every key in full.
 fn random_lists(dice: &mut Dice) -> Vec<Told> {
     let told = random_shape(dice);
     let (mut told, orders) = with_lists(told, dice);
@@ -42,8 +43,7 @@ fn random_lists(dice: &mut Dice) -> Vec<Told> {
     told
 }
 
-/// As [`random_lists`], but some operations fail, of some nobody knows the outcome, and often
-/// nobody reads everything in the end.
+/// Like [`random_lists`], but usually with failed and unknown outcomes and without the final read.
 fn random_unknown_lists(dice: &mut Dice) -> Vec<Told> {
     if dice.roll(4) == 0 {
         return random_lists(dice);
@@ -63,7 +63,7 @@ fn random_unknown_lists(dice: &mut Dice) -> Vec<Told> {
     told
 }
 
-/// Gives appends their elements and reads their lists, and returns the order of each key's.
+/// Assigns elements to the appends and results to the reads. Also returns each key's version order.
 fn with_lists(mut told: Vec<Told>, dice: &mut Dice) -> (Vec<Told>, Vec<Vec<Atom>>) {
     let mut orders: Vec<Vec<Atom>> = vec![Vec::new(); KEYS as usize];
     let mut next = 1;
@@ -81,7 +81,7 @@ fn with_lists(mut told: Vec<Told>, dice: &mut Dice) -> (Vec<Told>, Vec<Vec<Atom>
                     continue;
                 }
                 let order = &mut orders[key.as_integer().unwrap() as usize];
-                // Mostly at the end, so that there is something to find on both sides.
+                // Usually append at the end, so that both valid and invalid histories are common.
                 let place = if dice.roll(4) == 0 {
                     dice.roll(order.len() as u64 + 1)
                 } else {
@@ -112,7 +112,8 @@ fn with_lists(mut told: Vec<Told>, dice: &mut Dice) -> (Vec<Told>, Vec<Vec<Atom>
     (told, orders)
 }
 
-/// Up to six transactions of up to three steps, some at once, some one after the other.
+/// Returns two to six transactions of up to three steps, some concurrent and some sequential,
+/// without values.
 fn random_shape(dice: &mut Dice) -> Vec<Told> {
     let count = 2 + dice.roll(5);
     (0..count)
@@ -133,8 +134,9 @@ fn random_shape(dice: &mut Dice) -> Vec<Told> {
         .collect()
 }
 
-/// Whether some order explains every read; in real time where that is asked for. What failed has
-/// no place in it, and what nobody knows the outcome of one where it helps.
+/// Returns whether some serial order of the operations in the bit set `left` explains every read,
+/// respecting real time if `realtime` is set. Failed operations are excluded, and those with
+/// unknown outcomes are optional.
 fn has_serial_order(told: &[Told], state: &mut [Vec<Atom>], left: u32, realtime: bool) -> bool {
     let is_certain = |index: usize| told[index].outcome == Outcome::Ok;
     let may_be = |index: usize| told[index].outcome != Outcome::Fail;
@@ -168,7 +170,7 @@ fn apply(told: &Told, state: &mut [Vec<Atom>]) -> bool {
             state[place(key)].push(*value);
             true
         }
-        // Nobody was told what it read.
+        // The reads of an operation that did not succeed have no results to check.
         _ if told.outcome != Outcome::Ok => true,
         OwnedStep::ReadList(key, list) => state[place(key)] == *list,
         OwnedStep::Read(key, Some(value)) => {
@@ -188,7 +190,7 @@ fn histories() -> u64 {
     asked.unwrap_or(100_000)
 }
 
-/// Lists show all there is to know, so the checker must be right in both directions.
+/// The final read reveals the full version order, so the checker must be both sound and complete.
 #[test]
 fn list_append_agrees_with_every_serial_order() {
     let mut serializable = [0u64; 2];
@@ -216,7 +218,8 @@ fn list_append_agrees_with_every_serial_order() {
 
 type Check = fn(&History, &CheckOptions) -> Result<Verdict, CheckError>;
 
-/// Where a history can be, nothing may be found; where it can be but for time, only what is of time.
+/// Asserts that `check` finds no anomaly in a strictly serializable history, and no serializability
+/// violation in a serializable one.
 fn holds_no_false_alarm(check: Check, histories: impl Iterator<Item = Vec<Told>>) {
     let (mut clean, mut found, mut count) = (0u64, 0u64, 0);
     for (number, told) in histories.enumerate() {
@@ -237,7 +240,7 @@ fn holds_no_false_alarm(check: Check, histories: impl Iterator<Item = Vec<Told>>
     assert!(clean > count / 20 && found > count / 20, "{clean} clean, {found} found");
 }
 
-/// What nobody read, nobody knows, so the checker may miss something.
+/// Unread appends hide part of the version order, so this tests only for false positives.
 #[test]
 fn unknown_outcomes_and_unread_appends_raise_no_false_alarm() {
     let count = histories() / 2;
@@ -245,7 +248,7 @@ fn unknown_outcomes_and_unread_appends_raise_no_false_alarm() {
     holds_no_false_alarm(check_list_append, all);
 }
 
-/// Registers show less, so the checker may miss something but must never raise a false alarm.
+/// Registers reveal only part of the version order, so this tests only for false positives.
 #[test]
 fn rw_register_never_raises_a_false_alarm() {
     let count = histories() / 4;
@@ -270,8 +273,8 @@ fn rw_register_never_raises_a_false_alarm() {
     holds_no_false_alarm(check_rw_register, all);
 }
 
-/// Whether some order of begins and commits explains every read under snapshot isolation: each
-/// reads the state at its begin, and of two that write one key one commits before the other begins.
+/// Returns whether some commit order explains every read under snapshot isolation: each transaction
+/// reads from a snapshot, and transactions that write the same key do not overlap.
 fn has_snapshot_order(told: &[Told], log: &mut Vec<usize>) -> bool {
     let place = |key: &Atom| key.as_integer().unwrap() as usize;
     let writes = |index: usize| -> Vec<usize> {
@@ -317,7 +320,8 @@ fn has_snapshot_order(told: &[Told], log: &mut Vec<usize>) -> bool {
     false
 }
 
-/// Snapshot isolation is what has no cycle without two anti-dependencies in a row.
+/// A history satisfies snapshot isolation exactly if every cycle has two adjacent
+/// anti-dependencies.
 #[test]
 fn list_append_agrees_with_every_order_of_snapshots() {
     let mut agreed = [0u64; 2];
@@ -339,8 +343,8 @@ fn list_append_agrees_with_every_order_of_snapshots() {
 
 type Rows = BTreeMap<Atom, Atom>;
 
-/// An init of some keys, and transactions that read and change them, each key once. Every read is
-/// answered from one of the states that lie between the init and the end.
+/// Returns an initial state and random transactions that read keys and change each at most once.
+/// Each transaction reads from one of the three most recent states.
 fn random_predicates(dice: &mut Dice) -> Vec<Told> {
     let keys: Vec<Atom> = (0..3).map(Atom::from).collect();
     let is_there: Vec<bool> = keys.iter().map(|_| dice.roll(2) == 0).collect();
@@ -420,7 +424,8 @@ fn matching(predicate: Predicate, state: &Rows) -> Vec<[Atom; 2]> {
     state.iter().filter(fits).map(|(key, value)| [*key, *value]).collect()
 }
 
-/// Whether some order, the init first, explains all reads.
+/// Returns whether some serial order of the operations in the bit set `left`, starting from
+/// `state`, explains every read.
 fn has_predicate_order(told: &[Told], state: &Rows, left: u32, realtime: bool) -> bool {
     let remaining = || (0..told.len()).filter(|index| left >> index & 1 == 1);
     left == 0
@@ -444,8 +449,8 @@ fn has_predicate_order(told: &[Told], state: &Rows, left: u32, realtime: bool) -
         })
 }
 
-/// What a predicate read did not return is known only in part, so something may be missed, but
-/// never may there be a false alarm.
+/// The versions that a predicate read did not return are only partly known, so the checker may miss
+/// anomalies but must report no false positives.
 #[test]
 fn closed_predicate_never_raises_a_false_alarm() {
     let (mut clean, mut found, mut missed) = (0u64, 0u64, 0u64);

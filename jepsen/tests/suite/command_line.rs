@@ -1,4 +1,4 @@
-//! The program as a user runs it: what it prints and how it exits.
+//! Tests the output and exit status of the `basalt-jepsen` executable.
 
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
@@ -13,7 +13,7 @@ fn spawn(arguments: &[&str]) -> Child {
         .unwrap()
 }
 
-/// Runs `check` on a text and returns the exit status, the output and the messages.
+/// Runs `check` with `text` on stdin. Returns the exit status, stdout and stderr.
 fn check(arguments: &[&str], text: &[u8]) -> (i32, String, String) {
     let mut child = spawn(&[&["check"], arguments, &["-"]].concat());
     child.stdin.take().unwrap().write_all(text).unwrap();
@@ -38,7 +38,7 @@ fn a_write_skew_is_told_with_its_cycle() {
     let (status, output, _) = check(&LISTS, SKEW.as_bytes());
     assert_eq!(status, 1);
     let expected = "\
-G2-item (1): a cycle with reads of overwritten versions in a row
+G2-item (1): a cycle with adjacent anti-dependencies
   - T0 (process 0, events 0–2, ok): read :x [], append :y 1
     T1 (process 1, events 1–3, ok): read :y [], append :x 1
     T0 -rw-> T1: T0 read :x as [], without 1, which T1 appended
@@ -87,7 +87,7 @@ fn bad_usage_exits_64() {
     for arguments in cases {
         assert_eq!(check(arguments, b"").0, 64, "{arguments:?}");
     }
-    assert_eq!(check(&LISTS, b"").0, 0, "an empty history shows nothing");
+    assert_eq!(check(&LISTS, b"").0, 0, "an empty history is valid");
     let generate = |option: &str, value: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_basalt-jepsen"));
         command.args(["generate", "--operations", "9", option, value, "-"]);

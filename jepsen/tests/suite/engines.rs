@@ -1,4 +1,4 @@
-//! Databases of known strength get the verdict they deserve.
+//! Checks the verdicts on histories from toy databases with known isolation guarantees.
 
 use basalt_jepsen::generator::{Engine, GeneratorOptions, Workload, generate};
 use basalt_jepsen::history::History;
@@ -30,7 +30,8 @@ fn verdict(
     check(&history, &CheckOptions::default()).unwrap()
 }
 
-/// Each engine keeps what it promises and, with lists, is caught at what it does not.
+/// Each engine satisfies the model that it implements and, with list-append, violates a stronger
+/// one.
 #[test]
 fn each_engine_gets_its_verdict() {
     use Model as M;
@@ -58,7 +59,8 @@ fn each_engine_gets_its_verdict() {
     }
 }
 
-/// There are more than are told of most kinds, and all that are told have words.
+/// Most kinds occur more often than the example limit, and every example that is kept has a full
+/// explanation.
 #[test]
 fn every_example_is_told() {
     for engine in Engine::ALL {

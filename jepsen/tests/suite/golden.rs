@@ -1,5 +1,5 @@
-//! Every case of `jepsen/golden/*.txt` shows exactly the anomalies it says, and what is told of it
-//! is the text beside it in `*.verdicts`.
+//! Golden tests. Each case in `jepsen/golden/*.txt` must produce exactly its expected anomalies,
+//! and its report must match the corresponding `*.verdicts` file.
 
 use std::collections::BTreeSet;
 use std::fs::read_to_string;
@@ -25,7 +25,7 @@ struct Case {
 fn cases(text: &str) -> Vec<Case> {
     let mut cases: Vec<Case> = Vec::new();
     for line in text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {
-        let (head, rest) = line.split_once(' ').expect("a line has words");
+        let (head, rest) = line.split_once(' ').expect("a line has a keyword and arguments");
         let words = || rest.split_whitespace().map(str::to_string).collect::<Vec<_>>();
         if head == "case" {
             let name = rest.to_string();
@@ -42,7 +42,8 @@ fn cases(text: &str) -> Vec<Case> {
     cases
 }
 
-/// Runs all cases of a file and returns how many there are and what they expect.
+/// Runs all cases in one golden file. Returns the number of cases and the names of the anomalies
+/// that they expect.
 fn run(name: &str, check: Check) -> (usize, BTreeSet<String>) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
     let cases = cases(&read_to_string(folder.join(format!("{name}.txt"))).unwrap());
@@ -58,7 +59,8 @@ fn run(name: &str, check: Check) -> (usize, BTreeSet<String>) {
     (cases.len(), expected)
 }
 
-/// Keys are letters, and told as their numbers.
+/// Converts keys in a report back to letters. The case parser stores each single-letter key as its
+/// ASCII code.
 fn with_letters(text: &str) -> String {
     ('a'..='z').fold(text.to_string(), |text, letter| {
         text.replace(&u32::from(letter).to_string(), &letter.to_string())
@@ -68,7 +70,8 @@ fn with_letters(text: &str) -> String {
 fn run_case(case: &Case, check: Check) -> Verdict {
     let told: Vec<_> = case.lines.iter().map(|line| parse(line)).collect();
     let history = record(&told);
-    let verdict = check(&history, &CheckOptions::default()).expect("it fits the model");
+    let verdict =
+        check(&history, &CheckOptions::default()).expect("the history is valid for the workload");
     assert_eq!(verdict.names(), case.expected, "{}\n{verdict}", case.name);
     if let Some(strongest) = &case.strongest {
         let mut names: Vec<&str> = verdict.strongest.iter().map(|m| m.name()).collect();
@@ -78,7 +81,7 @@ fn run_case(case: &Case, check: Check) -> Verdict {
         assert_eq!(names, wanted, "{}\n{verdict}", case.name);
     }
     for anomaly in &verdict.anomalies {
-        assert!(!anomaly.story.is_empty(), "{} has no story", case.name);
+        assert!(!anomaly.story.is_empty(), "{} has no explanation", case.name);
         for (edge, next) in anomaly.cycle.iter().zip(anomaly.cycle.iter().cycle().skip(1)) {
             assert_eq!(edge.to, next.from, "{}: the cycle is closed", case.name);
             assert!(!edge.words.contains("precedes"), "{}: {}", case.name, edge.words);
@@ -89,7 +92,8 @@ fn run_case(case: &Case, check: Check) -> Verdict {
     verdict
 }
 
-/// Compares what is told of all cases with the file; `GOLDEN_UPDATE=1` writes it anew.
+/// Compares the reports of all cases with the golden file. With `GOLDEN_UPDATE=1`, rewrites the
+/// file first.
 fn compare(path: &Path, told: &str) {
     if std::env::var_os("GOLDEN_UPDATE").is_some() {
         std::fs::write(path, told).unwrap();
@@ -98,7 +102,7 @@ fn compare(path: &Path, told: &str) {
     for (now, before) in told.split("\n\n").zip(known.split("\n\n")) {
         assert_eq!(now, before, "{} differs", path.display());
     }
-    assert_eq!(told.len(), known.len(), "{} has as many cases", path.display());
+    assert_eq!(told.len(), known.len(), "{} differs in length", path.display());
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! The checker held against hand-made histories, all serial orders, databases of known strength,
-//! and itself.
+//! Tests the checkers with handwritten histories, brute-force search, toy databases with known
+//! guarantees, and metamorphic transformations.
 
-#![allow(clippy::unwrap_used, reason = "a helper of tests that fails is a test that fails")]
+#![allow(clippy::unwrap_used, reason = "a panic in a test helper should fail the test")]
 
 mod bounds;
 mod brute_force;

@@ -1,4 +1,4 @@
-//! Changes to a history that must not change its verdict.
+//! Metamorphic tests: transformations of a history that must not change its verdict.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use basalt_jepsen::history::write::write_history;
 use basalt_jepsen::history::{Atom, Function, History, OperationId, Step};
 use basalt_jepsen::{CheckOptions, check_list_append, check_rw_register};
 
-/// A history as text, changed line by line, and read again.
+/// Serializes a history as EDN, applies `change` to each line, and parses the result.
 fn rewritten(history: &History, change: impl Fn(&str) -> String) -> History {
     let mut bytes = Vec::new();
     write_history(history, Format::Edn, &mut bytes).unwrap();
@@ -78,7 +78,7 @@ fn threads_and_the_format_change_nothing() {
     });
 }
 
-/// Two histories on different keys, one after the other, show what each of them shows.
+/// Concatenating two histories on disjoint keys gives the sum of their anomaly counts.
 #[test]
 fn joining_two_histories_adds_up() {
     for engine in Engine::ALL {
@@ -104,8 +104,8 @@ fn joining_two_histories_adds_up() {
     }
 }
 
-/// A history on two sets of keys that no transaction mixes shows what its two parts show. Only
-/// cycles that need the order of time may be there in addition, for they may lead through both.
+/// Interleaving two histories on disjoint keys gives the sum of their anomaly counts. Real-time
+/// cycles are excluded, because they can span both histories.
 #[test]
 fn splitting_by_keys_adds_up() {
     for engine in Engine::ALL {
@@ -137,7 +137,8 @@ fn splitting_by_keys_adds_up() {
 
 const FAR: i64 = 100_000;
 
-/// Two histories at the same time, the keys and processes of the second moved.
+/// Interleaves the events of two histories, offsetting the keys and processes of the second by
+/// `ID_OFFSET`.
 fn interleaved(parts: [&History; 2]) -> History {
     let events = parts.map(|history| {
         let mut events = Vec::new();
@@ -163,7 +164,7 @@ fn interleaved(parts: [&History; 2]) -> History {
     whole
 }
 
-/// The operations on moved keys, or those on the others.
+/// Extracts the second history from an interleaving if `is_moved` is set, and otherwise the first.
 fn part_of(whole: &History, is_moved: bool) -> History {
     let mut part = History::new();
     let mut copied = BTreeMap::new();
@@ -182,7 +183,8 @@ fn part_of(whole: &History, is_moved: bool) -> History {
     part
 }
 
-/// Calls with the operation, its process, and whether it begins, in the order of events.
+/// Calls `call` for each event in order, with the operation, its process and whether the event is
+/// an invocation.
 fn for_each_event(history: &History, mut call: impl FnMut(OperationId, Atom, bool)) {
     let mut bytes = Vec::new();
     write_history(history, Format::Edn, &mut bytes).unwrap();
@@ -202,7 +204,7 @@ fn for_each_event(history: &History, mut call: impl FnMut(OperationId, Atom, boo
     }
 }
 
-/// The step as its invocation shows it.
+/// Returns the step as it appears in an invocation, without its read result.
 fn hidden<'a>(step: &Step<'a>) -> Step<'a> {
     match *step {
         Step::ReadList { key, .. } => Step::Read { key, value: None },
@@ -210,7 +212,7 @@ fn hidden<'a>(step: &Step<'a>) -> Step<'a> {
     }
 }
 
-/// Appends the events of a history to another, its keys moved.
+/// Appends the events of `history` to `to`, adding `keys_from` to every key.
 fn copy(history: &History, keys_from: i64, to: &mut History) {
     let mut copied = BTreeMap::new();
     for_each_event(history, |id, process, is_invocation| {

@@ -1,8 +1,8 @@
-//! Histories written by hand, a line an operation: `process begin-end outcome steps`.
+//! Handwritten histories, with one operation per line: `process begin-end outcome steps`.
 
 use basalt_jepsen::history::{Atom, Function, History, OperationId, Outcome, Predicate, Step};
 
-/// A step that owns its list.
+/// A [`Step`] that owns its list or rows.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OwnedStep {
     Append(Atom, Atom),
@@ -10,7 +10,7 @@ pub enum OwnedStep {
     Swap(Atom, Atom, Atom),
     Read(Atom, Option<Atom>),
     ReadList(Atom, Vec<Atom>),
-    /// A write of an operation that says what is there before everything else.
+    /// A write in the `:init` operation, which declares the initial state.
     Init(Atom, Atom),
     Delete(Atom),
     ReadWhere(Predicate, Vec<[Atom; 2]>),
@@ -35,7 +35,7 @@ impl OwnedStep {
         }
     }
 
-    /// What an invocation shows of it.
+    /// Returns the step as it appears in an invocation, without its read result.
     pub fn invoked(&self) -> Step<'_> {
         match self {
             OwnedStep::Read(key, _) | OwnedStep::ReadList(key, _) => {
@@ -49,17 +49,19 @@ impl OwnedStep {
     }
 }
 
+/// One operation of a test history, with its logical start and end times.
 #[derive(Clone, Debug)]
 pub struct Told {
     pub process: i64,
     pub begin: i64,
-    /// `None` where it never ended.
+    /// The completion time, or `None` if the operation never completed.
     pub end: Option<i64>,
     pub outcome: Outcome,
     pub steps: Vec<OwnedStep>,
 }
 
-/// Puts the operations in order of time. Of equal times, beginnings come first.
+/// Builds a history by sorting the operations' events by time. At equal times, invocations come
+/// first.
 pub fn record(told: &[Told]) -> History {
     let mut history = History::new();
     let mut events: Vec<(i64, bool, usize)> = Vec::new();
@@ -73,7 +75,7 @@ pub fn record(told: &[Told]) -> History {
         let operation = &told[index];
         if is_end {
             let steps: Vec<Step<'_>> = operation.steps.iter().map(OwnedStep::borrowed).collect();
-            let id = ids[index].expect("it has begun");
+            let id = ids[index].expect("the operation was invoked");
             history.complete(id, time, operation.outcome, &steps);
         } else {
             let steps: Vec<Step<'_>> = operation.steps.iter().map(OwnedStep::invoked).collect();
@@ -88,7 +90,7 @@ pub fn record(told: &[Told]) -> History {
     history
 }
 
-/// Parses a line. Keys are single letters.
+/// Parses one operation. Keys are single letters.
 pub fn parse(line: &str) -> Told {
     let mut words = line.trim().splitn(4, ' ');
     let mut next = || words.next().unwrap_or_else(|| panic!("a word is missing: {line}"));
@@ -98,7 +100,7 @@ pub fn parse(line: &str) -> Told {
         "ok" => Outcome::Ok,
         "fail" => Outcome::Fail,
         "info" => Outcome::Info,
-        other => panic!("{other} is no outcome: {line}"),
+        other => panic!("invalid outcome {other}: {line}"),
     };
     let steps = next().split(", ").map(|step| parse_step(step.trim())).collect();
     Told { process, begin: begin.parse().expect("a time"), end: end.parse().ok(), outcome, steps }
@@ -137,15 +139,15 @@ fn parse_step(text: &str) -> OwnedStep {
         }
         ("r", None) if value == "?" => OwnedStep::Read(key, None),
         ("r", None) => OwnedStep::Read(key, Some(number(value))),
-        _ => panic!("{verb} is no step"),
+        _ => panic!("invalid step {verb}"),
     }
 }
 
 fn number(text: &str) -> i64 {
-    text.parse().unwrap_or_else(|_| panic!("{text} is no number"))
+    text.parse().unwrap_or_else(|_| panic!("invalid number {text}"))
 }
 
-/// `all`, `=1` or `mod2=1`.
+/// Parses a predicate written as `all`, `=1` or `mod2=1`.
 fn parse_predicate(text: &str) -> Predicate {
     match text.split_once('=') {
         None if text == "all" => Predicate::All,
@@ -154,6 +156,6 @@ fn parse_predicate(text: &str) -> Predicate {
             let modulus = number(modulus.trim_start_matches("mod"));
             Predicate::Modulo { modulus, remainder: number(remainder) }
         }
-        None => panic!("{text} is no predicate"),
+        None => panic!("invalid predicate {text}"),
     }
 }

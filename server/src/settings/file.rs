@@ -1,11 +1,13 @@
-//! The YAML file and `-c PATH=VALUE`: nested keys flattened to settings.
+//! Parses the YAML configuration file and `-c PATH=VALUE` overrides by flattening nested keys into
+//! settings.
 
 use anyhow::{Context, Result, bail};
 use serde_yaml_ng::Value;
 
 use super::{Setting, Values};
 
-/// The settings in a file's text. `null` leaves a setting unset.
+/// Parses the YAML `text` of the configuration file `name`. A `null` value leaves its setting
+/// unset, and an unknown key is an error.
 pub fn values(name: &str, text: &str) -> Result<Values> {
     let root: Value = serde_yaml_ng::from_str(text)?;
     let mut values = Values::default();
@@ -15,7 +17,7 @@ pub fn values(name: &str, text: &str) -> Result<Values> {
     Ok(values)
 }
 
-/// The setting in one `PATH=VALUE`.
+/// Parses one `-c PATH=VALUE` override, in which the value is YAML.
 pub fn override_values(text: &str) -> Result<Values> {
     let Some((path, value)) = text.split_once('=') else {
         bail!("-c {text}: expected PATH=VALUE, for example instance.memory=2G");
@@ -29,7 +31,8 @@ pub fn override_values(text: &str) -> Result<Values> {
     Ok(values)
 }
 
-/// Hands each setting under `path` to `take`.
+/// Calls `visit` with the path, definition and text of each setting at or below `path`. Fails on an
+/// unknown key.
 fn flatten(
     path: &str,
     value: &Value,
@@ -42,7 +45,7 @@ fn flatten(
         return Ok(());
     }
     let Value::Mapping(mapping) = value else {
-        // An empty section or an empty file.
+        // An empty section or an empty file parses as null.
         if value.is_null() && matches!(path, "" | "cluster" | "instance" | "cluster.tier") {
             return Ok(());
         }
@@ -59,7 +62,8 @@ fn flatten(
     Ok(())
 }
 
-/// A value as a flag would spell it: lists with commas, maps as `key=value`.
+/// Converts a YAML value to command-line syntax: lists become comma-separated items and maps become
+/// `key=value` pairs. Returns `None` for `null`.
 fn flat_text(path: &str, value: &Value) -> Result<Option<String>> {
     match value {
         Value::Sequence(items) => {
@@ -79,14 +83,14 @@ fn flat_text(path: &str, value: &Value) -> Result<Option<String>> {
     }
 }
 
-/// `None` for `null`.
+/// Returns the text of a YAML scalar, or `None` for `null`. Fails for any other value.
 fn scalar(path: &str, value: &Value) -> Result<Option<String>> {
     match value {
         Value::Null => Ok(None),
         Value::Bool(value) => Ok(Some(value.to_string())),
         Value::Number(value) => Ok(Some(value.to_string())),
         Value::String(value) => Ok(Some(value.clone())),
-        _ => bail!("{path}: expected a plain value"),
+        _ => bail!("{path}: expected a scalar value"),
     }
 }
 

@@ -1,7 +1,8 @@
-//! What `basalt run` can be told, and by whom: flag, `-c`, environment, file or default.
+//! The settings of `basalt run` and their sources: flags, `-c` overrides, the environment, the
+//! configuration file and defaults, in order of precedence.
 //!
-//! One table lists every setting. A value is text with the place it came from until all places are
-//! merged; only the winner is read, and a mistake in it is reported with that place.
+//! [`SETTINGS`] defines every setting. Values stay as text, tagged with their source, until all
+//! sources are merged. Only the winning value is parsed, and a parse error names its source.
 
 mod file;
 mod parse;
@@ -14,16 +15,22 @@ use anyhow::{Context, Result};
 pub use parse::{HostPort, peers};
 pub use resolve::{LogFormat, ServerOptions, TlsFiles};
 
-/// One setting: its flag, environment variable and key in the file follow from its name.
+/// The definition of one setting. Its flag, environment variable and configuration file key are
+/// derived from its name.
 pub struct Setting {
-    /// The flag without dashes; `BASALT_<NAME>` and `instance.<name>` are made from it.
+    /// The flag name without the leading dashes, from which `BASALT_<NAME>` and `instance.<name>`
+    /// are derived.
     pub name: &'static str,
-    /// Another accepted spelling of the flag.
+    /// An alternative name, accepted as a flag and as a configuration file key.
     pub alias: Option<&'static str>,
-    /// Where the file has it, if not under `instance`.
+    /// The key in the configuration file, if it is not `instance.<name>`.
     pub path: Option<&'static str>,
+    /// The placeholder for the value in `--help`, such as `HOST:PORT`.
     pub value: &'static str,
+    /// The default value, or `None` if the setting is optional or its default is computed.
     pub default: Option<&'static str>,
+    /// The description, on one line. If `default` is `None`, it must explain the behavior when the
+    /// setting is omitted.
     pub help: &'static str,
 }
 
@@ -31,40 +38,40 @@ const fn setting(name: &'static str, value: &'static str, help: &'static str) ->
     Setting { name, alias: None, path: None, value, default: None, help }
 }
 
-/// Every setting, in the order of the help.
+/// All settings, in the order in which `--help` lists them.
 #[rustfmt::skip]
 pub const SETTINGS: &[Setting] = &[
-    Setting { alias: Some("instance-dir"), default: Some("./data"), ..setting("data-dir", "DIR", "Where this instance keeps its data") },
-    Setting { alias: Some("iproto-listen"), default: Some("127.0.0.1:3301"), ..setting("listen", "HOST:PORT", "Where other instances reach this one") },
-    setting("advertise", "HOST:PORT", "What other instances are told to connect to, if not the listen address"),
-    setting("peer", "HOST:PORT[,...]", "Instances to join the cluster through; none, or only itself, starts a cluster"),
-    Setting { default: Some("127.0.0.1:4327"), ..setting("pg-listen", "HOST:PORT", "Where PostgreSQL clients connect") },
-    Setting { default: Some("127.0.0.1:5327"), ..setting("http-listen", "HOST:PORT", "Metrics, health and the cluster page") },
-    Setting { path: Some("cluster.init_replication_factor"), default: Some("1"), ..setting("init-replication-factor", "N", "Copies of each row; taken from the instance that starts the cluster") },
-    setting("failure-domain", "JSON|K=V,...", "Where this instance runs, for example dc=east,rack=r1; copies are spread over domains"),
-    Setting { default: Some("default"), ..setting("tier", "NAME", "The tier this instance belongs to") },
-    Setting { path: Some("cluster.name"), ..setting("cluster-name", "NAME", "The cluster to start, or the only one to join") },
-    Setting { path: Some("instance.name"), ..setting("instance-name", "NAME", "A name for this instance; given by the cluster if absent") },
-    setting("replicaset-name", "NAME", "The replica set to belong to; chosen by the cluster if absent"),
-    setting("cluster-secret-file", "FILE", "What an instance proves that it is a member with: a copy of cluster.secret in a member's data directory; DIR/cluster.secret if absent, which the first instance makes"),
-    setting("tls-cert", "FILE", "This instance's certificate, and those between it and its authority, in PEM: clients and other instances may encrypt"),
-    setting("tls-key", "FILE", "The key of --tls-cert, in PEM"),
-    setting("tls-ca", "FILE", "Authorities in PEM: this instance connects to others encrypted only, and only where one of these has signed the certificate"),
-    setting("cores", "LIST", "One instance on each of these cores, for example 0-3; the k-th listens on port + k"),
-    Setting { default: Some("1G"), ..setting("memory", "SIZE", "Memory of an instance: a statement may hold a quarter of it") },
-    setting("admin-sock", "PATH", "The admin console's socket; DIR/admin.sock if absent"),
-    setting("record", "DIR", "Keep everything each instance is given in a new file here, for basalt-sim replay; it holds rows, statements and passwords, and grows without bound"),
-    Setting { default: Some("info"), ..setting("log-level", "LEVEL", "error, warn, info, debug, trace, or a filter such as info,basalt_core=debug") },
-    Setting { default: Some("plain"), ..setting("log-format", "FORMAT", "plain or json") },
+    Setting { alias: Some("instance-dir"), default: Some("./data"), ..setting("data-dir", "DIR", "Directory for the write-ahead log, snapshots and cluster secret; created if it does not exist") },
+    Setting { alias: Some("iproto-listen"), default: Some("127.0.0.1:3301"), ..setting("listen", "HOST:PORT", "Address to listen on for other instances, `basalt status` and `basalt expel`. :PORT means 127.0.0.1:PORT. A wildcard host such as 0.0.0.0 requires --advertise") },
+    setting("advertise", "HOST:PORT", "Address that other instances use to connect to this one. Defaults to the --listen address"),
+    setting("peer", "HOST:PORT[,...]", "Comma-separated addresses of instances through which to join a cluster. If this is omitted or lists only this server, an instance with an empty data directory bootstraps a new cluster"),
+    Setting { default: Some("127.0.0.1:4327"), ..setting("pg-listen", "HOST:PORT", "Address to listen on for PostgreSQL clients") },
+    Setting { default: Some("127.0.0.1:5327"), ..setting("http-listen", "HOST:PORT", "Address to listen on for HTTP: the web UI, /metrics and health checks") },
+    Setting { path: Some("cluster.init_replication_factor"), default: Some("1"), ..setting("init-replication-factor", "N", "Number of replicas of each row, from 1 to 9. Used only by the instance that bootstraps the cluster") },
+    setting("failure-domain", "JSON|K=V,...", "Location of this instance as KEY=VALUE pairs or a JSON object, for example dc=east,rack=r1. The members of a replica set are placed in different failure domains. Keys are case-insensitive. Empty by default"),
+    Setting { default: Some("default"), ..setting("tier", "NAME", "Tier (group of replica sets) that this instance belongs to") },
+    Setting { path: Some("cluster.name"), ..setting("cluster-name", "NAME", "Name of the cluster. A new cluster is named basalt by default. If this is set on a joining instance, a cluster with a different name rejects it") },
+    Setting { path: Some("instance.name"), ..setting("instance-name", "NAME", "Name of this instance. With several --cores, instance k is named NAME_k. By default the cluster assigns a name") },
+    setting("replicaset-name", "NAME", "Name of the replica set to join. By default the cluster chooses one"),
+    setting("cluster-secret-file", "FILE", "File with the shared secret that authenticates instances to each other. To join a cluster, use a copy of cluster.secret from any member's data directory. Defaults to cluster.secret in --data-dir, which the bootstrapping instance generates. Reloaded on change or SIGHUP"),
+    setting("tls-cert", "FILE", "PEM file with this instance's certificate and any intermediate certificates. Enables TLS for PostgreSQL clients, HTTP and other instances; plaintext connections are still accepted. Requires --tls-key. Reloaded on change or SIGHUP. TLS is disabled by default"),
+    setting("tls-key", "FILE", "PEM file with the private key for --tls-cert. Required if --tls-cert is set"),
+    setting("tls-ca", "FILE", "PEM file with trusted CA certificates. If set, this instance connects to other instances only over TLS and verifies their certificates. Requires --tls-cert and --tls-key. By default it connects in plaintext"),
+    setting("cores", "LIST", "CPU cores to use, for example 0-3,6; one instance is pinned to each. With several cores, instance k (from 0) adds k to each port and uses subdirectory k of --data-dir. Defaults to one unpinned instance"),
+    Setting { default: Some("1G"), ..setting("memory", "SIZE", "Memory limit per instance, in bytes or with a suffix K, M, G or T (powers of 1024); at least 64M. One statement may use up to a quarter of it") },
+    setting("admin-sock", "PATH", "Path of the Unix socket for `basalt admin`, which gives superuser access without a password. With several --cores, instance k uses PATH.k. Defaults to admin.sock in the instance's data directory"),
+    setting("record", "DIR", "Directory in which to record all input of each instance for `basalt-sim replay`, in a new file per start. Recordings contain rows, statements and passwords, and grow without limit. Disabled by default"),
+    Setting { default: Some("info"), ..setting("log-level", "LEVEL", "Log level: off, error, warn, info, debug, trace, or a filter such as info,basalt_core=debug") },
+    Setting { default: Some("plain"), ..setting("log-format", "FORMAT", "Format of the log on stderr: plain or json") },
 ];
 
 impl Setting {
-    /// `BASALT_DATA_DIR`
+    /// Returns the name of the environment variable, such as `BASALT_DATA_DIR`.
     pub fn variable(&self) -> String {
         format!("BASALT_{}", self.name.to_uppercase().replace('-', "_"))
     }
 
-    /// `instance.data_dir`
+    /// Returns the key in the configuration file, such as `instance.data_dir`.
     pub fn file_path(&self) -> String {
         match self.path {
             Some(path) => path.to_owned(),
@@ -72,7 +79,7 @@ impl Setting {
         }
     }
 
-    /// The setting with this place in the file.
+    /// Returns the setting whose configuration file key or alias is `path`.
     fn of_file_path(path: &str) -> Option<&'static Setting> {
         if path == "cluster.tier.default.replication_factor" {
             return Setting::of_file_path("cluster.init_replication_factor");
@@ -84,14 +91,14 @@ impl Setting {
     }
 }
 
-/// A value and the place it came from, as a user would name it.
+/// The unparsed value of a setting, and its source as shown in error messages (such as `--listen`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Given {
     pub text: String,
     pub place: String,
 }
 
-/// Settings by name, from one place or merged from several.
+/// Unparsed values by setting name, from one source or merged from several.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Values(BTreeMap<&'static str, Given>);
 
@@ -104,7 +111,7 @@ impl Values {
         self.0.get(name)
     }
 
-    /// These values, with `weaker` where they say nothing.
+    /// Merges two sources, using `weaker` only for settings that `self` does not set.
     fn or(mut self, weaker: Values) -> Values {
         for (name, given) in weaker.0 {
             self.0.entry(name).or_insert(given);
@@ -112,7 +119,7 @@ impl Values {
         self
     }
 
-    /// The environment's values, looked up with `variable`.
+    /// Collects the settings from the environment, using `variable` to look up each variable.
     pub fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Values {
         let mut values = Values::default();
         for setting in SETTINGS {
@@ -134,19 +141,19 @@ impl Values {
     }
 }
 
-/// Where values may come from besides flags.
+/// The unmerged configuration sources of `basalt run`.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     pub flags: Values,
-    /// `-c PATH=VALUE`, in order; a later one wins.
+    /// The `-c PATH=VALUE` arguments in command-line order. Later ones take precedence.
     pub overrides: Vec<String>,
     pub environment: Values,
-    /// `--config` or `BASALT_CONFIG`: the path, for messages, and the text.
+    /// The name and contents of the file given by `--config` or `BASALT_CONFIG`.
     pub file: Option<(String, String)>,
 }
 
 impl Sources {
-    /// Merges all places and reads the result.
+    /// Merges the sources by precedence, then parses and validates the result.
     pub fn resolve(self) -> Result<ServerOptions> {
         let mut overrides = Values::default();
         for text in &self.overrides {
@@ -163,7 +170,7 @@ impl Sources {
     }
 }
 
-/// A configuration file with every setting at its default.
+/// Returns a commented YAML configuration file that lists every setting with its default value.
 pub fn default_file() -> String {
     let mut out = String::new();
     for section in ["cluster", "instance"] {

@@ -1,14 +1,14 @@
-//! Readers of single values. Their errors complete the sentence `PLACE: …`.
+//! Parsers for individual setting values. The caller prefixes each error with the value's source.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use anyhow::{Result, bail, ensure};
 
-/// An address to listen on or to connect to.
+/// A network address to listen on or connect to. The host name is not resolved.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HostPort {
-    /// A name, an IPv4 address, or an IPv6 address in brackets.
+    /// A host name, an IPv4 address, or an IPv6 address in brackets.
     pub host: String,
     pub port: u16,
 }
@@ -20,7 +20,7 @@ impl fmt::Display for HostPort {
 }
 
 impl HostPort {
-    /// `HOST:PORT`, `:PORT` for this machine only, `[IPV6]:PORT`.
+    /// Parses `HOST:PORT`, `[IPV6]:PORT` or `:PORT`, which is short for `127.0.0.1:PORT`.
     pub fn parse(text: &str) -> Result<HostPort> {
         let Some((host, port)) = text.rsplit_once(':') else {
             bail!("{text:?} has no port; expected HOST:PORT");
@@ -37,13 +37,14 @@ impl HostPort {
         Ok(HostPort { host: host.to_owned(), port })
     }
 
-    /// Whether it stands for every address of the machine, which nobody can connect to.
+    /// Returns whether the host is a wildcard address, which is valid for listening but not for
+    /// connecting.
     pub fn is_wildcard(&self) -> bool {
         matches!(self.host.as_str(), "0.0.0.0" | "[::]" | "[::0]")
     }
 
-    /// Whether who connects to `other` from this machine reaches who listens here, as far as the texts tell. No
-    /// name is looked up: a name server that is slow would delay the start.
+    /// Returns whether a local connection to `other` reaches a listener on this address. The
+    /// comparison is textual, because a slow DNS server would delay startup.
     pub fn is_reached_at(&self, other: &HostPort) -> bool {
         let is_loopback = |host: &str| {
             host.eq_ignore_ascii_case("localhost") || ["127.0.0.1", "[::1]"].contains(&host)
@@ -53,24 +54,25 @@ impl HostPort {
                 || (is_loopback(&other.host) && (is_loopback(&self.host) || self.is_wildcard())))
     }
 
-    /// The same host, `step` ports on.
+    /// Returns this address with `step` added to the port, or unchanged if the port is 0. Fails if
+    /// the result exceeds 65535.
     pub fn shifted(&self, step: usize) -> Result<HostPort> {
         if self.port == 0 {
             return Ok(self.clone());
         }
         match u16::try_from(usize::from(self.port) + step) {
             Ok(port) => Ok(HostPort { host: self.host.clone(), port }),
-            Err(_) => bail!("{self} and {step} ports on is beyond the last port"),
+            Err(_) => bail!("port of {self} plus {step} exceeds 65535"),
         }
     }
 }
 
-/// Addresses between commas.
+/// Parses a comma-separated list of addresses, ignoring empty items.
 pub fn peers(text: &str) -> Result<Vec<HostPort>> {
     text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(HostPort::parse).collect()
 }
 
-/// Bytes: a number with an optional K, M, G or T (of 1,024).
+/// Parses a size in bytes with an optional suffix K, M, G or T (powers of 1,024).
 pub fn size(text: &str) -> Result<u64> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
@@ -91,7 +93,7 @@ pub fn size(text: &str) -> Result<u64> {
     }
 }
 
-/// Core numbers: `0-3,6`. Sorted, each once.
+/// Parses a list of CPU cores such as `0-3,6`. The result is sorted and has no duplicates.
 pub fn cores(text: &str) -> Result<Vec<usize>> {
     let mut cores = Vec::new();
     for part in text.split(',') {
@@ -108,13 +110,14 @@ pub fn cores(text: &str) -> Result<Vec<usize>> {
     Ok(cores)
 }
 
-/// A JSON object of text, or `key=value` pairs between commas. Keys in upper case.
+/// Parses a failure domain given as a JSON object of strings or as comma-separated `key=value`
+/// pairs. Keys are converted to uppercase.
 pub fn failure_domain(text: &str) -> Result<BTreeMap<String, String>> {
     let text = text.trim();
     let mut domain = BTreeMap::new();
     let mut add = |key: &str, value: &str| {
         let known = domain.insert(key.trim().to_uppercase(), value.trim().to_owned());
-        ensure!(!key.trim().is_empty(), "a failure domain without a name");
+        ensure!(!key.trim().is_empty(), "failure domain key must not be empty");
         ensure!(known.is_none(), "failure domain {key:?} is given twice");
         Ok(())
     };

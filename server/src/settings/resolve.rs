@@ -1,4 +1,4 @@
-//! Merged texts read into options.
+//! Parses and validates the merged settings into [`ServerOptions`].
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,10 +8,10 @@ use anyhow::{Result, anyhow, bail};
 use super::Values;
 use super::parse::{self, HostPort};
 
-/// Less than this is a forgotten unit.
+/// Minimum `--memory` in bytes. A smaller value most likely lacks its unit.
 const MEMORY_MIN: u64 = 64 << 20;
 
-/// What a server process was told.
+/// The validated configuration of a server process. `SETTINGS` describes each option.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerOptions {
     pub data_dir: PathBuf,
@@ -21,7 +21,7 @@ pub struct ServerOptions {
     pub pg_listen: HostPort,
     pub http_listen: HostPort,
     pub init_replication_factor: u8,
-    /// Keys in upper case.
+    /// The instance's location, with uppercase keys.
     pub failure_domain: BTreeMap<String, String>,
     pub tier: String,
     pub cluster_name: Option<String>,
@@ -29,17 +29,18 @@ pub struct ServerOptions {
     pub replicaset_name: Option<String>,
     pub cluster_secret_file: Option<PathBuf>,
     pub tls: Option<TlsFiles>,
-    /// Empty: one instance on any core.
+    /// The CPU cores to use, with one instance on each. If empty, one unpinned instance runs.
     pub cores: Vec<usize>,
     pub memory_bytes: u64,
     pub admin_sock: Option<PathBuf>,
-    /// Where recordings are made.
+    /// The directory for flight recordings, or `None` if recording is disabled.
     pub record: Option<PathBuf>,
     pub log_level: String,
     pub log_format: LogFormat,
 }
 
-/// Where certificates and keys are.
+/// Paths of the PEM files for TLS: the certificate chain, its private key and the optional CA
+/// certificates.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TlsFiles {
     pub certificate: PathBuf,
@@ -53,7 +54,8 @@ pub enum LogFormat {
     Json,
 }
 
-/// Reads every setting of `values`, which hold at least the defaults.
+/// Parses every setting in `values`, which must include the defaults, and validates their
+/// combination.
 pub fn options(values: &Values) -> Result<ServerOptions> {
     let required = |name| read(values, name, HostPort::parse)?.ok_or_else(|| missing(name));
     let text = |name| read(values, name, |text| Ok(text.to_owned()));
@@ -78,7 +80,7 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
                 Some(TlsFiles { certificate, key, authorities })
             }
             (None, None, None) => None,
-            _ => bail!("--tls-cert and --tls-key go together, and --tls-ca needs both"),
+            _ => bail!("--tls-cert and --tls-key must be set together, and --tls-ca requires both"),
         },
         cores: read(values, "cores", parse::cores)?.unwrap_or_default(),
         memory_bytes: read(values, "memory", memory)?.ok_or_else(|| missing("memory"))?,
@@ -99,7 +101,8 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
     Ok(options)
 }
 
-/// Reads one setting; `None` if nothing sets it. An error names the place of the value.
+/// Parses the setting `name`, or returns `None` if it is not set. An error names the value's
+/// source.
 fn read<T>(
     values: &Values,
     name: &str,
@@ -107,7 +110,7 @@ fn read<T>(
 ) -> Result<Option<T>> {
     let Some(given) = values.get(name) else { return Ok(None) };
     if given.text.is_empty() && name != "failure-domain" && name != "peer" {
-        return Err(anyhow!("{}: an empty value", given.place));
+        return Err(anyhow!("{}: value must not be empty", given.place));
     }
     match parse(&given.text) {
         Ok(value) => Ok(Some(value)),
@@ -116,7 +119,7 @@ fn read<T>(
 }
 
 fn missing(name: &str) -> anyhow::Error {
-    anyhow!("--{name} is needed")
+    anyhow!("--{name} is required")
 }
 
 fn memory(text: &str) -> Result<u64> {

@@ -1,4 +1,4 @@
-//! A whole cluster behind the command line: started, asked, stopped, resumed.
+//! Tests starting, querying, stopping and restarting a demo cluster through the command line.
 
 use crate::demo::Demo;
 
@@ -21,12 +21,12 @@ fn a_demo_serves_statements_and_resumes_where_it_stopped() {
     assert!(!succeeded && printed.contains("the data do not end with"), "{printed}");
     let (succeeded, printed) = demo.admin("copy d from stdin;\n1\tx\n\\.\ncopy c to stdout;");
     assert!(!succeeded && printed.starts_with("1\ta;b\n2\t\\N\nERROR:  "), "{printed}");
-    assert_eq!(printed.matches("ERROR").count(), 1, "data are no statements: {printed}");
+    assert_eq!(printed.matches("ERROR").count(), 1, "COPY data ran as SQL: {printed}");
     assert!(demo.interrupt());
 
     let demo = Demo::start(directory.path());
     let online = "select count(*) from _pico_instance where current_state->>0 = 'Online';";
-    // The others say a moment later that they are back.
+    // The other instances are marked online shortly after the restart.
     let begun = std::time::Instant::now();
     while demo.admin(online) != (true, "count\n3\n".to_owned()) {
         assert!(begun.elapsed() < std::time::Duration::from_secs(20), "{:?}", demo.admin(online));

@@ -1,4 +1,4 @@
-//! The `basalt` binary as a shell sees it: one clear line for each mistake, and a clean end.
+//! Tests the `basalt` command line: one-line error messages, startup checks and clean shutdown.
 
 use std::ffi::OsStr;
 use std::fmt::Debug;
@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use crate::process::{Process, admin, basalt, on_free_ports};
 
-/// Runs to the end; expects a failure told in one line, and gives that line.
+/// Runs `basalt`, asserts that it fails with a single error line, and returns that line without its
+/// prefix.
 fn refused<S: AsRef<OsStr> + Debug>(words: &[S]) -> String {
     let output = basalt(words).output().unwrap();
     refusal(&words, output)
@@ -39,8 +40,8 @@ fn mistakes_on_the_command_line_are_named() {
         (&["run", "--config", "/none.yaml"], "cannot read configuration file /none.yaml"),
         (&["run", "--listen", "0.0.0.0:1"], "listening on 0.0.0.0:1 needs --advertise"),
         (&["admin", "/none/admin.sock"], "cannot connect to admin socket /none/admin.sock"),
-        (&["status"], "--cluster-secret-file has to name cluster.secret"),
-        (&["run", "--peer", "a:1"], "this instance joins a cluster and has no secret to show"),
+        (&["status"], "--cluster-secret-file must point to cluster.secret"),
+        (&["run", "--peer", "a:1"], "the cluster secret is required to join a cluster"),
         (&["run", "--log-level", "warning"], "\"warning\" is not a log level"),
         (&["demo", "--nodes", "1", "--replication-factor", "3"], "1 nodes cannot hold 3 copies"),
         (&["fly"], "unrecognized subcommand 'fly'"),
@@ -102,12 +103,13 @@ fn a_data_directory_in_use_is_refused_and_its_owner_is_not_disturbed() {
     assert!(server.end("-TERM"));
 }
 
-/// The tests are built together with the simulator; a build of the server alone has nothing to warn of.
+/// A workspace build includes the simulator's planted bugs and must warn. A server-only build must
+/// not.
 #[test]
 fn a_server_that_bugs_can_be_planted_in_says_so() {
     let directory = tempfile::tempdir().unwrap();
     let (server, log) = Process::listening_told(&on_free_ports(directory.path()));
-    let said = log.contains("planted bugs are in this program");
+    let said = log.contains("contains the simulator's planted bugs");
     assert_eq!(said, basalt_core::runtime::probe::PRESENT, "{log}");
     assert!(server.end("-TERM"));
 }
@@ -122,7 +124,7 @@ fn several_instances_do_not_start_where_one_has_its_data() {
         on_free_ports(directory.path()).into_iter().chain(["--cores", "0,1"].map(str::to_owned));
     let said = refused(&flags.collect::<Vec<_>>());
     assert!(said.starts_with("data directory ") && said.contains("holds one instance"), "{said}");
-    assert!(start(directory.path()).0.end("-TERM"), "nothing was harmed");
+    assert!(start(directory.path()).0.end("-TERM"), "the data directory is still usable");
 }
 
 #[test]
@@ -154,10 +156,11 @@ fn a_server_whose_log_nobody_reads_any_more_goes_on() {
     let socket = directory.path().join("data/admin.sock");
     let (ok, out, said) = until_ready(&socket);
     assert!(ok && out.contains('1'), "{out}{said}");
-    assert!(server.end("-TERM"), "it ended cleanly");
+    assert!(server.end("-TERM"), "the server exits cleanly");
 }
 
-/// Asks until the server is up, which a new cluster is a moment after it listens.
+/// Retries a script until it succeeds or 30 seconds pass, because a new cluster starts listening
+/// shortly before it is ready. Returns the last result.
 fn until_ready(socket: &Path) -> (bool, String, String) {
     let end = Instant::now() + Duration::from_secs(30);
     loop {
@@ -176,7 +179,7 @@ fn version_and_default_configuration_are_printed() {
     let file = directory.path().join("basalt.yaml");
     let printed = basalt(&["config", "default"]).output().unwrap().stdout;
     std::fs::write(&file, printed).unwrap();
-    // A file is accepted if only what comes after it is refused.
+    // An error about `--memory` shows that the file itself was accepted.
     let file = file.display().to_string();
     let said = refused(&["run", "--config", &file, "--memory", "lots"]);
     assert!(said.starts_with("--memory: "), "{said}");

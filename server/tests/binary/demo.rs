@@ -1,19 +1,19 @@
-//! A demo cluster in a process of its own, killed when the test is over.
+//! A test fixture that runs `basalt demo` in a child process and kills it when the test ends.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use crate::process::{self, Process, basalt};
 
-/// A running demo of three nodes.
+/// A running three-node demo cluster.
 pub struct Demo {
     process: Process,
-    /// What it printed once ready.
+    /// The text that the demo printed once it was ready.
     pub greeting: String,
 }
 
 impl Demo {
-    /// Starts it or resumes the one that `directory` holds, and waits until it serves.
+    /// Starts a demo cluster, or restarts the one in `directory`, and waits until it is ready.
     pub fn start(directory: &Path) -> Demo {
         let directory = directory.display().to_string();
         let words = ["demo", "--nodes", "3", "--data-dir", &directory];
@@ -22,7 +22,7 @@ impl Demo {
         Demo { process, greeting }
     }
 
-    /// A URL of each node for the superuser.
+    /// Returns the superuser's connection URL for each node.
     pub fn urls(&self) -> Vec<&str> {
         self.greeting.split('"').filter(|word| word.starts_with("postgres://")).collect()
     }
@@ -32,13 +32,14 @@ impl Demo {
         PathBuf::from(line.rsplit(' ').next().unwrap())
     }
 
-    /// Runs a script; gives whether it succeeded and what it printed, errors last.
+    /// Runs a script with `basalt admin`. Returns whether it succeeded, and its stdout followed by
+    /// its stderr.
     pub fn admin(&self, script: &str) -> (bool, String) {
         let (succeeded, printed, complaints) = process::admin(&self.admin_socket(), script);
         (succeeded, printed + &complaints)
     }
 
-    /// Ctrl-C; gives whether it ended well.
+    /// Sends SIGINT and returns whether the process exited successfully.
     pub fn interrupt(self) -> bool {
         self.process.end("-INT")
     }

@@ -1,7 +1,7 @@
-//! The `basalt` binary from outside: its command line, a cluster, a real client. One program, so
-//! that it is linked once.
+//! Black-box tests of the `basalt` binary: its command line, clusters and real clients. They form
+//! one test executable so that it is linked only once.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should say where")]
+#![allow(clippy::unwrap_used, reason = "a panic in a test helper should fail the test")]
 
 mod cluster;
 mod command_line;

@@ -1,18 +1,18 @@
-//! The `basalt` binary as a process that ends with its test.
+//! Helpers that run the `basalt` binary as a child process of a test.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-/// The binary with these words, and nothing to read.
+/// Returns a command that runs `basalt` with `args` and an empty stdin.
 pub fn basalt<S: AsRef<OsStr>>(words: &[S]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_basalt"));
     command.args(words).stdin(Stdio::null());
     command
 }
 
-/// Flags of an instance on free ports, its data below `directory`.
+/// Returns the arguments that run an instance on free ports, with its data in `directory/data`.
 pub fn on_free_ports(directory: &Path) -> Vec<String> {
     let data_dir = directory.join("data").display().to_string();
     ["run", "--data-dir", &data_dir, "--listen", ":0", "--pg-listen", ":0", "--http-listen", ":0"]
@@ -20,7 +20,7 @@ pub fn on_free_ports(directory: &Path) -> Vec<String> {
         .to_vec()
 }
 
-/// A process, killed if its test fails.
+/// A child process that is killed when dropped.
 pub struct Process(Child);
 
 impl Process {
@@ -28,13 +28,13 @@ impl Process {
         Process(command.spawn().unwrap())
     }
 
-    /// Starts a server and waits until it listens; the line of its log that says so.
+    /// Starts a server and waits until it is listening. Also returns the "listening" log line.
     pub fn listening(flags: &[String]) -> (Process, String) {
         let (process, log) = Process::listening_told(flags);
         (process, log.lines().last().unwrap().to_owned())
     }
 
-    /// As [`Process::listening`], with its whole log up to there.
+    /// Like [`Process::listening`], but returns the whole log up to that line.
     pub fn listening_told(flags: &[String]) -> (Process, String) {
         let mut process = Process::start(basalt(flags).stderr(Stdio::piped()));
         let log = process.0.stderr.take().unwrap();
@@ -42,7 +42,8 @@ impl Process {
         (process, said)
     }
 
-    /// As [`Process::listening`], and from then on nobody reads its log: what it writes fails.
+    /// Like [`Process::listening`], but then closes the log pipe so that the server's log writes
+    /// fail.
     pub fn listening_unread(flags: &[String]) -> Process {
         let mut process = Process::start(basalt(flags).stderr(Stdio::piped()));
         let mut log = BufReader::new(process.0.stderr.take().unwrap());
@@ -54,7 +55,8 @@ impl Process {
         process
     }
 
-    /// Waits until it printed a line with `text`; everything up to there.
+    /// Waits until a line on stdout contains `text`, and returns the output up to and including
+    /// that line.
     pub fn printed(&mut self, text: &str) -> String {
         let out = self.0.stdout.take().unwrap();
         self.wait_for(out, text)
@@ -66,18 +68,18 @@ impl Process {
         while !said.contains(text) {
             assert!(from.read_line(&mut said).unwrap() > 0, "{:?} ended: {said}", self.0.id());
         }
-        // Keeps the pipe from filling.
+        // Keep draining the pipe so that the process does not block on it.
         std::thread::spawn(move || from.lines().count());
         said
     }
 
-    /// Sends it a signal by name.
+    /// Sends a signal, given as an option of `kill` such as `-TERM`.
     pub fn signal(&self, signal: &str) {
         let pid = self.0.id().to_string();
         assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
     }
 
-    /// Sends it a signal by name; whether it ended well.
+    /// Sends a signal, waits for the process to exit, and returns whether it exited successfully.
     pub fn end(mut self, signal: &str) -> bool {
         self.signal(signal);
         self.0.wait().unwrap().success()
@@ -91,7 +93,8 @@ impl Drop for Process {
     }
 }
 
-/// Runs a script as the superuser; whether it succeeded, what it printed and what it complained of.
+/// Runs a script with `basalt admin --csv`. Returns whether it succeeded, its stdout and its
+/// stderr.
 pub fn admin(socket: &Path, script: &str) -> (bool, String, String) {
     let mut admin = basalt(&["admin".as_ref(), socket.as_os_str(), "--csv".as_ref()])
         .stdin(Stdio::piped())
@@ -99,7 +102,7 @@ pub fn admin(socket: &Path, script: &str) -> (bool, String, String) {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    // It may have ended already, for want of a server.
+    // The write fails if the command has already exited because the server is not up.
     let _ = admin.stdin.take().unwrap().write_all(script.as_bytes());
     let output = admin.wait_with_output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();

@@ -1,4 +1,4 @@
-//! The flight recorder of the real server: what its instances were given gives the same effects again.
+//! Tests that replaying a real server's flight recording reproduces the same effects.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -10,14 +10,14 @@ use crate::process::{self, Process, basalt, on_free_ports};
 
 const READY_WITHIN: Duration = Duration::from_secs(30);
 
-/// A server that records, killed if the test fails.
+/// A server that runs with `--record` and is killed when dropped.
 struct Server {
     process: Process,
     directory: PathBuf,
 }
 
 impl Server {
-    /// Starts it on free ports and waits until it serves.
+    /// Starts a server on free ports and waits until it is online.
     fn start(directory: &Path) -> Server {
         let recordings = directory.join("recordings").display().to_string();
         let mut flags = on_free_ports(directory);
@@ -32,7 +32,7 @@ impl Server {
         server
     }
 
-    /// Runs a script as the superuser; gives what it printed.
+    /// Runs a script as the superuser, asserts that it succeeds, and returns its output.
     fn admin(&self, script: &str) -> String {
         let (succeeded, printed) = self.try_admin(script);
         assert!(succeeded, "{script} {printed}");
@@ -45,13 +45,14 @@ impl Server {
         (succeeded, printed)
     }
 
-    /// SIGTERM or SIGKILL; whether it ended well.
+    /// Sends `signal` and returns whether the server exited successfully.
     fn end(self, signal: &str) -> bool {
         self.process.end(signal)
     }
 }
 
-/// The recording as a replay finds it: its turns, all the same, and whether it stopped by itself.
+/// Replays a recording and asserts that every turn reproduces its effects. Returns the number of
+/// turns and whether the instance stopped by itself.
 fn replay(directory: &Path, name: &str) -> (u64, bool) {
     let mut replay = Replay::new();
     replay.feed(&std::fs::read(directory.join("recordings").join(name)).unwrap());
@@ -83,7 +84,7 @@ fn each_life_of_a_server_is_repeated() {
     let (turns, stopped) = replay(directory.path(), "basalt-0-001.flight");
     assert!(turns > 20 && stopped, "{turns} turns, stopped: {stopped}");
 
-    // From its disk, and without an end.
+    // The second run recovers from disk and is killed, so its recording has no stop effect.
     let server = Server::start(directory.path());
     assert_eq!(server.admin("SELECT count(*) FROM t;"), "count\n2\n");
     assert!(!server.end("-KILL"));

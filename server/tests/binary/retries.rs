@@ -1,5 +1,5 @@
-//! Three processes whose leaders are paused and killed, and clients that begin again what was refused, each on its
-//! one connection.
+//! Tests that clients can retry failed transactions on the same connection while the leaders of a
+//! three-process cluster are paused and killed.
 
 use std::cell::Cell;
 use std::os::unix::fs::symlink;
@@ -12,7 +12,8 @@ use tokio_postgres::{Client, Config, NoTls};
 use crate::process::{self, Process, on_free_ports};
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Past any lease: others have led when the process goes on.
+/// Longer than any lease, so that another instance has become leader by the time a paused process
+/// resumes.
 const PAUSE: Duration = Duration::from_millis(1_500);
 
 struct Instance {
@@ -20,7 +21,7 @@ struct Instance {
     directory: PathBuf,
 }
 
-/// Three instances, the first of which founded the cluster.
+/// Starts a cluster of three instances. The first one bootstraps it.
 fn cluster(directory: &Path) -> Vec<Instance> {
     let mut instances: Vec<Instance> = Vec::new();
     let mut founder = None;
@@ -32,7 +33,7 @@ fn cluster(directory: &Path) -> Vec<Instance> {
         flags.extend(["--init-replication-factor", "3"].map(str::to_owned));
         flags.extend(["--cluster-secret-file".to_owned(), secret.clone()]);
         let (process, said) = Process::listening(&flags);
-        let (_, at) = said.split_once("advertised=").expect("it says where");
+        let (_, at) = said.split_once("advertised=").expect("the log has the advertised address");
         let at = at.split(' ').next().unwrap().to_owned();
         founder.get_or_insert(at);
         instances.push(Instance { process, directory });
@@ -50,7 +51,7 @@ fn admin(instance: &Instance, script: &str) -> String {
     printed
 }
 
-/// The superuser's client over the instance's own socket.
+/// Connects as the superuser through the instance's admin socket.
 async fn connect(instance: &Instance) -> Client {
     let socket = instance.directory.join(".s.PGSQL.5432");
     symlink(instance.directory.join("data/admin.sock"), socket).unwrap();
@@ -61,7 +62,7 @@ async fn connect(instance: &Instance) -> Client {
     client
 }
 
-/// What became of the transfers of one client.
+/// Outcome counts for one client's transfers.
 #[derive(Default)]
 struct Transfers {
     done: Cell<i64>,
@@ -69,7 +70,7 @@ struct Transfers {
     unknown: Cell<i64>,
 }
 
-/// Moves 1 from one account to the other until `stops`, always on the same connection.
+/// Repeatedly transfers 1 between two accounts on the same connection until `stop_flag` is set.
 async fn transfer(client: &Client, stops: &Cell<bool>, count: &Transfers) {
     let add = |to: &Cell<i64>| to.set(to.get() + 1);
     while !stops.get() {
@@ -83,17 +84,17 @@ async fn transfer(client: &Client, stops: &Cell<bool>, count: &Transfers) {
             add(&count.done);
             continue;
         };
-        let code = error.code().unwrap_or_else(|| panic!("its connection is gone: {error:?}"));
+        let code = error.code().unwrap_or_else(|| panic!("connection lost: {error:?}"));
         match code.code() {
             "40001" | "40P01" | "55P03" | "57P03" => add(&count.refused),
             "08007" => add(&count.unknown),
             other => panic!("{other}: {error:?}"),
         }
-        client.batch_execute("ROLLBACK").await.expect("the connection goes on");
+        client.batch_execute("ROLLBACK").await.expect("the connection is still usable");
     }
 }
 
-/// Which instance leads the rows, as the first one says.
+/// Returns the index of the replica set's leader, according to the first instance.
 fn leader(instances: &[Instance]) -> usize {
     let sql = "SELECT i.raft_id FROM _pico_replicaset r \
                JOIN _pico_instance i ON i.name = r.current_master_name;";
@@ -144,7 +145,7 @@ fn what_is_refused_is_begun_again_on_the_same_connection() {
                 transfer(&clients[2], &stops[2], &counts[2]),
             )
         };
-        let (killed, ..) = timeout(READY_WITHIN, work).await.expect("somebody waits for ever");
+        let (killed, ..) = timeout(READY_WITHIN, work).await.expect("the clients timed out");
         let rest = &clients[(killed + 1) % 3];
         let row = rest.query_one("SELECT min(v), max(v) FROM account", &[]).await.unwrap();
         let (least, most): (i32, i32) = (row.get(0), row.get(1));
@@ -152,7 +153,7 @@ fn what_is_refused_is_begun_again_on_the_same_connection() {
             |of: fn(&Transfers) -> &Cell<i64>| counts.iter().map(|c| of(c).get()).sum::<i64>();
         let (done, refused, unknown) = (sum(|c| &c.done), sum(|c| &c.refused), sum(|c| &c.unknown));
         println!("{done} done, {refused} refused, {unknown} unknown");
-        assert_eq!(least, -most, "no transfer is done by half");
+        assert_eq!(least, -most, "transfers are atomic");
         assert!(
             (done..=done + unknown).contains(&i64::from(most)),
             "{most} of {done} and {unknown}"

@@ -1,5 +1,6 @@
-//! tokio-postgres against a demo cluster. This driver prepares every statement and has all values
-//! in binary. It asks each of the three nodes in turn: one has the rows, two send statements on to it.
+//! Tests tokio-postgres against a demo cluster. This driver prepares every statement and uses the
+//! binary format for all values. The tests run against each of the three nodes: the leader, and two
+//! that forward statements to it.
 
 use std::error::Error;
 use std::pin::pin;
@@ -14,10 +15,10 @@ use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 use crate::demo::Demo;
 use crate::wire_values::{self, WireType};
 
-/// Far more than any of the tests takes.
+/// A timeout far longer than any of these tests should take.
 const PATIENCE: Duration = Duration::from_secs(100);
 
-/// A value as its bytes on the wire, whatever its type.
+/// The binary wire representation of a value of any type.
 #[derive(Clone, PartialEq, Debug)]
 struct Raw(Vec<u8>);
 
@@ -41,7 +42,7 @@ impl FromSql<'_> for Raw {
     }
 }
 
-/// Runs a test with a client of each node, one after the other.
+/// Starts a demo cluster and runs `test` once per node, with a client connected to that node.
 fn with_each_node(test: impl AsyncFn(&mut Client)) {
     let directory = tempfile::tempdir().unwrap();
     let demo = Demo::start(directory.path());
@@ -68,7 +69,7 @@ async fn connect(config: &Config) -> Result<Client, tokio_postgres::Error> {
     Ok(client)
 }
 
-/// What the server said, which must be an error.
+/// Returns the server error in `result`. Panics on success or on any other error.
 fn refusal<T>(result: Result<T, tokio_postgres::Error>) -> DbError {
     match result {
         Ok(_) => panic!("no error"),
@@ -94,8 +95,8 @@ fn every_type_goes_both_ways() {
     });
 }
 
-/// A value goes out in binary and comes back in binary, from text, as text, out of a table; so does
-/// NULL.
+/// Checks each value of a type, and NULL, in a binary round trip, in casts to and from text, and
+/// after storage in a table.
 async fn round_trips(client: &Client, WireType { sql, ty, values }: &WireType) {
     run(client, &format!("CREATE TABLE kept (id int PRIMARY KEY, v {sql})")).await;
     let constant = client.prepare(&format!("SELECT $1::{sql}")).await.unwrap();
@@ -122,7 +123,7 @@ async fn round_trips(client: &Client, WireType { sql, ty, values }: &WireType) {
     run(client, "DROP TABLE kept").await;
 }
 
-/// Types the driver knows itself.
+/// Checks round trips through the driver's built-in conversions for Rust types.
 async fn own_types(client: &Client) {
     let at = SystemTime::UNIX_EPOCH + Duration::from_micros(1_709_210_096_789_001);
     let row = client
@@ -190,7 +191,7 @@ async fn described(client: &Client) {
     assert_eq!(statement.columns()[2].table_oid(), None);
     let insert = client.prepare_typed("INSERT INTO reading VALUES ($1, $2)", &[Type::INT8]).await;
     assert_eq!(insert.unwrap().params(), [Type::INT8, Type::TEXT]);
-    // Closed when dropped; their names can be used for ever.
+    // The driver closes each statement when it is dropped, so any number can be prepared.
     for k in 0..300 {
         let statement = client.prepare(&format!("SELECT {k}::int8")).await.unwrap();
         assert_eq!(client.query_one(&statement, &[]).await.unwrap().get::<_, i64>(0), k);
@@ -217,7 +218,7 @@ async fn changes(client: &Client) {
     assert!(client.query_opt("SELECT 1 FROM reading WHERE id = 18", &[]).await.unwrap().is_none());
 }
 
-/// Many statements are sent before the first answer comes; one in error does not touch the others.
+/// Checks pipelining: an error in one statement does not affect the others in flight.
 async fn pipelined(client: &Client) {
     let double = client.prepare("SELECT $1::int4 * 2").await.unwrap();
     let divide = client.prepare("SELECT 1 / $1::int4").await.unwrap();
@@ -261,7 +262,7 @@ async fn errors(client: &Client) {
     assert_eq!((error.table(), error.constraint()), (Some("reading"), Some("reading_pkey")));
 }
 
-/// Values that cannot be: refused one by one, and the client goes on.
+/// Checks that malformed binary parameters are rejected and the connection stays usable.
 async fn wrong_parameters(client: &Client) {
     for (sql, bytes, expected) in [
         ("SELECT $1::int4", &[0, 0, 1][..], "08P01"),
@@ -278,7 +279,7 @@ async fn wrong_parameters(client: &Client) {
     assert_eq!(client.query_one("SELECT 1", &[]).await.unwrap().get::<_, i32>(0), 1);
 }
 
-/// What a transaction does is there at once or not at all, and its rows come in pieces if asked for so.
+/// Checks rollback, savepoints, commit, and fetching from a portal in batches.
 async fn transactions(client: &mut Client) {
     run(client, "CREATE TABLE moved (id int PRIMARY KEY, v int)").await;
     let transaction = client.transaction().await.unwrap();
@@ -311,7 +312,7 @@ async fn transactions(client: &mut Client) {
     run(client, "DROP TABLE moved").await;
 }
 
-/// Rows go in and out in pieces that end anywhere.
+/// Checks COPY in both directions, with input messages that split a row.
 async fn copies(client: &Client) {
     run(client, "CREATE TABLE copied (id int PRIMARY KEY, word text)").await;
     let mut rows = pin!(client.copy_in("COPY copied FROM STDIN").await.unwrap());
@@ -325,7 +326,7 @@ async fn copies(client: &Client) {
     run(client, "DROP TABLE copied").await;
 }
 
-/// What is missing says so by its name, and the client goes on.
+/// Checks that the error for an unsupported type names the type and the connection stays usable.
 async fn not_yet(client: &Client) {
     for ty in ["money", "xml"] {
         let error = refusal(client.query(&format!("SELECT '1'::{ty}"), &[]).await);
@@ -337,7 +338,8 @@ async fn not_yet(client: &Client) {
     assert_eq!(client.query_one("SELECT 1", &[]).await.unwrap().get::<_, i32>(0), 1);
 }
 
-/// Several statements in one message, all values as text. The first error undoes it.
+/// Checks multi-statement simple queries, which return text and are rolled back as a whole on
+/// error.
 async fn simple_protocol(client: &Client) {
     let answers =
         client.simple_query("SELECT id, v FROM reading WHERE id < 2 ORDER BY id; SELECT 'x;y'");
@@ -357,11 +359,11 @@ async fn simple_protocol(client: &Client) {
     let sql = "UPDATE reading SET short = 'a'; SELECT 1/0; UPDATE reading SET short = 'b'";
     assert_eq!(state(client.simple_query(sql).await), "22012");
     let row = client.query_one("SELECT max(short) FROM reading", &[]).await.unwrap();
-    assert_eq!(row.get::<_, Option<&str>>(0), None, "nothing of it stays");
+    assert_eq!(row.get::<_, Option<&str>>(0), None, "the whole query is rolled back");
 }
 
-/// A prepared statement lives through a new table of the same name; with other columns it is refused
-/// in the words by which drivers know to prepare it anew.
+/// Checks that a prepared statement survives recreating its table. If the result columns change, it
+/// fails with the error that drivers recognize as a signal to prepare it again.
 async fn changed_table(client: &Client) {
     run(client, "CREATE TABLE changing (id int PRIMARY KEY, v text)").await;
     let statement = client.prepare("SELECT * FROM changing").await.unwrap();
@@ -384,7 +386,7 @@ async fn large_results(client: &Client) {
     assert_eq!(rows.len(), 20_000);
 }
 
-/// A cancel request that finds nothing to cancel does no harm.
+/// Checks that a cancel request has no effect on an idle session.
 async fn idle_cancel(client: &Client) {
     client.cancel_token().cancel_query(NoTls).await.unwrap();
     for _ in 0..10 {
@@ -405,7 +407,7 @@ fn logins() {
         assert_eq!(said.severity(), "FATAL");
         assert_eq!(state(connect(config.clone().user("nobody")).await), "28P01");
         assert_eq!(state(connect(config.clone().options("-c nothing=1")).await), "42704");
-        // There is one database, whatever it is called.
+        // There is a single database, and a connection to any name reaches it.
         let client = connect(config.clone().dbname("any").application_name("test")).await.unwrap();
         let row = client.query_one("SELECT current_database(), current_user::text", &[]).await;
         let row = row.unwrap();

@@ -1,17 +1,17 @@
-//! Values of every type, as PostgreSQL writes them: as text and as the bytes of its binary format.
+//! Sample values of every type in PostgreSQL's text and binary formats.
 //!
-//! The bytes are written out here from the format's definition (the `…send` functions in PostgreSQL's
-//! `src/backend/utils/adt`), not by code of ours.
+//! The bytes are derived by hand from the format's definition (the `…send` functions in
+//! PostgreSQL's `src/backend/utils/adt`), so they are independent of Basalt's encoder.
 
 use tokio_postgres::types::Type;
 
-/// A value as text, and the same in binary.
+/// One value in both text and binary format.
 pub struct WireValue {
     pub text: String,
     pub bytes: Vec<u8>,
 }
 
-/// A type by its name in SQL, as clients know it, with its extremes.
+/// A type's SQL name, its driver type, and sample values that include its extremes.
 pub struct WireType {
     pub sql: &'static str,
     pub ty: Type,
@@ -105,12 +105,13 @@ fn numbers() -> Vec<WireType> {
 
 const POSITIVE: u16 = 0x0000;
 const NEGATIVE: u16 = 0x4000;
-// PostgreSQL sends a scale of 32 with the infinities: a bit of its own form on disk.
+// PostgreSQL sends the infinities with a scale of 32, which is an artifact of its on-disk header.
 const NAN: u16 = 0xc000;
 const INFINITY: u16 = 0xd000;
 const MINUS_INFINITY: u16 = 0xf000;
 
-/// Digits to the base of 10,000, the first of which counts 10,000 to the power of `weight`.
+/// Encodes a `numeric` in binary format. `digits` are in base 10,000, and the first is multiplied
+/// by 10,000 to the power of `weight`.
 fn numeric(weight: i16, sign: u16, scale: u16, digits: &[i16]) -> Vec<u8> {
     let count = i16::try_from(digits.len()).unwrap();
     let mut bytes =
@@ -184,7 +185,7 @@ fn strings() -> Vec<WireType> {
                 as_is("1e400"),
             ],
         },
-        // A version before the text.
+        // The binary format of `jsonb` is a version byte followed by the text.
         WireType {
             sql: "jsonb",
             ty: Type::JSONB,
@@ -197,11 +198,11 @@ fn strings() -> Vec<WireType> {
 }
 
 fn times() -> Vec<WireType> {
-    /// Days from 2000-01-01.
+    /// Returns a date that is encoded as days since 2000-01-01.
     fn days(text: &str, days: i32) -> WireValue {
         value(text, days.to_be_bytes())
     }
-    /// Microseconds from 2000-01-01 00:00:00.
+    /// Returns a timestamp that is encoded as microseconds since 2000-01-01 00:00:00.
     fn micros(text: String, micros: i64) -> WireValue {
         value(text, micros.to_be_bytes())
     }
@@ -243,7 +244,8 @@ fn times() -> Vec<WireType> {
     ]
 }
 
-/// An array of one dimension that begins at 1; of none when it is empty.
+/// Encodes a one-dimensional array with lower bound 1 in binary format. An empty array has zero
+/// dimensions.
 fn array(element: &Type, elements: &[Option<&[u8]>]) -> Vec<u8> {
     let word = |n: usize| u32::try_from(n).unwrap().to_be_bytes();
     let nulls = usize::from(elements.contains(&None));

@@ -1,4 +1,4 @@
-//! From batches of events to a history.
+//! Builds a [`History`] from batches of parsed events by pairing invocations with completions.
 
 use super::shape::Shaper;
 use super::{Atom, Batch, Dense, Event, EventType, History, OperationId, Outcome, ReadError};
@@ -8,17 +8,18 @@ pub(super) struct Assembler {
     shaper: Shaper,
     history: History,
     processes: Dense,
-    /// The open operation of each process.
+    /// For each process, the operation that it has invoked but not completed.
     open: Vec<Option<OperationId>>,
-    /// Whether events were left out.
+    /// Whether any event of a non-client process was skipped.
     has_others: bool,
 }
 
 impl Assembler {
-    /// Adds the events of a batch.
+    /// Adds the events of a batch to the history.
     ///
     /// # Errors
-    /// Where an event makes no sense after those before it, or the batch ends in a failure.
+    /// Fails if an event is malformed or inconsistent with earlier events, or if the batch carries
+    /// a parse error.
     pub fn take(&mut self, batch: &mut Batch) -> Result<(), ReadError> {
         self.has_others |= batch.has_others;
         for text in &batch.names {
@@ -33,8 +34,10 @@ impl Assembler {
         batch.failure.take().map_or(Ok(()), Err)
     }
 
+    /// Returns the assembled history.
+    ///
     /// # Errors
-    /// Where all events were left out: then nothing would be checked.
+    /// Fails if every event was skipped, because checking the empty result would pass vacuously.
     pub fn finish(self) -> Result<History, ReadError> {
         match self.has_others && self.history.operation_count() == 0 {
             true => Err(ReadError::NoClient),
@@ -86,7 +89,7 @@ impl Assembler {
     ) -> Result<(), String> {
         let Some(id) = self.open[slot].take() else {
             let process = self.history.names.text(process);
-            return Err(format!("process {process} ends an operation it did not invoke"));
+            return Err(format!("process {process} completes an operation it did not invoke"));
         };
         if outcome == Outcome::Ok {
             let invoked = self.history.operation(id).function;

@@ -1,5 +1,6 @@
-//! One event, as far as EDN and JSON agree on it: which fields it has, how words become atoms, and
-//! how values lie flat in the nodes. What a format has of its own is its [`Syntax`].
+//! The event parser shared by EDN and JSON. It recognizes the event's fields, converts tokens to
+//! atoms and flattens values into a node array. Each format supplies its own rules through
+//! [`Syntax`].
 
 use std::marker::PhantomData;
 
@@ -7,34 +8,37 @@ use super::scan::{Delimiters, digits};
 use super::{Atom, Collection, DEPTH_MAX, Event, FunctionName, Names, Node, Stop, TOO_DEEP};
 use super::{bad, event_type, function_name};
 
+/// The format-specific part of the event parser.
 pub(super) trait Syntax: Sized {
-    /// Which bytes end a word.
+    /// The bytes that terminate a bare token.
     const DELIMITERS: &'static Delimiters;
-    /// What opens and what closes a list of all events.
+    /// The bytes that can open a top-level list of events. `LIST_CLOSE` holds the closing bytes.
     const LIST_OPEN: &'static [u8];
     const LIST_CLOSE: &'static [u8];
-    /// What most writers put between two values of a list.
+    /// The usual separator between list items, used by the fast path for integer lists.
     const SEPARATOR: u8;
-    /// With what the name of a field, a type or a function begins.
+    /// The first byte of a field, type or function name.
     const NAME_BEGIN: u8;
 
-    /// Where blanks end. So many values are open around them.
+    /// Returns the offset of the first byte at or after `at` that is not whitespace. `depth` is the
+    /// current nesting depth.
     fn skip_blank(text: &[u8], at: usize, depth: u32) -> Result<usize, Stop>;
 
-    /// Takes an event, each field with [`Cursor::field`].
+    /// Parses one event, calling [`Cursor::field`] for each of its fields.
     fn event(cursor: &mut Cursor<'_, Self>, event: &mut Event) -> Result<(), Stop>;
 
-    /// Takes the name of a field, a type or a function, and returns it bare.
+    /// Parses a field, type or function name and returns it without quotes or a leading colon.
     fn name<'a>(cursor: &mut Cursor<'a, Self>) -> Result<&'a [u8], Stop>;
 
-    /// Appends the nodes of a value. So many values are open around it.
+    /// Parses a value and appends its nodes. `depth` is the current nesting depth.
     fn value(cursor: &mut Cursor<'_, Self>, depth: u32) -> Result<(), Stop>;
 
-    /// Appends a scalar that is no string and no small integer.
+    /// Parses and appends a scalar that is neither a string nor a small integer.
     fn word(cursor: &mut Cursor<'_, Self>) -> Result<(), Stop>;
 }
 
-/// Parses the event that starts at `at`, adds the nodes of its value, and returns where it ends.
+/// Parses the event that starts at offset `at`, appends its value to `nodes`, and returns its end
+/// offset.
 pub(super) fn event<S: Syntax>(
     text: &[u8],
     at: usize,
@@ -47,7 +51,7 @@ pub(super) fn event<S: Syntax>(
     Ok(cursor.at)
 }
 
-/// Where the value that starts at `at` ends.
+/// Returns the end offset of the value that starts at offset `at`, discarding the value.
 pub(super) fn value_end<S: Syntax>(text: &[u8], at: usize, depth: u32) -> Result<usize, Stop> {
     let (nodes, names) = (&mut Vec::new(), &mut Names::default());
     let mut cursor =
@@ -56,13 +60,14 @@ pub(super) fn value_end<S: Syntax>(text: &[u8], at: usize, depth: u32) -> Result
     Ok(cursor.at)
 }
 
-/// A place in the text, and what came of the text before it.
+/// A position in the input, and the buffers that receive parsed nodes and symbols.
 pub(super) struct Cursor<'a, S> {
     pub text: &'a [u8],
     pub at: usize,
     nodes: &'a mut Vec<Atom>,
     names: &'a mut Names,
-    /// Whether what is parsed is of use, or only its end is looked for.
+    /// Whether new symbols are interned. False while skipping a value, so that ignored fields do
+    /// not grow the symbol table.
     keeps_names: bool,
     syntax: PhantomData<S>,
 }
@@ -72,7 +77,7 @@ impl<'a, S: Syntax> Cursor<'a, S> {
         self.text.get(self.at).copied().ok_or(Stop::More)
     }
 
-    /// Takes the value of a field.
+    /// Parses the value of the field `name` into `event`. Unknown fields are skipped.
     pub fn field(&mut self, name: &[u8], event: &mut Event) -> Result<(), Stop> {
         match name {
             b"process" => event.process = Some(self.scalar_field("process")?),
@@ -103,7 +108,7 @@ impl<'a, S: Syntax> Cursor<'a, S> {
         }
     }
 
-    /// A time that is no integer is none.
+    /// Parses a timestamp. A scalar that is not an integer is read as 0.
     fn time(&mut self) -> Result<i64, Stop> {
         self.keeps_names = false;
         let time = self.scalar_field("time")?;
@@ -120,7 +125,8 @@ impl<'a, S: Syntax> Cursor<'a, S> {
         Ok(())
     }
 
-    /// Takes an opening bracket and what `items` takes, up to a closing bracket, and that.
+    /// Parses a collection: consumes the opening bracket, calls `items` to parse up to the closing
+    /// bracket, and consumes that too.
     #[inline(always)]
     pub fn collection(
         &mut self,
@@ -140,8 +146,8 @@ impl<'a, S: Syntax> Cursor<'a, S> {
         Ok(())
     }
 
-    /// Takes integers without a sign, one separator between each two, as far as they go: a list.
-    /// Says whether there were any.
+    /// Parses a run of unsigned integers separated by single separators, as a fast path for lists.
+    /// Returns whether it parsed any.
     #[inline(always)]
     pub fn numbers(&mut self) -> bool {
         let (text, first) = (self.text, self.at);
@@ -165,12 +171,12 @@ impl<'a, S: Syntax> Cursor<'a, S> {
         Ok(())
     }
 
-    /// Where the word that starts at `start` ends.
+    /// Returns the end offset of the bare token that begins at `start`.
     pub fn word_end(&self, start: usize) -> Result<usize, Stop> {
         S::DELIMITERS.word_end(self.text, start).ok_or(Stop::More)
     }
 
-    /// Takes a string and returns where it begins and ends between its quotes.
+    /// Consumes a quoted string and returns the start and end offsets of its content.
     pub fn string(&mut self) -> Result<(usize, usize), Stop> {
         let start = self.at + 1;
         let mut at = start;
@@ -186,7 +192,7 @@ impl<'a, S: Syntax> Cursor<'a, S> {
         Ok((start, at))
     }
 
-    /// Appends a scalar that keeps its text.
+    /// Appends `text` as a symbol, interning it unless the value is being skipped.
     #[inline]
     pub fn symbol(&mut self, text: &[u8]) -> Result<(), Stop> {
         let atom = match self.names.recall(text) {
@@ -194,7 +200,7 @@ impl<'a, S: Syntax> Cursor<'a, S> {
             None if !self.keeps_names => Atom::NIL,
             None => match std::str::from_utf8(text) {
                 Ok(text) => self.names.intern(text),
-                Err(_) => return bad("the text is not UTF-8"),
+                Err(_) => return bad("invalid UTF-8"),
             },
         };
         self.scalar(atom);

@@ -1,5 +1,6 @@
-//! One event in EDN: a map with keyword keys. Only what a history needs of EDN is understood;
-//! tags are dropped, and scalars that are no integer keep their text.
+//! Parses an event in EDN, where it is a map with keyword keys. Only the subset of EDN that
+//! histories use is supported. Tags are dropped, and scalars other than integers and nil are
+//! interned as text.
 
 use super::cursor::{Cursor, Syntax, value_end};
 use super::scan::Delimiters;
@@ -14,8 +15,8 @@ impl Syntax for Edn {
     const SEPARATOR: u8 = b' ';
     const NAME_BEGIN: u8 = b':';
 
-    /// Skips blanks, commas, comments and `#_` discards. What is discarded counts as open too, for
-    /// discards nest as vectors do.
+    /// Skips whitespace, commas, comments and `#_` discards. A discard counts toward the depth
+    /// limit, because discards can nest.
     #[inline]
     fn skip_blank(text: &[u8], mut at: usize, depth: u32) -> Result<usize, Stop> {
         while let Some(b' ' | b'\n' | b',') = text.get(at) {
@@ -52,7 +53,7 @@ impl Syntax for Edn {
         }
     }
 
-    /// A keyword without its colon.
+    /// Parses a keyword and returns it without the colon.
     fn name<'a>(cursor: &mut Cursor<'a, Edn>) -> Result<&'a [u8], Stop> {
         if cursor.peek()? != b':' {
             return bad("expected a keyword");
@@ -73,7 +74,7 @@ impl Syntax for Edn {
     fn word(cursor: &mut Cursor<'_, Edn>) -> Result<(), Stop> {
         let start = cursor.at;
         let mut end = cursor.word_end(start)?;
-        // A character such as `\]` is a word that begins with a delimiter.
+        // In a character literal such as `\]`, the byte after the backslash may be a delimiter.
         if cursor.text[start] == b'\\' && end == start + 1 {
             end = cursor.word_end(start + 2)?;
         }
@@ -134,7 +135,8 @@ impl Cursor<'_, Edn> {
         }
     }
 
-    /// Drops `#some.Tag` and leaves the cursor at its value; `#{` is a set and no tag.
+    /// Skips tags such as `#some.Tag`, leaving the cursor at the tagged value. `#{` opens a set and
+    /// is not skipped.
     fn skip_tag(&mut self, depth: u32) -> Result<(), Stop> {
         while self.peek()? == b'#' {
             match self.text.get(self.at + 1) {

@@ -1,7 +1,7 @@
-//! One event in JSON: an object, on a line of its own or not.
+//! Parses an event in JSON, where it is an object that may span several lines.
 //!
-//! Strings stand for keywords and strings alike: one that begins with `:` is a keyword, and the
-//! names of functions, types and steps may be written either way.
+//! JSON strings represent both EDN strings and EDN keywords: a string that starts with `:` is a
+//! keyword. Function, type and step names may be written with or without the colon.
 
 use super::cursor::{Cursor, Syntax};
 use super::scan::Delimiters;
@@ -41,7 +41,7 @@ impl Syntax for Json {
         }
     }
 
-    /// What is between the quotes, without a colon, escapes as they stand.
+    /// Parses a string and returns its content without a leading colon. Escapes are not decoded.
     fn name<'a>(cursor: &mut Cursor<'a, Json>) -> Result<&'a [u8], Stop> {
         let (start, end) = cursor.expect_string()?;
         let text = &cursor.text[start..end];
@@ -61,7 +61,7 @@ impl Syntax for Json {
         }
     }
 
-    /// `null`, `true`, `false`, and numbers that are no small integers.
+    /// Parses `null`, `true`, `false`, or a number that is not a small integer.
     fn word(cursor: &mut Cursor<'_, Json>) -> Result<(), Stop> {
         let start = cursor.at;
         let end = cursor.word_end(start)?;
@@ -111,7 +111,7 @@ impl Cursor<'_, Json> {
         self.string()
     }
 
-    /// What is between a name and its value.
+    /// Consumes the colon between a name and its value, with any surrounding whitespace.
     fn colon(&mut self) -> Result<(), Stop> {
         self.blank();
         self.expect(b':')?;
@@ -119,7 +119,8 @@ impl Cursor<'_, Json> {
         Ok(())
     }
 
-    /// Appends the string between such quotes.
+    /// Appends the string whose content is `text[start..end]`, as a keyword if it starts with a
+    /// colon.
     fn quoted(&mut self, start: usize, end: usize) -> Result<(), Stop> {
         let is_keyword = self.text[start] == b':' && end > start + 1;
         let range = if is_keyword { start..end } else { start - 1..end + 1 };
@@ -149,7 +150,8 @@ impl Cursor<'_, Json> {
         })
     }
 
-    /// The keys of objects are strings even where EDN has integers: `{"0": 10}` is `{0 10}`.
+    /// Parses an object key and its colon. JSON keys must be strings, so a numeric key is read as
+    /// an integer: `{"0": 10}` equals the EDN map `{0 10}`.
     fn object_key(&mut self) -> Result<(), Stop> {
         let (start, end) = self.expect_string()?;
         let text = std::str::from_utf8(&self.text[start..end]).ok();

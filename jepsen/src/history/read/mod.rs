@@ -1,17 +1,17 @@
-//! Reads a history from EDN (as Jepsen and Elle write it) or JSON lines, as a stream.
+//! A streaming reader for histories in EDN (as written by Jepsen and Elle) or JSON Lines.
 //!
-//! A chunk of the text at a time is parsed into a [`Batch`] of events, so memory holds the history
-//! and a few chunks, never the text. Events may be one a line, spread over lines, or inside one
-//! top-level vector. With two threads one parses while the other assembles:
+//! The input is parsed one chunk at a time into a [`Batch`] of events, so memory holds only the
+//! history and a few chunks. Events may appear one per line, span several lines, or be wrapped in
+//! one top-level vector. With two threads, one parses while the other assembles:
 //!
 //! ```text
-//! bytes ─▶ parse (edn | json) ─▶ Batch: events, flat values ─▶ assemble (shape) ─▶ History
+//! bytes ─▶ parse (edn | json) ─▶ Batch: events, flat values ─▶ assemble (steps) ─▶ History
 //!              ▲                                                            │
 //!              └─────────────────── empty batches, at most three ───────────┘
 //! ```
 //!
-//! Events of processes that are no clients (`:nemesis`) are skipped, and a history of nothing else is
-//! refused. Every other event must make sense; what does not is an error with its line.
+//! Events of non-client processes such as `:nemesis` are skipped, and a history that has only such
+//! events is rejected. Any other invalid event is an error that reports its line number.
 
 mod assemble;
 mod cursor;
@@ -30,26 +30,28 @@ use super::{Atom, Dense, Function, History, Names, OperationId, Outcome};
 use assemble::Assembler;
 use parse::Parser;
 
+/// The serialization format of a history file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     Edn,
     JsonLines,
 }
 
+/// An error from reading a history. Line numbers start at 1.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("cannot read the history: {0}")]
     Io(#[from] std::io::Error),
     #[error("line {line}: {message}")]
     Malformed { line: u64, message: String },
-    #[error("no event is of a client: the process of a client is a number")]
+    #[error("the history has no client events: a client's process must be an integer")]
     NoClient,
 }
 
-/// Why a parser stopped.
+/// The reason that an event could not be parsed.
 #[derive(Debug, PartialEq)]
 enum Stop {
-    /// The text ends inside the event.
+    /// The buffered input ends in the middle of the event.
     More,
     Bad(Box<str>),
 }
@@ -58,12 +60,12 @@ fn bad<T>(message: impl Into<String>) -> Result<T, Stop> {
     Err(Stop::Bad(message.into().into_boxed_str()))
 }
 
-/// A value flattened in pre-order: scalars, and heads of collections. A list of scalars is a slice
-/// of atoms as it stands.
+/// The interpretation of one atom in a flattened value. A value is stored in preorder as scalars
+/// and collection headers, so a list of scalars can be borrowed directly as a slice of atoms.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Node {
     Scalar,
-    /// A collection of a kind; its so many nodes follow.
+    /// A collection header, with the number of following nodes that belong to the collection.
     Head(Collection, usize),
 }
 
@@ -102,33 +104,33 @@ enum FunctionName {
     Other(Atom),
 }
 
-/// The fields of one event.
+/// The parsed fields of one invocation or completion.
 #[derive(Clone, Debug, Default)]
 struct Event {
     process: Option<Atom>,
     kind: Option<EventType>,
     function: Option<FunctionName>,
     time_ns: i64,
-    /// Its value in the nodes of the batch.
+    /// The range of `Batch::nodes` that holds the event's value.
     value: Range<u32>,
-    /// Where it starts in the text of the batch.
+    /// The event's byte offset in `Batch::text`.
     start: u32,
 }
 
-/// The events of one chunk of text.
+/// One chunk of input and the events parsed from it.
 #[derive(Default)]
 struct Batch {
     text: Vec<u8>,
-    /// The line of the file with which the text begins, counted from one.
+    /// The 1-based line number at which `text` starts in the file.
     first_line: u64,
     events: Vec<Event>,
-    /// The values of all events. See [`Node`].
+    /// The flattened values of all events. See [`Node`].
     nodes: Vec<Atom>,
-    /// Texts that were never seen before, in the order of their symbols.
+    /// The texts first interned while parsing this batch, in symbol order.
     names: Vec<Arc<str>>,
-    /// Whether an event was left out because its process is no client.
+    /// Whether any event of a non-client process was skipped.
     has_others: bool,
-    /// Where and why the parser gave up after these events.
+    /// The error that stopped the parser after these events, if any.
     failure: Option<ReadError>,
 }
 
@@ -141,7 +143,8 @@ impl Batch {
         self.failure = None;
     }
 
-    /// An error at a place of the text; its end counts as its last line.
+    /// Returns an error for the line that contains byte offset `at`. An offset at the end of the
+    /// text maps to the last line.
     fn malformed(&self, at: usize, message: String) -> ReadError {
         let last = self.text.len().saturating_sub(1);
         let line = self.first_line + count_lines(&self.text[..at.min(last)]);
@@ -170,7 +173,9 @@ fn event_type(text: &[u8]) -> Result<EventType, Stop> {
         b"ok" => EventType::End(Outcome::Ok),
         b"fail" => EventType::End(Outcome::Fail),
         b"info" => EventType::End(Outcome::Info),
-        _ => return bad(format!("type {} is none of invoke, ok, fail, info", lossy(text))),
+        _ => {
+            return bad(format!("invalid type {}; expected invoke, ok, fail or info", lossy(text)));
+        }
     })
 }
 
@@ -180,20 +185,21 @@ fn lossy(text: &[u8]) -> String {
     shown.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
-/// Values inside values; deeper ones would use up the stack.
+/// Maximum nesting depth of a value, which keeps the recursive parser from overflowing the stack.
 const DEPTH_MAX: u32 = 32;
-const TOO_DEEP: &str = "values nested deeper than 32";
+const TOO_DEEP: &str = "values are nested more than 32 levels deep";
 
-/// Bytes of text that are parsed at once; the nodes of so many fit into a core's cache.
+/// Size of an input chunk, chosen so that its parsed nodes fit in one core's cache.
 const CHUNK_BYTES: usize = 64 << 10;
 const EVENT_BYTES_MAX: usize = 256 << 20;
-/// Batches on their way between two threads.
+/// Maximum number of batches in flight between the parser and assembler threads.
 const BATCHES_MAX: usize = 3;
 
-/// Reads a whole history.
+/// Reads a complete history from `source` on the calling thread.
 ///
 /// # Errors
-/// Where the source fails, or its text is no history: then with the line at which it is not.
+/// Fails on an I/O error, on malformed input (with its line number), or if all events belong to
+/// non-client processes.
 pub fn read_history(source: impl Read, format: Format) -> Result<History, ReadError> {
     let mut parser = Parser::new(source, format, CHUNK_BYTES);
     let mut assembler = Assembler::default();
@@ -207,11 +213,11 @@ pub fn read_history(source: impl Read, format: Format) -> Result<History, ReadEr
     }
 }
 
-/// Reads a whole history, one thread parsing while another assembles. The result is the same as
-/// that of [`read_history`].
+/// Reads a complete history, parsing on a second thread while the calling thread assembles. The
+/// result is the same as that of [`read_history`].
 ///
 /// # Errors
-/// As [`read_history`].
+/// See [`read_history`].
 pub fn read_history_on_two_threads(
     source: impl Read + Send,
     format: Format,
@@ -225,7 +231,7 @@ pub fn read_history_on_two_threads(
             loop {
                 let Some(mut batch) = unused.pop().or_else(|| emptied.recv().ok()) else { return };
                 let may_be_more = parser.parse(&mut batch);
-                // An assembler that met an error listens no longer.
+                // The send fails if the assembler has stopped on an error.
                 if full.send(batch).is_err() || !may_be_more {
                     return;
                 }
@@ -234,14 +240,15 @@ pub fn read_history_on_two_threads(
         let mut assembler = Assembler::default();
         for mut batch in filled {
             assembler.take(&mut batch)?;
-            // A parser at the end of its text needs no more batches.
+            // The send fails harmlessly if the parser has reached the end of the input.
             let _ = empty.send(batch);
         }
         assembler.finish()
     })
 }
 
-/// Tells the formats apart by name and, where that does not help, by the first bytes.
+/// Detects the format from the file extension or, failing that, from `head`, the first bytes of the
+/// file. Defaults to EDN.
 pub fn guess_format(file_name: &str, head: &[u8]) -> Format {
     let named = |suffix: &str| file_name.to_ascii_lowercase().ends_with(suffix);
     if named(".edn") {
@@ -257,7 +264,7 @@ pub fn guess_format(file_name: &str, head: &[u8]) -> Format {
     }
 }
 
-/// Counts in bytes first, of which a vector register holds many.
+/// Counts newlines. Partial sums are kept in `u8` so that the loop vectorizes well.
 fn count_lines(text: &[u8]) -> u64 {
     let few = text.chunks(usize::from(u8::MAX));
     few.map(|few| u64::from(few.iter().map(|&byte| u8::from(byte == b'\n')).sum::<u8>())).sum()
@@ -267,7 +274,7 @@ fn count_lines(text: &[u8]) -> u64 {
 mod tests {
     use super::*;
 
-    /// Reads with one thread and with two, which must agree.
+    /// Reads `text` with one thread and with two, and asserts that the results agree.
     fn read(text: &str, format: Format) -> Result<History, String> {
         let alone = read_history(text.as_bytes(), format).map_err(|error| error.to_string());
         let both = read_history_on_two_threads(text.as_bytes(), format);
@@ -319,7 +326,7 @@ mod tests {
         assert_eq!(story(&edn(&format!("[{EDN}]")).unwrap()), expected);
     }
 
-    /// Gives one byte at a time, so that every event is cut everywhere.
+    /// A reader that returns one byte per call, so that events are split at every offset.
     struct Drip<'a>(&'a [u8]);
 
     impl Read for Drip<'_> {
@@ -396,7 +403,7 @@ mod tests {
         let ok = "{:process 0 :type :invoke :f :txn :value [[:append 5 1]]}\n";
         let cases = [
             ("{:process 0 :type :invoke :f :txn :value [[:append 5", "ends inside an operation"),
-            ("{:process 0 :type :maybe}", "none of invoke, ok, fail, info"),
+            ("{:process 0 :type :maybe}", "expected invoke, ok, fail or info"),
             ("{:process 1 :type :ok :f :txn :value []}", "did not invoke"),
             (ok.trim(), "still open"),
             ("{:type :ok}", "no process"),
@@ -408,7 +415,7 @@ mod tests {
             ("\u{0}\u{1}\u{ff}", "expected an operation"),
             ("{:process 1 :type :invoke :f :txn :value [[:append [1] 1]]}", "scalar"),
             ("{:process 1 :type :invoke :f :txn :value [[:delete 5 1]]}", ":delete"),
-            ("{:process 1 :type :invoke :f :txn :value [[:rp :some nil]]}", "a predicate is"),
+            ("{:process 1 :type :invoke :f :txn :value [[:rp :some nil]]}", "invalid predicate"),
             ("{:process 1 :type :invoke :f :txn :value [[:rp [:mod 0 0] nil]]}", "positive"),
             ("{:process 1 :type :invoke :f :txn :value [[:rp [:mod :x 0] nil]]}", "two integers"),
             ("{:process 1 :type :invoke :f :txn :value [[:rp [:= nil] nil]]}", "nil"),
@@ -418,7 +425,7 @@ mod tests {
             ("{:process 1 :type :invoke :f :init :value 5}", "a map"),
             ("{:process 1 :type :invoke :f :init :value {:x nil}}", "nil"),
             ("{:process 1 :type :invoke :f :init :value {:x 1 :y}}", "a map"),
-            ("{:process 1 :type :invoke :f :cas :value [1 2 3 4]}", "a cas needs"),
+            ("{:process 1 :type :invoke :f :cas :value [1 2 3 4]}", ":cas requires"),
             ("]", "expected an operation"),
             ("[", "ends inside"),
         ];
@@ -429,7 +436,7 @@ mod tests {
         let ok = "{\"process\":0,\"type\":\"invoke\",\"f\":\"txn\",\"value\":[[\"append\",5,1]]}\n";
         let cases = [
             ("{\"process\":0,", "ends inside an operation"),
-            ("{\"process\":1,\"type\":\"x\"}", "none of invoke"),
+            ("{\"process\":1,\"type\":\"x\"}", "invalid type"),
             ("{process:1}", "expected"),
             ("{\"process\":1,\"type\":\"invoke\",\"f\":\"txn\",\"value\":[[\"r\"]]}", "key"),
             ("nonsense", "expected"),
@@ -478,10 +485,10 @@ mod tests {
     fn a_history_without_clients_is_refused() {
         let nemesis = "{:process :nemesis :type :info :f :start}\n";
         let client = "{:process 0 :type :invoke :f :read}\n";
-        assert!(edn(nemesis).unwrap_err().contains("no event is of a client"));
+        assert!(edn(nemesis).unwrap_err().contains("no client events"));
         assert!(edn(&format!("{nemesis}{client}")).is_ok());
         assert!(edn("").is_ok());
         let text = "{\"process\":\"w1\",\"type\":\"invoke\",\"f\":\"read\"}";
-        assert!(json(text).unwrap_err().contains("the process of a client is a number"));
+        assert!(json(text).unwrap_err().contains("process must be an integer"));
     }
 }

@@ -1,4 +1,4 @@
-//! From bytes to batches of events.
+//! Reads the input in chunks and parses each chunk into a [`Batch`] of events.
 
 use std::io::{ErrorKind, Read};
 
@@ -11,15 +11,15 @@ pub(super) struct Parser<R> {
     source: R,
     format: Format,
     names: Names,
-    /// How many of the names were told with a batch.
+    /// Number of symbols already passed to the assembler in earlier batches.
     names_told: usize,
     chunk_bytes: usize,
-    /// The beginning of an event whose end is not read yet.
+    /// The start of an incomplete event, carried over to the next batch.
     rest: Vec<u8>,
-    /// The line with which `rest` begins.
+    /// The line number at which `rest` starts.
     line: u64,
     at_end: bool,
-    /// How many top-level vectors are open: 0 or 1.
+    /// Number of open top-level vectors: 0 or 1.
     depth: u32,
 }
 
@@ -38,8 +38,8 @@ impl<R: Read> Parser<R> {
         }
     }
 
-    /// Fills a batch with the next whole events, and says whether there may be more of them. A
-    /// failure is in the batch, after the events before it, and ends the history.
+    /// Fills `batch` with the next complete events and returns whether more may follow. An error is
+    /// stored in the batch, after the events that precede it, and ends parsing.
     pub fn parse(&mut self, batch: &mut Batch) -> bool {
         batch.clear();
         batch.first_line = self.line;
@@ -56,7 +56,7 @@ impl<R: Read> Parser<R> {
                 break consumed;
             }
             if chunk_bytes >= EVENT_BYTES_MAX {
-                let message = "an operation longer than 256 MiB".to_string();
+                let message = "operation is larger than 256 MiB".to_string();
                 batch.failure = Some(batch.malformed(0, message));
                 return false;
             }
@@ -69,16 +69,16 @@ impl<R: Read> Parser<R> {
         !self.at_end && batch.failure.is_none()
     }
 
-    /// Reads until the text has so many bytes, or to the end.
+    /// Reads from the source until `text` holds `bytes` bytes or the input ends.
     fn fill(&mut self, text: &mut Vec<u8>, bytes: usize) -> std::io::Result<()> {
         let mut filled = text.len();
-        // One more byte is for the blank at the end of the file.
+        // Reserve one extra byte for the newline that is appended at the end of the input.
         text.resize(bytes.max(filled + 1) + 1, 0);
         while filled < text.len() - 1 && !self.at_end {
             let last = text.len() - 1;
             match self.source.read(&mut text[filled..last]) {
                 Ok(0) => {
-                    // Ends a last word or comment.
+                    // The newline terminates a trailing token or comment.
                     text[filled] = b'\n';
                     filled += 1;
                     self.at_end = true;
@@ -92,7 +92,7 @@ impl<R: Read> Parser<R> {
         Ok(())
     }
 
-    /// Parses every whole event of the text and returns how many bytes were used up.
+    /// Parses every complete event in the batch's text and returns the number of bytes consumed.
     fn take_events(&mut self, batch: &mut Batch) -> usize {
         let mut at = 0;
         loop {
@@ -131,7 +131,8 @@ impl<R: Read> Parser<R> {
         }
     }
 
-    /// Where the next event starts, and where it ends; `None` where there is none.
+    /// Parses the next event at or after offset `from`. Returns its start offset and its end
+    /// offset, which is `None` if the text contains no further event.
     fn next<S: Syntax>(
         &mut self,
         batch: &mut Batch,
@@ -158,13 +159,15 @@ impl<R: Read> Parser<R> {
         (at, parsed.map(Some))
     }
 
-    /// No event is left in the text; an open vector must end in it, if it is the last.
+    /// Handles the end of the buffered text. Fails if the input has ended while the top-level
+    /// vector is still open.
     fn end_of_text(&self) -> Result<Option<usize>, Stop> {
         if self.at_end && self.depth > 0 { Err(Stop::More) } else { Ok(None) }
     }
 }
 
-/// Processes that are no numbers are not clients of the database.
+/// Returns whether `process` is a client. As in Jepsen, clients are the processes named by
+/// integers.
 fn is_client(process: Atom) -> bool {
     process.as_integer().is_some()
 }

@@ -1,8 +1,8 @@
-//! What EDN and JSON have in common: integers, and words that end where a delimiter begins.
+//! Lexing shared by EDN and JSON: integers and bare tokens that end at a delimiter.
 
 use super::Atom;
 
-/// Which bytes end a word.
+/// A lookup table of the bytes that terminate a bare token.
 pub(super) struct Delimiters([bool; 256]);
 
 impl Delimiters {
@@ -21,7 +21,8 @@ impl Delimiters {
         self.0[byte as usize]
     }
 
-    /// Where the word that begins at `start` ends; `None` where the text ends within it.
+    /// Returns the end offset of the token that begins at `start`, or `None` if the text ends
+    /// before a delimiter.
     #[inline]
     pub fn word_end(&self, text: &[u8], start: usize) -> Option<usize> {
         let mut at = start;
@@ -31,8 +32,8 @@ impl Delimiters {
         Some(at)
     }
 
-    /// The integer with which the text begins at `start`, and where it ends, before a delimiter.
-    /// `None` where there is none that an atom can hold, or the text ends with it.
+    /// Parses the integer at `start` and returns it with its end offset. Returns `None` unless it
+    /// fits in an atom and is followed by a delimiter.
     pub fn integer(&self, text: &[u8], start: usize) -> Option<(Atom, usize)> {
         let is_negative = text[start] == b'-';
         let (number, end) = digits(text, start + usize::from(is_negative))?;
@@ -41,11 +42,12 @@ impl Delimiters {
     }
 }
 
-/// Longer numbers do not fit into an atom and are kept as texts.
+/// Maximum number of digits in an integer atom. Longer numbers are interned as text.
 const DIGITS_MAX: usize = 19;
 
-/// The number with which the text begins at `start`, without a sign, and where its digits end.
-/// `None` where there are no digits, more than an atom can hold, or the text ends with them.
+/// Parses the unsigned integer at `start` and returns it with its end offset. Returns `None` if
+/// there are no digits, the number does not fit in an atom, or the digits reach the end of the
+/// text.
 #[inline(always)]
 pub(super) fn digits(text: &[u8], start: usize) -> Option<(i64, usize)> {
     let rest = text.get(start..)?;
@@ -72,7 +74,7 @@ mod tests {
     fn digits_end_before_something_else() {
         assert_eq!(digits(b"12]", 0), Some((12, 2)));
         assert_eq!(digits(b"-7 ", 1), Some((7, 2)));
-        assert_eq!(digits(b"12", 0), None, "there may be more of them in the next chunk");
+        assert_eq!(digits(b"12", 0), None, "more digits may follow in the next chunk");
         assert_eq!(digits(b"x", 0), None);
         assert_eq!(digits(b"", 0), None);
         assert_eq!(digits(b"999999999999999999 ", 0), Some((999_999_999_999_999_999, 18)));

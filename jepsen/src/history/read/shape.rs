@@ -1,20 +1,21 @@
-//! From the value of an event to the steps of an operation.
+//! Decodes the value of an event into the steps of an operation.
 //!
 //! | function | value | steps |
 //! |---|---|---|
-//! | any | `[[:append k v] [:r k v] [:w k v] …]` | one each |
-//! | read | `v`, `[k v]` | a read of the register |
-//! | read | `#{…}`, `[…]` after an `:add`, `{account balance …}` | a read of the set; one a balance |
+//! | any | `[[:append k v] [:r k v] [:w k v] …]` | one per micro-operation |
+//! | read | `v`, `[k v]` | a register read |
+//! | read | `#{…}`, or `[…]` after an `:add` | a set read |
+//! | read | `{account balance …}` | one read per account |
 //! | write | `v`, `[k v]` | a write |
 //! | cas | `[old new]`, `[k [old new]]` | a compare-and-set |
 //! | add | `v` | an append |
 //! | transfer | `{:from a :to b :amount n}` | a debit and a credit |
-//! | generate | `v` | the value that was handed out |
-//! | init | `{k v …}` | a write each: what is there before everything else |
+//! | generate | `v` | the generated ID |
+//! | init | `{k v …}` | one write per key of the initial state |
 //!
-//! Steps of transactions on what may not be there are those of Elle's closed-predicate workload:
-//! `[:insert k v]`, which is a write, `[:delete k]`, and `[:rp predicate {k v …}]`, a read of all
-//! keys that match `:true`, `[:= v]` or `[:mod modulus remainder]`.
+//! Transactions may also use the micro-operations of Elle's closed-predicate workload:
+//! `[:insert k v]` (treated as a write), `[:delete k]` and `[:rp predicate {k v …}]`. The last
+//! reads all keys that match `:true`, `[:= v]` or `[:mod modulus remainder]`.
 
 use std::ops::Range;
 
@@ -22,7 +23,8 @@ use crate::history::{Function, Names, Predicate, Step};
 
 use super::{Atom, Collection, Event, EventType, FunctionName, Node};
 
-/// A step whose list, if it has one, is a range of the nodes of the value.
+/// A decoded step. Lists and rows are stored as index ranges into the event's value, so that the
+/// step borrows nothing.
 #[derive(Clone, Copy, Debug)]
 enum Shaped {
     Whole(Step<'static>),
@@ -30,13 +32,15 @@ enum Shaped {
     Rows { predicate: Predicate, first: usize, end: usize },
 }
 
-/// Reuses its buffers from event to event.
+/// Decodes event values into steps, reusing its buffers across events.
 #[derive(Default)]
 pub(super) struct Shaper {
     shaped: Vec<Shaped>,
-    /// What symbols mean as names of steps, learnt once a symbol; a history has few.
+    /// A cache from symbol to micro-operation. It is searched linearly, because a history uses only
+    /// a few names.
     verbs: Vec<(Atom, Verb)>,
-    /// Whether an `:add` was seen, which makes a vector that was read a set and not `[key value]`.
+    /// Whether an `:add` has been seen. If so, a two-element read result is a set rather than
+    /// `[key value]`.
     has_sets: bool,
 }
 
@@ -55,7 +59,8 @@ impl Shaper {
         self.shaped.clear();
     }
 
-    /// Finds the steps of an event. `invoked` is the function of the invocation that it ends.
+    /// Decodes the steps of `event` and returns its function. For a completion, `invoked` is the
+    /// function of the matching invocation.
     pub fn shape(
         &mut self,
         event: &Event,
@@ -69,7 +74,7 @@ impl Shaper {
             (Some(FunctionName::Known(function)), _) | (None, Some(function)) => function,
             (Some(FunctionName::Other(_)), _) if is_transaction(value) => Function::Transaction,
             (Some(FunctionName::Other(name)), _) => {
-                return Err(format!("function {} is not one of a model", names.text(name)));
+                return Err(format!("unsupported function {}", names.text(name)));
             }
             (None, None) => return Err("the event has no function (:f)".into()),
         };
@@ -90,7 +95,7 @@ impl Shaper {
         Ok(function)
     }
 
-    /// The steps of the event that was shaped last; `value` is its value.
+    /// Returns the steps of the last decoded event. `value` must be that event's value.
     pub fn steps<'a>(&'a self, value: &'a [Atom]) -> impl Iterator<Item = Step<'a>> {
         self.shaped.iter().map(|shaped| match *shaped {
             Shaped::Whole(step) => step,
@@ -107,7 +112,7 @@ impl Shaper {
         self.shaped.push(Shaped::Whole(step));
     }
 
-    /// A read of the list that is that range of the value.
+    /// Adds a list read whose elements are `value[list]`. Fails if an element is not a scalar.
     fn push_list(&mut self, key: Atom, value: &[Atom], list: Range<usize>) -> Result<(), String> {
         if value[list.clone()].iter().any(|atom| atom.as_head().is_some()) {
             return Err(NO_SCALAR.into());
@@ -137,7 +142,7 @@ impl Shaper {
         Ok(())
     }
 
-    /// Takes the step whose nodes are that range of the value.
+    /// Decodes the micro-operation whose nodes are `value[step]`.
     fn transaction_step(
         &mut self,
         value: &[Atom],
@@ -146,7 +151,7 @@ impl Shaper {
         names: &Names,
     ) -> Result<(), String> {
         let [verb, key, rest @ ..] = &value[step.clone()] else {
-            return Err("a step needs a name and a key".into());
+            return Err("a step requires a name and a key".into());
         };
         let kind = self.verb(scalar(*verb)?, names);
         if kind == Verb::ReadWhere {
@@ -173,16 +178,16 @@ impl Shaper {
             (Verb::Unknown, _) => {
                 let verb = names.text(*verb);
                 return Err(format!(
-                    "step {verb} is none of :append, :r, :w, :insert, :delete, :rp"
+                    "invalid step {verb}; expected :append, :r, :w, :insert, :delete or :rp"
                 ));
             }
-            (Verb::Delete, _) => return Err("a :delete has a key and nothing else".into()),
-            (kind, _) => return Err(format!("a step of kind {kind:?} needs one scalar value")),
+            (Verb::Delete, _) => return Err(":delete takes only a key".into()),
+            (kind, _) => return Err(format!("a step of kind {kind:?} requires one scalar value")),
         }
         Ok(())
     }
 
-    /// Takes a read by predicate whose nodes are that range of the value.
+    /// Decodes the predicate read whose nodes are `value[step]`.
     fn predicate_read(
         &mut self,
         value: &[Atom],
@@ -204,7 +209,7 @@ impl Shaper {
                 }
                 self.shaped.push(Shaped::Rows { predicate, first, end });
             }
-            Some(_) => return Err("a read by predicate sees a map of keys and values".into()),
+            Some(_) => return Err("the result of a predicate read must be a map".into()),
         }
         Ok(())
     }
@@ -215,10 +220,10 @@ impl Shaper {
             return Ok(());
         }
         let Node::Head(Collection::Map, _) = Node::of(head) else {
-            return Err("an init needs a map of keys and values".into());
+            return Err(":init requires a map of keys and values".into());
         };
         let (pairs, []) = pairs.as_chunks() else {
-            return Err("an init needs a map with a value for each key".into());
+            return Err(":init requires a map with a value for each key".into());
         };
         for &[key, value] in pairs {
             self.push(Step::Write { key: scalar(key)?, value: written(value)? });
@@ -256,7 +261,9 @@ impl Shaper {
             }
             (Node::Head(Collection::Map, _), balances) => {
                 for pair in balances.chunks(2) {
-                    let [account, balance] = pair else { return Err("a map has a value".into()) };
+                    let [account, balance] = pair else {
+                        return Err("map key has no value".into());
+                    };
                     let (key, value) = (scalar(*account)?, scalar(*balance)?);
                     self.push(Step::Read { key, value: Some(value) });
                 }
@@ -277,7 +284,7 @@ impl Shaper {
         let (key, value) = match *value {
             [value] => (Atom::NIL, written(value)?),
             [_, key, value] => (scalar(key)?, written(value)?),
-            _ => return Err("a write needs a value or [key value]".into()),
+            _ => return Err(":write requires a value or [key value]".into()),
         };
         self.push(Step::Write { key, value });
         Ok(())
@@ -289,14 +296,14 @@ impl Shaper {
             [_, key, pair, old, new] if pair.as_head().is_some() => {
                 (scalar(key)?, scalar(old)?, written(new)?)
             }
-            _ => return Err("a cas needs [old new] or [key [old new]]".into()),
+            _ => return Err(":cas requires [old new] or [key [old new]]".into()),
         };
         self.push(Step::CompareAndSet { key, old, new });
         Ok(())
     }
 
     fn add(&mut self, value: &[Atom]) -> Result<(), String> {
-        let &[value] = value else { return Err("an add needs one scalar".into()) };
+        let &[value] = value else { return Err(":add requires one scalar".into()) };
         self.has_sets = true;
         self.push(Step::Append { key: Atom::NIL, value: written(value)? });
         Ok(())
@@ -317,14 +324,15 @@ impl Shaper {
     fn generate(&mut self, value: &[Atom], is_ok: bool) -> Result<(), String> {
         match *value {
             [value] if is_ok => self.push(Step::Generate { value: written(value)? }),
-            _ if is_ok => return Err("a generate needs one scalar".into()),
+            _ if is_ok => return Err(":generate requires one scalar".into()),
             _ => {}
         }
         Ok(())
     }
 }
 
-/// The predicate with which the nodes begin, and how many of them it is.
+/// Parses the predicate at the start of `nodes` and returns it with the number of nodes that it
+/// occupies.
 fn predicate(nodes: &[Atom], names: &Names) -> Result<(Predicate, usize), String> {
     let named = |atom: Atom, name: &str| bare(&names.text(atom)) == name;
     let inner = match nodes.first().map(|&head| (head, Node::of(head))) {
@@ -337,24 +345,24 @@ fn predicate(nodes: &[Atom], names: &Names) -> Result<(Predicate, usize), String
         [name, modulus, remainder] if named(name, "mod") => {
             let (Some(modulus), Some(remainder)) = (modulus.as_integer(), remainder.as_integer())
             else {
-                return Err("a :mod needs two integers".into());
+                return Err(":mod requires two integers".into());
             };
             if modulus < 1 {
                 return Err("the modulus of a :mod must be positive".into());
             }
             Predicate::Modulo { modulus, remainder }
         }
-        _ => return Err("a predicate is :true, [:= value] or [:mod modulus remainder]".into()),
+        _ => return Err("invalid predicate; expected :true, [:= v] or [:mod m r]".into()),
     };
     Ok((predicate, 1 + inner.len()))
 }
 
-/// The name of a keyword or a string.
+/// Strips the colon from a keyword or the quotes from a string.
 fn bare(text: &str) -> &str {
     text.trim_matches(|c| c == ':' || c == '"')
 }
 
-/// Whether the value is a vector that begins with a vector.
+/// Returns whether the value is a vector whose first item is also a vector.
 fn is_transaction(value: &[Atom]) -> bool {
     let is_vector = |atom: &Atom| matches!(Node::of(*atom), Node::Head(Collection::Vector, _));
     value.len() > 1 && value[..2].iter().all(is_vector)
