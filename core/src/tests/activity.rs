@@ -1,4 +1,5 @@
-//! Who is there, who waits, and how to end it, from clients of three instances.
+//! Tests of `pg_stat_activity`, `pg_locks`, query cancellation and session termination, with
+//! clients on three instances.
 
 use basalt_pgwire::client::{self, Client, ClientEvent, Login};
 use bytes::BytesMut;
@@ -64,7 +65,7 @@ fn a_sleep_ends_early_when_it_is_told() {
     );
 }
 
-/// A client that came over the network and proved who it is.
+/// Opens a PostgreSQL connection and authenticates as `user` with a password.
 fn log_in(world: &mut World, at: usize, conn: ConnId, user: &str) -> Client {
     let accepted =
         Event::Accepted { conn, kind: ConnKind::Postgres, remote: "10.0.0.9:40000".into() };
@@ -122,7 +123,7 @@ fn others_are_hidden_and_safe_from_who_is_not_their_member() {
             ("select pg_terminate_backend(pg_backend_pid())", "57P01"),
         ],
     );
-    assert!(world.says(at[0], bob, "select 1", "SELECT 1"), "nothing has happened to it");
+    assert!(world.says(at[0], bob, "select 1", "SELECT 1"), "bob's session should be unaffected");
 }
 
 #[test]
@@ -144,7 +145,7 @@ fn a_cancel_request_may_come_to_any_instance() {
         world.send(at[1], other, out.to_vec());
         world.run(Duration::from_secs(1));
         match answer {
-            None => assert!(world.answer(at[0], bob).is_none(), "a wrong secret does nothing"),
+            None => assert!(world.answer(at[0], bob).is_none(), "a wrong secret must be ignored"),
             Some(answer) => assert!(world.said(at[0], bob, answer)),
         }
     }

@@ -1,11 +1,12 @@
-//! Instances that come back at other addresses find each other through `--peer`.
+//! Tests of instances that restart at new addresses and find each other through `--peer`.
 
 use super::*;
 
-/// An instance, and its new address.
+/// A node index and the node's new address.
 type Moved = (usize, &'static str);
 
-/// Stops these, and starts them all at new addresses, each told of the `peers` alone.
+/// Kills the given nodes and restarts them at their new addresses, with `peers` as their only
+/// configured peers.
 fn move_to(world: &mut World, moved: &[Moved], peers: &[&str]) {
     for (at, _) in moved {
         world.kill(*at);
@@ -29,7 +30,8 @@ fn addresses_in_ring(world: &World, at: usize) -> Vec<String> {
 
 #[test]
 fn all_instances_moved_at_once_find_each_other() {
-    // Everywhere new, told of all, of the first, or of the last; each where another was before.
+    // Either all addresses are new or the old ones are rotated. The configured peers are all
+    // instances or a single one.
     let new = [(0, "a:1"), (1, "b:1"), (2, "c:1")];
     let turned = [(0, "i2:3301"), (1, "i3:3301"), (2, "i1:3301")];
     let cases: [(&[Moved], &[&str]); 5] = [
@@ -64,7 +66,8 @@ fn two_of_three_moved_at_once_find_each_other_and_the_third() {
     }
 }
 
-/// Who has the newest log must hear from enough others, though all were told of one that cannot lead.
+/// The instance with the newest log must reach a quorum, although the only configured peer of every
+/// instance is one that cannot become leader.
 #[test]
 fn an_address_that_one_instance_knows_reaches_all() {
     let mut world = one_replica_set_of(5);
@@ -85,7 +88,8 @@ fn an_address_that_one_instance_knows_reaches_all() {
 #[test]
 fn a_peer_of_another_cluster_or_of_none_is_named_and_nothing_comes_of_it() {
     let mut world = three();
-    // Two that know nobody of the cluster: one has its own, one waits for somebody.
+    // Add two outsiders: one bootstraps its own cluster, and the other waits for an unreachable
+    // peer.
     for peers in [&["i4:3301"][..], &["nobody:1"]] {
         let at = world.nodes.len();
         world.add(1);
@@ -103,7 +107,7 @@ fn a_peer_of_another_cluster_or_of_none_is_named_and_nothing_comes_of_it() {
     config.peers = vec!["i4:3301".into(), "i5:3301".into(), "away:1".into()];
     world.start(0);
     world.run(Duration::from_secs(8));
-    assert_eq!(world.online(3), 1, "the other cluster takes nobody in");
+    assert_eq!(world.online(3), 1, "the other cluster should gain no member");
     let told = world.state(0, |state| state.why_not_ready()).unwrap();
     for part in [
         "1 of 3 voters",

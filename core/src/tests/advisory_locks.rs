@@ -1,4 +1,4 @@
-//! Advisory locks, from clients of three instances.
+//! Tests of advisory locks and `LOCK TABLE`, with clients on three instances.
 
 use super::transactions::{clients, everywhere, play};
 use super::*;
@@ -150,7 +150,8 @@ fn a_deadlock_of_advisory_locks_and_rows_is_found() {
     );
 }
 
-/// The ring's leader dies, and not the instances with the sessions: one has a lock, another waits for it.
+/// The ring leader is killed while one session holds a lock and another waits for it. Both sessions
+/// are on surviving instances.
 #[test]
 fn a_lock_survives_the_leader_of_the_ring() {
     let mut world = three();
@@ -162,7 +163,7 @@ fn a_lock_survives_the_leader_of_the_ring() {
     play(&mut world, at, "a: select pg_advisory_lock(1) => SELECT 1");
     play(&mut world, at, "b: select pg_advisory_lock(1) => ...");
     world.kill(leader);
-    // Longer than any lease.
+    // Wait longer than any lock lease.
     world.run(Duration::from_secs(5));
     play(
         &mut world,
@@ -174,7 +175,8 @@ fn a_lock_survives_the_leader_of_the_ring() {
     );
 }
 
-/// Nobody has a lock that somebody else may have: an instance that is cut off ends its session before the others go on.
+/// Mutual exclusion holds during a partition: the isolated instance terminates the session that
+/// holds the lock before the lock is granted to another session.
 #[test]
 fn who_cannot_keep_a_lock_is_told_before_others_have_it() {
     let mut world = three();

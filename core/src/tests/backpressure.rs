@@ -1,4 +1,5 @@
-//! Results that clients do not read: together they are bounded, and whoever reads makes room.
+//! Tests of backpressure on results. Unread results of all clients share one memory budget, which
+//! is freed as they are read.
 
 use basalt_pgwire::client::{self, BindRequest};
 use bytes::BytesMut;
@@ -7,10 +8,11 @@ use super::*;
 
 const STALLED: ConnId = ConnId(7);
 const OTHER: ConnId = ConnId(8);
-/// 30 MiB, of the 40 that there are.
+/// A query that returns 30 MiB, of a budget of 40 MiB.
 const LONG: &str = "select repeat('x', 1048576) from generate_series(1, 30)";
 
-/// One instance with little room for results, and two clients, of which one does not read.
+/// Returns one instance with a 40 MiB statement memory budget and two clients, of which [`STALLED`]
+/// does not read.
 fn two_clients() -> World {
     let mut world = World::new();
     world.add(1);
@@ -29,12 +31,13 @@ fn kept(world: &World) -> usize {
     world.state(0, |s| s.workbench.results.used())
 }
 
-/// While the one does not read, the other gets short answers, and no long ones.
+/// Asserts that the stalled client's result is still buffered, so that the other client's large
+/// query fails while a small one succeeds.
 fn finds_no_room(world: &mut World) {
     assert!((28 << 20..31 << 20).contains(&kept(world)), "{}", kept(world));
     assert!(world.says(0, OTHER, LONG, "C53200"), "{:?}", world.answer(0, OTHER));
     assert!(world.says(0, OTHER, "select 1", "SELECT 1"));
-    assert!((28 << 20..31 << 20).contains(&kept(world)), "what failed keeps nothing");
+    assert!((28 << 20..31 << 20).contains(&kept(world)), "the failed query should hold no memory");
 }
 
 fn finds_room(world: &mut World) {
@@ -85,6 +88,6 @@ fn the_rows_of_a_portal_count_until_it_ends() {
     finds_no_room(&mut world);
     world.reads(0, STALLED);
     goes_on(&mut world, 0);
-    assert!(world.said(0, STALLED, "SELECT 27"), "they are counted once");
+    assert!(world.said(0, STALLED, "SELECT 27"), "the rows should be accounted only once");
     finds_room(&mut world);
 }

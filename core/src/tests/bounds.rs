@@ -1,4 +1,4 @@
-//! How much one statement may write, and send from one instance to another.
+//! Tests of the size limits on a statement's writes and on data forwarded between instances.
 
 use basalt_base::limits::{FORWARDED_BYTES_MAX, WRITE_BYTES_MAX};
 
@@ -7,7 +7,7 @@ use super::*;
 const CONN: ConnId = ConnId(7);
 const ROW: usize = 15 << 20;
 
-/// Writes so many large rows, with ids from `first` on.
+/// Returns an `INSERT` of `rows` rows of [`ROW_BYTES`] each, with ids starting at `first`.
 fn insert(first: usize, rows: usize) -> String {
     let last = first + rows - 1;
     format!("insert into t select g, repeat('x', {ROW}) from generate_series({first}, {last}) g")
@@ -26,9 +26,12 @@ fn a_statement_may_write_more_than_travels_in_one_piece() {
     for at in 0..3 {
         let table = world.state(at, rows);
         let keys = world.state(at, |s| s.shard.as_ref().unwrap().store.table_keys(table));
-        assert_eq!(keys, 3, "instance {at} has what was written");
+        assert_eq!(keys, 3, "instance {at} should have all rows");
     }
-    assert!(world.says(leader, CONN, "select count(*) from t", "SELECT 1"), "and it goes on");
+    assert!(
+        world.says(leader, CONN, "select count(*) from t", "SELECT 1"),
+        "the leader should keep serving"
+    );
 }
 
 #[test]
@@ -44,18 +47,19 @@ fn what_goes_through_another_instance_has_a_bound_either_way() {
     for first in [1, 3] {
         assert!(world.says(other, CONN, &insert(first, 2), "INSERT 0 2"));
     }
-    assert!(world.says(leader, CONN, "select * from t", "SELECT 4"), "nothing travels");
+    assert!(world.says(leader, CONN, "select * from t", "SELECT 4"), "nothing is forwarded");
     assert!(world.says(other, CONN, "select * from t", "C54000"));
     assert!(world.says(other, CONN, "select * from t where id < 4", "SELECT 3"));
     let endless = "select repeat('x', 1000) from generate_series(1, 2000000000) where (select count(*) from t) > 0";
     let ends = world.says(other, CONN, endless, "C54000");
-    assert!(ends, "it ends where the bound is: {:?}", world.answer(other, CONN));
-    assert!(asks(&mut world, leader, 4), "nothing travels");
+    assert!(ends, "the query should stop at the limit: {:?}", world.answer(other, CONN));
+    assert!(asks(&mut world, leader, 4), "nothing is forwarded");
     assert!(!asks(&mut world, other, 4));
     assert!(asks(&mut world, other, 3));
 }
 
-/// Runs a statement with so many large parameters; whether it was carried out. If not, it was too large.
+/// Runs a statement with `parameters` parameters of [`ROW_BYTES`] each. Returns `true` if it
+/// succeeded and `false` if it was rejected as too large (SQLSTATE 54000).
 fn asks(world: &mut World, at: usize, parameters: usize) -> bool {
     let marks: Vec<String> = (1..=parameters).map(|k| format!("${k}")).collect();
     let sql = format!("select id from t where id = 1 and v not in ({})", marks.join(", "));

@@ -1,4 +1,4 @@
-//! Buckets that move, and replica sets that come and go with them.
+//! Tests of bucket rebalancing, including replica sets that join and leave the cluster.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +17,7 @@ use crate::wait;
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
 
+/// Returns the shard request that a message carries, if any.
 pub fn part_of(body: &Body) -> Option<&PartRequest> {
     match body {
         Body::Request(Request { what: RequestKind::Part { what, .. }, .. }) => Some(what),
@@ -24,7 +25,7 @@ pub fn part_of(body: &Body) -> Option<&PartRequest> {
     }
 }
 
-/// Begins to give buckets away, as the governor would.
+/// Starts migrating `buckets` from node `from` to replica set `to`, as the governor would.
 pub fn give(world: &World, from: usize, buckets: Vec<BucketId>, to: GroupId) {
     let me = world.nodes[from].instance.as_ref().unwrap().state.clone();
     let spawner = me.borrow().spawner.clone();
@@ -38,7 +39,8 @@ fn owned_by(world: &World, at: usize, set: GroupId) -> Vec<BucketId> {
     world.state(at, |s| all.filter(|bucket| s.routes.owner(*bucket) == set).collect())
 }
 
-/// Two replica sets of three instances that have shared out the buckets, and a client of the first instance.
+/// Returns a cluster of two balanced replica sets of three instances each, with client `A`
+/// connected to node 0.
 fn two_sets_of_three() -> World {
     let mut world = three();
     (0..3).for_each(|_| _ = world.add(3));
@@ -51,7 +53,8 @@ fn has_prepared(world: &World, at: usize) -> bool {
     world.state(at, |s| s.shard.as_ref().unwrap().ledger.has_prepared())
 }
 
-/// Its decisions are in its log only.
+/// A two-phase commit decision is recorded only in the primary participant's log, so that replica
+/// set must outlive every in-doubt participant.
 #[test]
 fn a_replica_set_does_not_end_before_others_know_what_it_has_decided() {
     let mut world = sets(2);
@@ -82,7 +85,7 @@ fn a_replica_set_does_not_end_before_others_know_what_it_has_decided() {
     }
     assert_eq!(served(&world, 1), 0);
     world.run(Duration::from_secs(30));
-    assert_eq!(world.nodes[1].stopped, None, "somebody still has to hear of it");
+    assert_eq!(world.nodes[1].stopped, None, "a participant is still in doubt");
     assert!(has_prepared(&world, 0));
     world.nodes[1].loses = |_| false;
     world.run(Duration::from_secs(40));
@@ -91,7 +94,7 @@ fn a_replica_set_does_not_end_before_others_know_what_it_has_decided() {
     let both = "select 'n', count(*) from account where balance = 7";
     assert!(world.says(0, A, both, "n2"), "{:?}", world.answer(0, A));
 
-    // Whoever has prepared and finds no anchor any more gives up.
+    // A prepared participant aborts if its primary participant no longer exists.
     let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
     let spawner = me.borrow().spawner.clone();
     spawner.spawn(async move {
@@ -108,7 +111,8 @@ fn a_replica_set_does_not_end_before_others_know_what_it_has_decided() {
     assert!(!has_prepared(&world, 0));
 }
 
-/// The map of the ring does not name the new replica set yet, which has the only copy of some rows.
+/// A new replica set can hold the only copy of some rows before the ring's bucket map lists it as
+/// an owner. Expulsion and `TRUNCATE` must still take it into account.
 #[test]
 fn the_first_rows_of_a_replica_set_count_before_the_ring_has_heard_of_them() {
     let mut world = World::new();
@@ -138,7 +142,7 @@ fn the_first_rows_of_a_replica_set_count_before_the_ring_has_heard_of_them() {
     };
     while !is_given(&world) {
         world.run(Duration::from_millis(1));
-        assert!(world.now < 60_000 * MS, "it takes too long");
+        assert!(world.now < 60_000 * MS, "timed out");
     }
     world.kill(2);
     world.run(Duration::from_secs(8));
@@ -150,7 +154,7 @@ fn the_first_rows_of_a_replica_set_count_before_the_ring_has_heard_of_them() {
     assert_eq!(refused.unwrap_err().state, SqlState::DependentObjectsStillExist);
     world.query(0, A, "truncate t");
     world.run(Duration::from_secs(3));
-    assert_eq!(world.answer(0, A), None, "one that is away has rows, too");
+    assert_eq!(world.answer(0, A), None, "the offline replica set also has rows");
     world.nodes[0].loses = |_| false;
     world.start(2);
     world.run(Duration::from_secs(10));
@@ -160,7 +164,7 @@ fn the_first_rows_of_a_replica_set_count_before_the_ring_has_heard_of_them() {
     assert!(world.state(0, |s| s.ring.as_ref().unwrap().state.takers_of(GroupId(1)).is_empty()));
 }
 
-/// Others do not know yet that it has no buckets any more.
+/// The coordinator's bucket map is stale and still routes to the emptied replica set.
 #[test]
 fn a_replica_set_without_buckets_says_so_at_once() {
     let mut world = sets(3);
@@ -191,7 +195,8 @@ fn a_replica_set_without_buckets_says_so_at_once() {
     assert!(world.said(1, A, "n2"), "{:?}", world.answer(1, A));
 }
 
-/// What came of it stays neither in the way of later changes nor in memory.
+/// Rows that reached the destination of an aborted migration must be removed, or they would use
+/// memory and fail later schema changes.
 #[test]
 fn a_bucket_that_stays_after_all_leaves_nothing_where_it_was_sent() {
     let mut world = sets(2);
@@ -217,7 +222,7 @@ fn a_bucket_that_stays_after_all_leaves_nothing_where_it_was_sent() {
     let rows = |world: &World| {
         world.state(1 - from, |s| s.shard.as_ref().unwrap().store.table_keys(table))
     };
-    // A part does not arrive; or the last answer does not, where all rows have come.
+    // First drop one chunk of rows. Then let all rows arrive and drop the responses instead.
     for at in [from, 1 - from] {
         world.nodes[at].loses = match at == from {
             true => {
@@ -231,7 +236,7 @@ fn a_bucket_that_stays_after_all_leaves_nothing_where_it_was_sent() {
             world.run(Duration::from_millis(100));
             most = most.max(rows(&world));
         }
-        assert!(most > 1000, "{most} rows have come");
+        assert!(most > 1000, "{most} rows arrived");
         world.run(Duration::from_secs(2));
         world.nodes[at].loses = |_| false;
         world.run(Duration::from_secs(3));
@@ -252,7 +257,8 @@ fn a_bucket_that_stays_after_all_leaves_nothing_where_it_was_sent() {
     world.check_stores();
 }
 
-/// It begins again where one has left that it may have read. Soon it has them stay.
+/// The statement restarts whenever a bucket that it may have read migrates. After a few restarts it
+/// blocks migrations, so that it can finish.
 #[test]
 fn a_long_change_comes_to_its_end_while_buckets_leave() {
     let mut world = sets(2);
@@ -270,7 +276,7 @@ fn a_long_change_comes_to_its_end_while_buckets_leave() {
     );
     let set = world.state(0, |s| s.routes.owner(bucket_of(1)));
     let at = set.0 as usize - 1;
-    // A small slice stands for a long one.
+    // Shrink the time slice so that a small update behaves like a long one.
     let me = world.nodes[at].instance.as_ref().unwrap().state.clone();
     me.borrow_mut().config.limits.slice_rows = 100;
     world.query(at, A, "update t set v = 1 where w = 1");
@@ -285,7 +291,8 @@ fn a_long_change_comes_to_its_end_while_buckets_leave() {
     assert!(world.said(at, A, "UPDATE 2000"), "{:?}", world.answer(at, A));
 }
 
-/// A busy anchor keeps decisions for as long as its coordinators may ask.
+/// A busy primary participant accumulates many commit decisions, because it retains each for as
+/// long as its coordinator may ask for it.
 #[test]
 fn many_decisions_are_looked_at_some_at_a_time() {
     let mut world = World::new();
@@ -303,7 +310,7 @@ fn many_decisions_are_looked_at_some_at_a_time() {
             shard.ledger.end(index, id, true, &[]);
         }
     }
-    // As a new leader finds them.
+    // Reset the in-memory state, so that the decisions are discovered as by a new leader.
     me.borrow_mut().two_phase = Default::default();
     let known = |world: &World| {
         world.state(0, |s| {
@@ -316,7 +323,7 @@ fn many_decisions_are_looked_at_some_at_a_time() {
         world.run(Duration::from_millis(500));
         let (now, asking) = known(&world);
         assert!(now <= before + DECISIONS_A_TURN && asking <= 1_000, "{before}, then {now}");
-        assert!(now > before, "it does not go on");
+        assert!(now > before, "no progress");
         before = now;
     }
     world.run(Duration::from_secs(90));
@@ -324,7 +331,8 @@ fn many_decisions_are_looked_at_some_at_a_time() {
     assert_eq!(known(&world), (0, 0));
 }
 
-/// Nothing was done, and a value that nobody gets does no harm.
+/// Retrying is safe, because the statement has written nothing yet and a lost sequence value only
+/// leaves a gap.
 #[test]
 fn values_of_a_sequence_are_asked_for_again() {
     let mut world = sets(2);
@@ -344,7 +352,7 @@ fn values_of_a_sequence_are_asked_for_again() {
     }
 }
 
-/// Each locks a table in each replica set as it commits.
+/// Each transaction is large enough to lock the table in every replica set when it commits.
 #[test]
 fn two_loads_of_small_statements_commit_one_after_the_other() {
     let mut world = sets(2);
@@ -368,7 +376,7 @@ fn two_loads_of_small_statements_commit_one_after_the_other() {
     assert!(world.says(0, A, all, "n7200"), "{:?}", world.answer(0, A));
 }
 
-/// Whoever asks may stop waiting at any step.
+/// The future that drives a migration may be dropped at any await point.
 #[test]
 fn buckets_leave_again_after_nobody_waited_for_them() {
     let mut world = sets(2);
@@ -395,7 +403,8 @@ fn buckets_leave_again_after_nobody_waited_for_them() {
     assert!(owned_by(&world, 0, GroupId(2)).contains(&buckets[20]));
 }
 
-/// The rows that it had sent arrive first, those of the leader in between take their place.
+/// The rows that the first leader sent arrive first, and are then replaced by the rows that the
+/// interim leader sent.
 #[test]
 fn buckets_get_an_owner_when_their_giver_loses_its_lead_and_gets_it_back() {
     let mut world = two_sets_of_three();
@@ -456,7 +465,8 @@ fn an_expelled_replica_set_keeps_all_its_copies_until_its_last_bucket_has_left()
     assert!(refused.message.ends_with("no other replica set can receive its buckets"), "{refused}");
 }
 
-/// Otherwise the verdict would depend on how fast each replica builds.
+/// The departing bucket's rows must be checked for duplicates. Otherwise the result would depend on
+/// how far each replica's index build had progressed.
 #[test]
 fn a_bucket_that_leaves_while_a_unique_index_is_built_is_judged() {
     let mut world = sets(2);

@@ -1,4 +1,5 @@
-//! Statements that make several changes of users and rights.
+//! Tests of statements that make several catalog changes, such as `GRANT` or `DROP USER` with a
+//! list of names.
 
 use basalt_base::{SqlError, SqlState};
 
@@ -8,7 +9,8 @@ use crate::ddl::propose::after_changes;
 const FIRST: ConnId = ConnId(1);
 const SECOND: ConnId = ConnId(2);
 
-/// Three instances, connections to one of them, a table and users.
+/// Returns three instances with table `t` and `users` users, and the index of the ring leader, to
+/// which [`FIRST`] and [`SECOND`] are connected.
 fn with_users(users: usize) -> (World, usize) {
     let mut world = three();
     let at = world.leaders(GroupId::RING)[0];
@@ -59,7 +61,8 @@ fn repeated_names_are_one_change() {
 fn a_statement_makes_a_bounded_number_of_changes() {
     let (mut world, at) = with_users(101);
     let repeated = names(100).repeat(3).replace("u99u0", "u99, u0");
-    // Two privileges on five objects: a thousand, however often they are named.
+    // Two privileges on five tables for 100 users are 1,000 changes, because duplicates do not
+    // count.
     let tables = "create table a (id int primary key); create table b (id int primary key); \
                   create table c (id int primary key); create table d (id int primary key)";
     assert!(world.says(at, FIRST, tables, "CREATE TABLE"));
@@ -74,7 +77,8 @@ fn a_statement_makes_a_bounded_number_of_changes() {
     assert_eq!(rights(&world, at), before);
 }
 
-/// The user goes between the rehearsal and the end: what was made is told.
+/// A grantee is dropped after the dry run but before the `GRANT` finishes. The error reports how
+/// many changes were already applied.
 #[test]
 fn what_others_change_meanwhile_is_told() {
     let (mut world, at) = with_users(60);

@@ -1,4 +1,4 @@
-//! Who leads rows without the catalog that goes with them.
+//! Tests of a replica set leader whose catalog is older than the schema of its rows.
 
 use super::*;
 
@@ -19,8 +19,9 @@ fn who_leads_a_replica_set_without_the_catalog_hands_it_over() {
     assert!(now.len() == 1 && now != [leader], "{now:?}");
 }
 
-/// Instances with a table that all but the first `stale` know to have another column, and where the rows and
-/// the ring are led.
+/// Returns `count` instances with a table that has gained a column, of which the first `stale`
+/// instances have not received the change from the ring. Also returns the indexes of the replica
+/// set leader, which is stale, and of the ring leader.
 fn old_catalogs_at_the_rows(count: u8, stale: usize) -> (World, usize, usize) {
     let mut world = one_replica_set_of(count);
     let [rows, ring] = [0, usize::from(count) - 1];
@@ -59,7 +60,7 @@ fn who_leads_rows_that_stay_ahead_of_its_catalog_hands_them_over() {
     world.query(ring, CONN, "select * from t");
     world.run(Duration::from_secs(1));
     assert_eq!(world.answer(ring, CONN), None);
-    assert_eq!(world.leaders(GroupId(1)), [rows], "it may catch up yet");
+    assert_eq!(world.leaders(GroupId(1)), [rows], "the leader may still catch up");
     world.run(Duration::from_secs(10));
     let now = world.leaders(GroupId(1));
     assert!(now.len() == 1 && now != [rows], "{now:?}");

@@ -1,11 +1,12 @@
-//! Statements whose tables are redefined while they are on their way.
+//! Tests of statements that run concurrently with DDL on their tables.
 
 use super::*;
 
 const CONN: ConnId = ConnId(7);
 const OTHER: ConnId = ConnId(8);
 
-/// Three instances with a table, where the rows are led, and another instance.
+/// Returns three instances with table `t`, and the indexes of the replica set leader and of a
+/// follower that leads no group.
 fn three_with_a_table() -> (World, usize, usize) {
     let mut world = three();
     let leader = world.leaders(GroupId(1))[0];
@@ -16,8 +17,8 @@ fn three_with_a_table() -> (World, usize, usize) {
     (world, leader, away)
 }
 
-/// What a string is depends on the table as it is where the statement runs, not as it was known to the instance that
-/// the client asked.
+/// A string literal takes its type from the table definition on the executing instance, not from
+/// the stale catalog of the instance that the client is connected to.
 #[test]
 fn a_string_gets_the_type_that_its_column_has_now() {
     let (mut world, leader, away) = three_with_a_table();
@@ -27,14 +28,14 @@ fn a_string_gets_the_type_that_its_column_has_now() {
     assert!(world.said(leader, CONN, "CREATE TABLE"), "{:?}", world.answer(leader, CONN));
     world.query(away, OTHER, "insert into t values (1, '007'); select s from t where s = '007'");
     world.run(Duration::from_secs(1));
-    assert_eq!(world.answer(away, OTHER), None, "it knows another table");
+    assert_eq!(world.answer(away, OTHER), None, "the follower's catalog is stale");
     world.nodes[away].misses = |_, _| false;
     world.run(Duration::from_secs(2));
     let (answer, _) = world.answer(away, OTHER).unwrap();
     assert!(answer.contains("INSERT 0 1") && answer.contains("007CSELECT 1"), "{answer}");
 }
 
-/// Nobody hears of a change of the table between two transactions.
+/// DDL that takes effect between two transactions causes no error or extra message for the client.
 #[test]
 fn statements_go_on_while_their_table_is_redefined() {
     let (mut world, leader, away) = three_with_a_table();
@@ -67,7 +68,7 @@ fn statements_go_on_while_their_table_is_redefined() {
     assert!(columns > 20, "{columns}");
 }
 
-/// The kinds of messages, a letter each.
+/// Returns the type byte of each backend message in `messages`, as a string.
 fn tags(mut messages: &[u8]) -> String {
     let mut tags = String::new();
     while let [tag, len @ .., _] = messages
@@ -83,7 +84,7 @@ fn frame(tag: u8, body: &[u8]) -> Vec<u8> {
     [&[tag][..], &(body.len() as u32 + 4).to_be_bytes(), body].concat()
 }
 
-/// As in PostgreSQL, where the portal would have kept the change waiting.
+/// In PostgreSQL the portal also stays valid, because its lock would make the DDL wait.
 #[test]
 fn a_portal_outlives_a_change_that_keeps_its_columns() {
     let (mut world, leader, _) = three_with_a_table();
@@ -109,7 +110,7 @@ fn a_portal_outlives_a_change_that_keeps_its_columns() {
     }
 }
 
-/// A prepared statement is about the tables that its names stand for when it is executed.
+/// A prepared statement resolves its table names with the `search_path` in effect at execution.
 #[test]
 fn a_prepared_statement_follows_the_search_path() {
     let (mut world, leader, away) = three_with_a_table();

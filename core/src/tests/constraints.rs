@@ -1,4 +1,4 @@
-//! Constraints on three instances, whose clients write at the same time.
+//! Tests of constraint enforcement under concurrent writes from clients on different instances.
 
 use super::*;
 
@@ -6,7 +6,8 @@ const CONN: ConnId = ConnId(7);
 const OTHER: ConnId = ConnId(8);
 const ROUNDS: u32 = 16;
 
-/// Three instances, the one that leads the rows, and another one; each with a client.
+/// Creates `schema` on three instances. Returns one client of the replica set leader and one of a
+/// follower.
 fn two_clients(schema: &str) -> (World, [(usize, ConnId); 2]) {
     let mut world = three();
     let leader = world.leaders(GroupId(1))[0];
@@ -19,7 +20,8 @@ fn two_clients(schema: &str) -> (World, [(usize, ConnId); 2]) {
     (world, [(leader, CONN), (other, OTHER)])
 }
 
-/// Lets both clients say something at once; gives the answers.
+/// Sends one statement from each client at the same time and returns both responses. A response is
+/// empty if none arrives within four seconds.
 fn at_once(world: &mut World, clients: [(usize, ConnId); 2], statements: [&str; 2]) -> [String; 2] {
     for ((at, conn), statement) in clients.into_iter().zip(statements) {
         world.query(at, conn, statement);
@@ -31,7 +33,7 @@ fn at_once(world: &mut World, clients: [(usize, ConnId); 2], statements: [&str; 
         }
         world.run(Duration::from_millis(2));
     }
-    // An answer may come in parts.
+    // A response may arrive in several writes.
     world.run(Duration::from_millis(20));
     clients.map(|(at, conn)| world.answer(at, conn).map_or_else(String::new, |(text, _)| text))
 }
@@ -57,7 +59,8 @@ fn of_two_who_write_the_same_value_one_is_refused() {
     world.check_stores();
 }
 
-/// Whoever comes second is told, also where both are transactions of several statements.
+/// At least one of the two statements fails, whether they run in autocommit mode or in transaction
+/// blocks.
 #[test]
 fn no_row_refers_to_one_that_is_deleted_at_the_same_time() {
     let (mut world, clients) = two_clients(
@@ -92,7 +95,8 @@ fn no_row_refers_to_one_that_is_deleted_at_the_same_time() {
     world.check_stores();
 }
 
-/// What is left of a constraint that is added while somebody writes rows against it, or takes away what it needs.
+/// Adds constraints while another session writes violating rows or removes the referenced rows, key
+/// or table. Asserts that every constraint that remains is validated and holds.
 fn what_is_added_is_true(world: &mut World, clients: [(usize, ConnId); 2]) {
     let (at, conn) = clients[0];
     world.expect(
@@ -184,7 +188,7 @@ fn a_constraint_that_is_added_under_writers_is_true_in_several_replica_sets() {
     what_is_added_is_true(&mut world, clients);
 }
 
-/// What the new definition asks of the rows is done while others write, and survives its leader.
+/// The table rewrite runs concurrently with a write and completes after a leader failure.
 #[test]
 fn a_table_is_rewritten_under_its_writers_and_by_the_next_leader() {
     let (mut world, clients) = two_clients("create table t (id int primary key, a int)");
@@ -203,7 +207,7 @@ fn a_table_is_rewritten_under_its_writers_and_by_the_next_leader() {
     let term = world.leaders(GroupId(1));
     world.kill(leader);
     world.run(Duration::from_secs(8));
-    assert_ne!(world.leaders(GroupId(1)), term, "another one leads");
+    assert_ne!(world.leaders(GroupId(1)), term, "a new leader should be elected");
     assert!(world.said(away, other, "ALTER TABLE"), "{:?}", world.answer(away, other));
     let sum =
         "select count(*) || ' rows, ' || sum(b) || ', ' || max(length(a)) as n from t where id > 0";

@@ -1,4 +1,4 @@
-//! What `ROLLBACK` undoes of changes of the schema, while others change the same tables.
+//! Tests of rolling back DDL while other sessions change the same tables.
 
 use super::transactions::everywhere;
 use super::{ConnId, three};

@@ -1,4 +1,4 @@
-//! Rows in several replica sets.
+//! Tests of queries and transactions over rows that are sharded across several replica sets.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -19,7 +19,8 @@ use crate::txn::leader_state::LockedTables;
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
 
-/// The buckets that each instance serves as a leader.
+/// Returns the number of buckets that node `at` owns as a replica set leader, or 0 if it is not a
+/// leader.
 pub fn served(world: &World, at: usize) -> usize {
     world.state(at, |s| {
         let shard = s.shard.as_ref().unwrap();
@@ -28,7 +29,8 @@ pub fn served(world: &World, at: usize) -> usize {
     })
 }
 
-/// So many replica sets of one instance each, with a table of accounts spread over them.
+/// Returns `count` single-instance replica sets with 1,000 rows of `account` balanced over them.
+/// Client `A` is connected to every instance.
 pub fn sets(count: usize) -> World {
     let mut world = World::new();
     world.add(1);
@@ -53,7 +55,7 @@ pub fn sets(count: usize) -> World {
         world.run(Duration::from_millis(100));
     }
     let counts: Vec<usize> = (0..count).map(|at| served(&world, at)).collect();
-    panic!("buckets do not spread: {counts:?}");
+    panic!("buckets were not rebalanced: {counts:?}");
 }
 
 #[test]
@@ -87,13 +89,13 @@ fn buckets_spread_and_every_instance_answers_for_all_rows() {
     world.check_stores();
 }
 
-/// The bucket of a row whose key is this number.
+/// Returns the bucket of a row whose `int4` distribution key is `id`.
 pub fn bucket_of(id: u32) -> BucketId {
     let id = Datum::Int4(id as i32);
     basalt_types::bucket::bucket_of(&[(SqlType::Int4, &id)], 3000).unwrap()
 }
 
-/// Accounts of a replica set, each in a bucket of its own.
+/// Returns ids of accounts stored in replica set `set`, each in a different bucket.
 pub fn accounts_of(world: &World, set: usize) -> impl Iterator<Item = u32> {
     let is_there =
         move |id: &u32| world.state(0, |s| s.routes.owner(bucket_of(*id)).0 as usize) == set;
@@ -101,7 +103,7 @@ pub fn accounts_of(world: &World, set: usize) -> impl Iterator<Item = u32> {
     (1..1000).filter(is_there).filter(move |id| buckets.insert(bucket_of(*id)))
 }
 
-/// An account of each replica set.
+/// Returns one account id from each of the first `count` replica sets.
 pub fn one_of_each(world: &World, count: usize) -> Vec<u32> {
     (1..=count).map(|set| accounts_of(world, set).next().unwrap()).collect()
 }
@@ -131,7 +133,8 @@ fn a_transaction_over_replica_sets_is_whole_or_never_was() {
                 world.answer(reader, B)
             );
         }
-        // One that is rolled back, and one that somebody else was faster than.
+        // Run a transaction that rolls back, then one that loses a conflict with a concurrent
+        // write.
         assert!(world.says(at, A, "begin", "BEGIN"));
         assert!(world.says(at, A, &take, "UPDATE 1") && world.says(at, A, &give, "UPDATE 1"));
         assert!(world.says(at, A, "rollback", "ROLLBACK"));
@@ -148,12 +151,12 @@ fn a_transaction_over_replica_sets_is_whole_or_never_was() {
         let (prepared, open) = world.state(at, |s| {
             (s.shard.as_ref().unwrap().ledger.has_prepared(), s.transactions.count())
         });
-        assert!(!prepared && open == 0, "{at}: {open} transactions are kept");
+        assert!(!prepared && open == 0, "{at}: {open} transactions remain");
     }
     world.check_stores();
 }
 
-/// Sequences, tables without a key, and what else a statement may ask for.
+/// Covers sequences, tables without a primary key, global tables, catalog queries and DDL.
 #[test]
 fn every_kind_of_statement_finds_its_rows() {
     let mut world = sets(2);
@@ -181,7 +184,7 @@ fn every_kind_of_statement_finds_its_rows() {
     world.check_stores();
 }
 
-/// What one replica set cannot tell alone.
+/// Unique and foreign key constraints need rows that no single replica set has.
 #[test]
 fn constraints_hold_over_all_replica_sets() {
     let mut world = sets(2);
@@ -215,7 +218,8 @@ fn constraints_hold_over_all_replica_sets() {
         ] {
             assert!(world.says(at, A, &sql, expected), "{at}: {sql}: {:?}", world.answer(at, A));
         }
-        // The same new value at the same time, in rows of any replica set: one of them is first.
+        // Two clients insert the same new unique value concurrently, in any pair of replica sets.
+        // Exactly one succeeds.
         for round in 0..8 {
             let insert = |id: i32| format!("insert into p{at} values ({id}, 'new{round}')");
             world.query(0, A, &insert(1000 + round));
@@ -234,7 +238,7 @@ fn constraints_hold_over_all_replica_sets() {
     world.check_stores();
 }
 
-/// Each child has another parent, most of them elsewhere.
+/// Every child references a different parent, and many parents are in the other replica set.
 #[test]
 fn many_parents_are_looked_for_together() {
     let mut world = sets(2);
@@ -269,7 +273,8 @@ fn nobody_is_stopped_for_a_snapshot_while_another_replica_set_lets_writers_go_fi
     assert!(world.said(0, A, "n1000"), "{:?}", world.answer(0, A));
 }
 
-/// It finds rows of one replica set as of a later moment than those of the other.
+/// The transaction reads one replica set at a later snapshot than the other, so its commit must
+/// validate the earlier reads even though it wrote nothing.
 #[test]
 fn who_only_reads_is_compared_again_after_one_more_row() {
     let mut world = sets(2);
@@ -290,7 +295,8 @@ fn who_only_reads_is_compared_again_after_one_more_row() {
     }
 }
 
-/// Each replica set is read at a moment of its own, and what they show together may never have been.
+/// Each replica set is read at its own snapshot, so the combined rows may form a state that never
+/// existed. An error caused by such a state must not reach the client.
 #[test]
 fn no_statement_fails_for_what_never_was() {
     let mut world = sets(2);
@@ -321,7 +327,7 @@ fn no_statement_fails_for_what_never_was() {
                 if world.answer(at, A).is_some() {
                     break;
                 }
-                assert!(step < 10_000, "no answer after three seconds");
+                assert!(step < 10_000, "no response after three seconds");
             }
             assert!(world.said(at, A, expected), "{sql}: {:?}", world.answer(at, A));
         }
@@ -329,7 +335,7 @@ fn no_statement_fails_for_what_never_was() {
     }
 }
 
-/// Moves one bucket, as the governor would.
+/// Migrates one bucket as the governor would, and waits until node 0 sees the new owner.
 pub fn move_bucket(world: &mut World, bucket: BucketId, to: GroupId) {
     let from = world.state(0, |s| s.routes.owner(bucket)).0 as usize - 1;
     give(world, from, vec![bucket], to);
@@ -339,10 +345,11 @@ pub fn move_bucket(world: &mut World, bucket: BucketId, to: GroupId) {
             return;
         }
     }
-    panic!("{bucket} does not move");
+    panic!("{bucket} did not migrate");
 }
 
-/// What it has written stays with the old owner, and the new one has the row as it was.
+/// The transaction's buffered writes stay on the old owner, so the new owner would return the row
+/// unchanged.
 #[test]
 fn a_transaction_does_not_read_past_its_writes_in_a_bucket_that_has_left() {
     let mut world = sets(2);
@@ -353,7 +360,8 @@ fn a_transaction_does_not_read_past_its_writes_in_a_bucket_that_has_left() {
     world.expect(0, A, &[(&format!("select owner from account where id = {id}"), "40001")]);
 }
 
-/// The first replica set has taken its share of the writes when the second refuses a row that a stale map has sent there.
+/// The first replica set has already buffered its writes when the second rejects a row that was
+/// routed by a stale bucket map.
 #[test]
 fn a_statement_that_is_run_again_for_a_moved_bucket_writes_once() {
     let mut world = sets(2);
@@ -379,7 +387,7 @@ fn a_statement_that_is_run_again_for_a_moved_bucket_writes_once() {
     );
 }
 
-/// Also where its bucket comes back to a leader that has counted it before.
+/// Includes the case in which the bucket returns to a leader that served the sequence earlier.
 #[test]
 fn a_sequence_gives_no_value_twice_when_its_bucket_moves() {
     let mut world = sets(2);
@@ -404,7 +412,7 @@ fn a_sequence_gives_no_value_twice_when_its_bucket_moves() {
     }
 }
 
-/// It has read them, and still sleeps before it writes.
+/// The bucket migrates after the statement has read the row and while it sleeps before writing.
 #[test]
 fn a_long_change_begins_again_where_rows_that_it_has_read_move_away() {
     let mut world = sets(2);
@@ -427,13 +435,13 @@ fn a_long_change_begins_again_where_rows_that_it_has_read_move_away() {
     move_bucket(&mut world, bucket_of(read), GroupId(2));
     let change = format!("update account set balance = 7 where id = {read}");
     assert!(world.says(0, B, &change, "UPDATE 1"), "{:?}", world.answer(0, B));
-    assert_eq!(world.answer(0, A), None, "it was too fast for this test");
+    assert_eq!(world.answer(0, A), None, "the statement finished too early for this test");
     world.run(Duration::from_secs(15));
     assert!(world.said(0, A, "UPDATE 1"), "{:?}", world.answer(0, A));
     assert!(world.says(0, A, "select 'n', n from total", "n7"), "{:?}", world.answer(0, A));
 }
 
-/// More rows than one entry of a log should have, in each replica set.
+/// Each replica set receives more rows than fit in one log entry.
 #[test]
 fn large_transactions_span_replica_sets() {
     let mut world = sets(2);
@@ -459,7 +467,8 @@ fn large_transactions_span_replica_sets() {
     ] {
         assert!(world.says(at, A, sql, expected), "{sql}: {:?}", world.answer(at, A));
     }
-    // One of them takes longer than who has prepared waits before it asks what became of the transaction.
+    // One participant is delayed for longer than a prepared participant waits before it asks for
+    // the outcome.
     assert!(world.says(0, A, "begin", "BEGIN"));
     let update = "update account set balance = 7 where id > 1";
     assert!(world.says(0, A, update, "UPDATE 1999"), "{:?}", world.answer(0, A));
@@ -471,7 +480,7 @@ fn large_transactions_span_replica_sets() {
     drop(other);
     world.run(Duration::from_secs(2));
     assert!(world.said(0, A, "COMMIT"), "{:?}", world.answer(0, A));
-    // The instance of its client dies at any moment of the commit: all of it is there, or nothing.
+    // Kill the coordinator at various points of the commit. The transaction must be atomic.
     for after in [1, 3, 6, 10, 15, 25, 60, 200] {
         world.query(
             1,
@@ -495,8 +504,8 @@ fn large_transactions_span_replica_sets() {
     world.check_stores();
 }
 
-/// Who has prepared a large transaction and does not hear how it ended goes on with what else there is, for as long as
-/// it takes.
+/// A participant that is in doubt about a large prepared transaction can still snapshot and compact
+/// its log, however long the outcome takes to arrive.
 #[test]
 fn a_log_is_cut_behind_what_is_prepared() {
     let mut world = sets(2);
@@ -538,7 +547,7 @@ fn a_log_is_cut_behind_what_is_prepared() {
     world.check_stores();
 }
 
-/// Whoever reads all rows of a busy table gets an answer, and it is of one moment.
+/// A full scan of a table under constant writes completes and sees a consistent snapshot.
 #[test]
 fn a_busy_table_is_read_as_of_one_moment() {
     let mut world = sets(2);
@@ -552,7 +561,7 @@ fn a_busy_table_is_read_as_of_one_moment() {
                 if world.answer(at, A).is_some() {
                     break;
                 }
-                assert!(step < 3_000, "no answer after three seconds");
+                assert!(step < 3_000, "no response after three seconds");
                 if step == 0 || world.answer(1 - at, B).is_some() {
                     transfers += 1;
                     let (from, to) = (1 + (step * 7 + round) % 1000, 1 + (step * 13 + 5) % 1000);
@@ -570,7 +579,8 @@ fn a_busy_table_is_read_as_of_one_moment() {
     }
 }
 
-/// Begins a transaction whose first statement others overtake until it takes a snapshot of all replica sets.
+/// Begins a transaction on `A` and makes its first statement conflict with concurrent writes until
+/// it pins a global snapshot.
 fn begin_on_a_fixed_snapshot(world: &mut World) {
     let there = one_of_each(world, 2)[1];
     assert!(world.says(0, A, "begin", "BEGIN"));
@@ -579,7 +589,7 @@ fn begin_on_a_fixed_snapshot(world: &mut World) {
     world.query(1, B, &write);
     let late = world.now + 3_000 * MS;
     while world.answer(0, A).is_none() {
-        assert!(world.now < late, "no answer after three seconds");
+        assert!(world.now < late, "no response after three seconds");
         world.run(Duration::from_micros(100));
         if world.answer(1, B).is_some() {
             world.query(1, B, &write);
@@ -589,7 +599,8 @@ fn begin_on_a_fixed_snapshot(world: &mut World) {
     assert!(world.state(0, |s| s.transactions.has_pinned_buckets(s.now.mono)));
 }
 
-/// Run again, it would see the same rows for ever, and keep all other writers of its table waiting.
+/// A retry on a pinned snapshot would see the same stale rows forever, while blocking all other
+/// writers of the table.
 #[test]
 fn a_long_change_on_a_fixed_snapshot_comes_to_an_end() {
     let mut world = sets(2);
@@ -610,7 +621,7 @@ fn a_long_change_on_a_fixed_snapshot_comes_to_an_end() {
     world.expect(0, A, &[("select id from g where k = 1 and v = 1 for update", "40001")]);
 }
 
-/// Rows that are here come without any wait, and are no reason for others to wait all the same.
+/// Local rows are available without waiting, but the statement must still yield to other work.
 #[test]
 fn a_long_statement_over_replica_sets_takes_many_turns() {
     let mut world = sets(2);
@@ -638,7 +649,8 @@ fn a_long_statement_over_replica_sets_takes_many_turns() {
     }
 }
 
-/// Each new row is looked for first, and what comes back may begin the statement anew: not once for every slice.
+/// Each new key is looked up first, and a lookup result may restart the statement. The cost stays
+/// linear only if that does not happen once per time slice.
 #[test]
 fn rows_for_several_replica_sets_take_time_in_proportion() {
     let mut world = sets(2);
@@ -662,7 +674,8 @@ fn rows_for_several_replica_sets_take_time_in_proportion() {
     assert!(many < few * 16, "8 times as many rows: {few:?}, then {many:?}");
 }
 
-/// Buckets may come to a replica set right after a snapshot was taken without it, which would not be of one moment.
+/// A replica set may receive buckets just after a global snapshot was taken without it. Reading it
+/// under that snapshot would be inconsistent.
 #[test]
 fn a_snapshot_has_no_rows_of_a_replica_set_that_was_not_part_of_it() {
     let mut world = sets(2);
@@ -700,7 +713,7 @@ fn a_snapshot_has_no_rows_of_a_replica_set_that_was_not_part_of_it() {
         matches!(&answers[..], [
             Answer::Response(ResponseKind::Found(_)),
             Answer::Response(ResponseKind::Failed(error)),
-            // The next snapshot is of both.
+            // The second snapshot includes both replica sets.
             Answer::Response(ResponseKind::Found(_)),
             Answer::Response(ResponseKind::Found(_)),
         ] if error.state == SqlState::SerializationFailure),
@@ -708,7 +721,8 @@ fn a_snapshot_has_no_rows_of_a_replica_set_that_was_not_part_of_it() {
     );
 }
 
-/// An attempt that came to nothing has read something, and others have changed it since.
+/// An abandoned attempt has read rows that were changed later. A global snapshot taken afterward
+/// must see the changes.
 #[test]
 fn a_snapshot_is_of_now_whatever_was_read_before() {
     let mut world = sets(2);
@@ -750,10 +764,14 @@ fn a_snapshot_is_of_now_whatever_was_read_before() {
     }
     let answers = answers.take();
     assert!(answers.iter().all(|answer| answer.contains("Found")), "{answers:?}");
-    assert!(answers[0] != answers[2] && answers[1] != answers[3], "rows of before the change");
+    assert!(
+        answers[0] != answers[2] && answers[1] != answers[3],
+        "the snapshot returned stale rows"
+    );
 }
 
-/// Filters, groups and the first rows of an order are worked out beside the rows; the answers are those of one place.
+/// Filters, aggregates and top-N sorts are pushed down to the replica sets. The results must equal
+/// those of a single node.
 #[test]
 fn parts_of_queries_are_done_beside_the_rows() {
     let mut world = sets(3);
@@ -786,7 +804,8 @@ fn parts_of_queries_are_done_beside_the_rows() {
     }
 }
 
-/// Its rows are newer than the snapshot, all of them.
+/// All rows of the rewritten table are newer than the snapshot, so the read must fail instead of
+/// returning no rows.
 #[test]
 fn a_snapshot_does_not_show_a_table_that_was_written_anew_as_empty() {
     let mut world = sets(2);
@@ -805,8 +824,8 @@ fn a_snapshot_does_not_show_a_table_that_was_written_anew_as_empty() {
     ask(&mut world, 0, A, "select 'n', count(*) from loaded", "n100");
 }
 
-/// The last instance of a replica set gives its buckets away before it leaves; the first replica set those of global
-/// tables, too.
+/// The last instance of a replica set migrates its buckets away before it stops. The first replica
+/// set also hands over its global tables.
 #[test]
 fn a_replica_set_is_emptied_before_it_ends() {
     let mut world = sets(3);

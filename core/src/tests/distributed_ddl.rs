@@ -1,4 +1,4 @@
-//! Changes of the schema where rows lie in several replica sets.
+//! Tests of DDL on tables that are sharded across several replica sets.
 
 use super::distributed::{one_of_each, sets};
 use super::*;
@@ -6,7 +6,7 @@ use super::*;
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
 
-/// Constraints that a table gets when its rows lie in several replica sets already.
+/// Adds constraints to tables that already have rows in several replica sets.
 #[test]
 fn new_constraints_are_judged_over_all_replica_sets() {
     let mut world = sets(2);
@@ -52,7 +52,8 @@ fn new_constraints_are_judged_over_all_replica_sets() {
     world.check_stores();
 }
 
-/// Whoever asked for a constraint may die before anybody has looked at all rows. It does not stay for that.
+/// The instance that runs the DDL may crash before global validation finishes. A violated
+/// constraint must still be removed.
 #[test]
 fn a_constraint_that_lost_its_client_is_judged_all_the_same() {
     let mut world = sets(2);
@@ -94,7 +95,7 @@ fn who_adds_an_index_is_not_told_of_one_that_another_session_adds() {
     let mut world = sets(2);
     world.connect(1, B);
     let ids = one_of_each(&world, 2);
-    // Each replica set has one of them, and nothing against the index.
+    // The duplicates are in different replica sets, so each local index build succeeds.
     let insert = format!("insert into p values ({}, 'e'), ({}, 'e')", ids[0], ids[1]);
     assert!(world.says(0, A, "create table p (id int primary key, email text)", "CREATE TABLE"));
     assert!(world.says(0, A, &insert, "INSERT 0 2"));
@@ -105,7 +106,7 @@ fn who_adds_an_index_is_not_told_of_one_that_another_session_adds() {
         world.kept(0).schema_behind == 1
     };
     assert!((0..1_000).filter(|_| is_behind(&mut world)).count() > 0);
-    assert!(!is_behind(&mut world), "everything is settled");
+    assert!(!is_behind(&mut world), "all schema changes should be complete");
     let told = [world.answer(0, A), world.answer(1, B)];
     assert!(world.said(0, A, "could not create unique index \"once\""), "{told:?}");
     assert!(world.said(1, B, "CREATE INDEX"), "{told:?}");
@@ -113,8 +114,7 @@ fn who_adds_an_index_is_not_told_of_one_that_another_session_adds() {
     assert!(world.says(0, A, left, "nbothCSELECT 1"), "{:?}", world.answer(0, A));
 }
 
-/// Most rows belong to another replica set under the new key. Who writes meanwhile waits.
-/// Nor is it left half changed where a row of one replica set does not fit.
+/// If a row in any one replica set cannot be converted, the table is left unchanged in all of them.
 #[test]
 fn a_change_that_one_replica_set_refuses_leaves_the_others_as_they_were() {
     let mut world = sets(2);
@@ -134,6 +134,7 @@ fn a_change_that_one_replica_set_refuses_leaves_the_others_as_they_were() {
     world.check_stores();
 }
 
+/// Most rows move to a different replica set under the new key. Concurrent writers wait.
 #[test]
 fn a_table_gets_another_key_over_all_replica_sets() {
     let mut world = sets(3);
@@ -147,7 +148,8 @@ fn a_table_gets_another_key_over_all_replica_sets() {
             format!("insert into {table} select g, 'v' || g from generate_series(1, 3000) g");
         ask(&mut world, at, &insert, "INSERT 0 3000");
         world.query(at, A, &format!("alter table {table} add primary key (id)"));
-        // Rows for all replica sets. Some of these have the new definition while the catalog still has the old one.
+        // Write to all replica sets, some of which have the new definition while the catalog still
+        // has the old one.
         let mut late = 0;
         while !world.said(at, A, "ALTER TABLE") {
             let (first, last) = (5000 + late, 5009 + late);
@@ -191,7 +193,8 @@ fn a_table_gets_another_key_over_all_replica_sets() {
     world.check_stores();
 }
 
-/// What only all replica sets can judge is judged when the change is in force: nothing may be lost by then.
+/// Global validation runs after the change has taken effect, so a change that needs it must not
+/// also destroy data.
 #[test]
 fn a_change_that_fails_late_takes_nothing_with_it() {
     let mut world = sets(2);

@@ -1,4 +1,4 @@
-//! Who waits for rows of several replica sets, and for how long.
+//! Tests of row lock waits, timeouts and deadlocks across replica sets.
 
 use std::rc::Rc;
 
@@ -11,7 +11,8 @@ use crate::rpc::message::PartRequest;
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
 
-/// A statement that makes others wait may itself wait for a row that one of them has in another replica set.
+/// An exclusive statement may itself be waiting for a row that a transaction has locked in another
+/// replica set, so blocking that transaction could deadlock.
 #[test]
 fn who_has_rows_elsewhere_does_not_wait_for_an_exclusive_statement() {
     let mut world = sets(2);
@@ -30,13 +31,14 @@ fn who_has_rows_elsewhere_does_not_wait_for_an_exclusive_statement() {
     world.query(0, A, &update(here));
     world.run(Duration::from_millis(300));
     assert!(world.said(0, A, "UPDATE 1"), "{:?}", world.answer(0, A));
-    assert_eq!(world.answer(0, B), None, "nobody waits for anything that it has");
+    assert_eq!(world.answer(0, B), None, "a statement without locks should wait");
     drop(tables);
     assert!(world.says(0, A, "commit", "COMMIT"), "{:?}", world.answer(0, A));
     assert!(world.said(0, B, "UPDATE 1"), "{:?}", world.answer(0, B));
 }
 
-/// Rows of both replica sets that are locked: others wait for as long as it takes, and only a cycle ends that.
+/// A wait for locked rows in either replica set has no time limit. Only deadlock detection ends it
+/// early.
 #[test]
 fn who_wants_a_locked_row_waits_and_cycles_are_found() {
     let mut world = sets(2);
@@ -44,17 +46,18 @@ fn who_wants_a_locked_row_waits_and_cycles_are_found() {
     let ids = one_of_each(&world, 2);
     let [a, b] = ids[..] else { unreachable!() };
     let add = |id: u32| format!("update account set balance = balance + 1 where id = {id}");
-    // In a transaction that has rows of both; a statement of both; one of its own.
+    // The holder locks a row in each replica set. The autocommit waiter updates both rows, or one
+    // of them.
     let both = format!("update account set balance = balance + 1 where id in ({a}, {b})");
     for (at, waiting) in [(0, &both), (1, &both), (0, &add(b)), (1, &add(a))] {
         assert!(world.says(at, A, "begin", "BEGIN"));
         assert!(world.says(at, A, &add(a), "UPDATE 1") && world.says(at, A, &add(b), "UPDATE 1"));
         world.query(1 - at, B, waiting);
         world.run(Duration::from_secs(8));
-        assert_eq!(world.answer(1 - at, B), None, "it did not wait");
+        assert_eq!(world.answer(1 - at, B), None, "the statement did not wait");
         assert!(world.says(at, A, "commit", "COMMIT"), "{:?}", world.answer(at, A));
         assert!(world.said(1 - at, B, "UPDATE"), "{:?}", world.answer(1 - at, B));
-        // The same within a transaction, which goes on.
+        // Repeat with the waiter in a transaction block, which continues after the wait.
         assert!(world.says(at, A, "begin", "BEGIN") && world.says(1 - at, B, "begin", "BEGIN"));
         assert!(world.says(at, A, &both, "UPDATE 2"));
         world.query(1 - at, B, waiting);
@@ -83,7 +86,8 @@ fn who_wants_a_locked_row_waits_and_cycles_are_found() {
     }
 }
 
-/// Each has to read the row again when it gets it, and nobody overtakes it meanwhile.
+/// Each waiter must reread the row when it gets the lock, and no later waiter may overtake it in
+/// the meantime.
 #[test]
 fn a_row_goes_to_those_that_wait_in_their_order() {
     let mut world = sets(2);
@@ -135,7 +139,7 @@ fn rows_that_are_found_in_several_replica_sets_are_locked() {
         );
         world.query(1 - at, B, "update account set balance = 0 where owner = 'o3'");
         world.run(Duration::from_secs(2));
-        assert_eq!(world.answer(1 - at, B), None, "it did not wait");
+        assert_eq!(world.answer(1 - at, B), None, "the statement did not wait");
         let update = "update account set balance = balance + 7 where owner = 'o3'";
         assert!(world.says(at, A, update, "UPDATE 100"), "{:?}", world.answer(at, A));
         assert!(world.says(at, A, "commit", "COMMIT"), "{:?}", world.answer(at, A));
@@ -146,7 +150,8 @@ fn rows_that_are_found_in_several_replica_sets_are_locked() {
     }
 }
 
-/// As in one replica set: whoever has locked the row that is in the way may take it away, or not.
+/// As within one replica set, the outcome depends on whether the transaction that locked the
+/// conflicting row commits.
 #[test]
 fn a_new_row_waits_for_one_of_any_replica_set() {
     let mut world = sets(2);
@@ -189,7 +194,8 @@ fn a_new_row_waits_for_one_of_any_replica_set() {
     }
 }
 
-/// Its client would wait for ever for an answer that somebody else has to give.
+/// Only another replica set can resolve the in-doubt transaction, so the client could otherwise
+/// wait indefinitely.
 #[test]
 fn a_row_that_is_prepared_is_not_waited_for_for_ever() {
     let mut world = sets(2);
@@ -197,7 +203,7 @@ fn a_row_that_is_prepared_is_not_waited_for_for_ever() {
     assert!(world.says(0, A, more, "INSERT 0 6000"), "{:?}", world.answer(0, A));
     let ids = one_of_each(&world, 2);
     let [here, there] = ids[..] else { unreachable!() };
-    // Of a large one, all tables that it has written to are locked.
+    // A large prepared transaction locks every table that it has written to.
     let (few, all) =
         (format!("id in ({here}, {there})"), format!("id in ({here}, {there}) or id > 2000"));
     for (rows, count, locked) in [(few, 2, "57P03"), (all, 6002, "55P03")] {
@@ -231,7 +237,7 @@ fn who_has_locked_rows_that_have_moved_since_is_told() {
     let off = "alter system set governor_move_buckets = false";
     assert!(world.says(0, A, off, "ALTER SYSTEM"));
     let ids: Vec<u32> = accounts_of(&world, 1).take(2).collect();
-    // It may have read others that have.
+    // Migrating a row that was only read is harmless. Migrating a locked row fails the commit.
     for (moves, expected) in [(ids[1], "COMMIT"), (ids[0], "40001")] {
         let lock = format!("select 'n', balance from account where id = {} for update", ids[0]);
         let look = format!("select 'n', balance from account where id = {}", ids[1]);
@@ -244,7 +250,7 @@ fn who_has_locked_rows_that_have_moved_since_is_told() {
     }
 }
 
-/// Workers take jobs from a table whose rows lie everywhere: none waits for another, and none has to begin again.
+/// Workers take jobs from a sharded queue table. None of them waits or has to retry.
 #[test]
 fn locked_rows_are_skipped_in_all_replica_sets() {
     let mut world = sets(2);
@@ -290,7 +296,7 @@ fn locked_rows_are_skipped_in_all_replica_sets() {
     world.check_stores();
 }
 
-/// A row that nobody changes meanwhile need not be had alone.
+/// Several transactions can hold `FOR SHARE` locks on a row, and a writer waits for all of them.
 #[test]
 fn rows_are_shared_over_replica_sets() {
     let mut world = sets(2);
@@ -305,7 +311,7 @@ fn rows_are_shared_over_replica_sets() {
     }
     world.query(1, A, &update);
     assert!(world.says(0, A, "commit", "COMMIT"), "{:?}", world.answer(0, A));
-    assert_eq!(world.answer(1, A), None, "it waits for the other one as well");
+    assert_eq!(world.answer(1, A), None, "the update should wait for both holders");
     assert!(world.says(1, B, &update, "UPDATE 2"), "{:?}", world.answer(1, B));
     assert!(world.says(1, B, "commit", "COMMIT"), "{:?}", world.answer(1, B));
     assert!(world.said(1, A, "UPDATE 2"), "{:?}", world.answer(1, A));

@@ -1,4 +1,5 @@
-//! What a client hears of a change whose leader, or the way to it, is lost in the middle of it.
+//! Tests of the outcome that a client receives when the leader fails or is partitioned during a
+//! write.
 
 use basalt_base::TransactionId;
 
@@ -8,7 +9,8 @@ use crate::txn::global_snapshot;
 const CONN: ConnId = ConnId(7);
 const UPDATE: &str = "update t set v = 2 where id = 1";
 
-/// Three instances with a row in `t`, a client of each, and which instance leads.
+/// Returns three instances with one row in `t` and a client on each, and the index of the replica
+/// set leader.
 fn three_with_a_row() -> (World, usize) {
     let mut world = three();
     let leader = world.leaders(GroupId(1))[0];
@@ -20,6 +22,7 @@ fn three_with_a_row() -> (World, usize) {
     (world, leader)
 }
 
+/// Partitions node `isolated` from the other two, in both directions.
 fn cut(world: &mut World, away: usize) {
     for (at, node) in world.nodes.iter_mut().enumerate() {
         node.deaf = (0..3).filter(|other| (*other == away) != (at == away)).collect();
@@ -30,27 +33,30 @@ fn heal(world: &mut World) {
     world.nodes.iter_mut().for_each(|node| node.deaf.clear());
 }
 
-/// The instance that leads besides `old`.
+/// Returns the replica set leader other than `old`, which may still consider itself leader.
 fn next_leader(world: &World, old: usize) -> usize {
     let leaders = world.leaders(GroupId(1));
-    *leaders.iter().find(|at| **at != old).expect("the others elect a leader")
+    *leaders.iter().find(|at| **at != old).expect("the majority should elect a leader")
 }
 
 #[test]
 fn it_is_confirmed_if_the_next_leader_has_it() {
     let (mut world, old) = three_with_a_row();
     world.query(old, CONN, UPDATE);
-    // The entry has left for the others; what they answer is lost.
+    // The entry has been sent to the followers, but their acknowledgments will be lost.
     world.run(Duration::from_micros(500));
     cut(&mut world, old);
     world.run(Duration::from_secs(1));
     let next = next_leader(&world, old);
-    assert_eq!(world.answer(old, CONN), None, "nothing is told that is not known");
+    assert_eq!(world.answer(old, CONN), None, "the outcome is not known yet");
     heal(&mut world);
     world.run(Duration::from_secs(1));
     assert!(world.said(old, CONN, "UPDATE 1"), "{:?}", world.answer(old, CONN));
     assert!(world.says(next, CONN, "select v, 'v' from t", "D2v"));
-    assert!(world.says(old, CONN, "select v, 'v' from t", "D2v"), "the connection goes on");
+    assert!(
+        world.says(old, CONN, "select v, 'v' from t", "D2v"),
+        "the connection should remain usable"
+    );
 }
 
 #[test]
@@ -66,11 +72,15 @@ fn it_is_refused_if_the_next_leader_has_another_entry_in_its_place() {
     world.run(Duration::from_secs(1));
     assert!(world.said(old, CONN, "40001"), "{:?}", world.answer(old, CONN));
     assert!(world.says(next, CONN, "select v, 'v' from t", "D11v"));
-    assert!(world.says(old, CONN, UPDATE, "UPDATE 1"), "the client tries again where it is");
+    assert!(
+        world.says(old, CONN, UPDATE, "UPDATE 1"),
+        "a retry on the same connection should succeed"
+    );
 }
 
-/// The old leader is cut off while it commits a transaction that has added one column and dropped another. `is_sent`: the
-/// others have its entry by then.
+/// Partitions the leader while it commits a transaction that added one column and dropped another.
+/// If `is_sent`, the commit entry has already been sent to the followers. Returns the cluster and
+/// the old leader's index.
 fn commits_a_migration(is_sent: bool) -> (World, usize) {
     let (mut world, old) = three_with_a_row();
     world.expect(
@@ -115,10 +125,11 @@ fn schema_changes_stay_where_nobody_knows_the_outcome() {
     world.expect(old, CONN, &[("select w, 'w' from t", "D2w")]);
 }
 
-/// Somebody else, who writes what the transaction of [`CONN`] reads.
+/// A second client, which writes the row that the transaction of [`CONN`] reads.
 const OTHER: ConnId = ConnId(8);
 
-/// The old leader is cut off, and a transaction there has asked for a row that [`OTHER`] has just changed.
+/// Partitions the leader, then has a transaction on it read a row that [`OTHER`] has just updated
+/// but cannot commit. Returns the cluster and the old leader's index.
 fn in_a_transaction_that_reads_what_is_not_committed() -> (World, usize) {
     let (mut world, old) = three_with_a_row();
     world.connect(old, OTHER);
@@ -130,7 +141,8 @@ fn in_a_transaction_that_reads_what_is_not_committed() -> (World, usize) {
     (world, old)
 }
 
-/// Its own writes are lost with the lead, whatever became of what it was shown.
+/// The transaction's own writes are lost with the leadership, so it has certainly failed, whatever
+/// the outcome of the write that it read.
 #[test]
 fn a_transaction_that_was_shown_what_nobody_can_tell_of_fails_and_is_not_unknown() {
     let (mut world, old) = in_a_transaction_that_reads_what_is_not_committed();
@@ -140,7 +152,7 @@ fn a_transaction_that_was_shown_what_nobody_can_tell_of_fails_and_is_not_unknown
     assert!(world.says(old, CONN, "select 1", "25P02"));
 }
 
-/// Sends a query without a look at what was answered before.
+/// Sends a query on [`CONN`] without discarding the output of earlier queries.
 fn send_more(world: &mut World, at: usize, sql: &str) {
     let said = world.nodes[at].said.remove(&CONN);
     world.query(at, CONN, sql);
@@ -154,7 +166,7 @@ fn a_transaction_that_was_shown_what_never_happened_fails_and_the_block_with_it(
     send_more(&mut world, old, "insert into t values (2, 2)");
     send_more(&mut world, old, "commit");
     world.run(Duration::from_secs(1));
-    assert_eq!(world.answer(old, CONN), None, "the row is not certain");
+    assert_eq!(world.answer(old, CONN), None, "the row that was read is not committed yet");
     let next = next_leader(&world, old);
     assert!(world.says(next, CONN, "update t set v = v + 10", "UPDATE 1"));
     heal(&mut world);
@@ -175,12 +187,18 @@ fn what_a_client_sends_behind_it_is_not_done_before() {
     world.run(Duration::from_secs(1));
     world.query(old, CONN, "insert into t values (3, 3)");
     let next = next_leader(&world, old);
-    assert!(world.says(next, CONN, "select id from t", "SELECT 1"), "it waits");
+    assert!(
+        world.says(next, CONN, "select id from t", "SELECT 1"),
+        "the pipelined insert should wait"
+    );
     heal(&mut world);
     world.run(Duration::from_secs(1));
     let (answer, _) = world.answer(old, CONN).unwrap();
     assert_eq!(answer.matches("40001").count(), 2, "{answer}");
-    assert!(answer.contains("INSERT 0 1"), "by itself, as behind any other error: {answer}");
+    assert!(
+        answer.contains("INSERT 0 1"),
+        "the last query should run, as after any error: {answer}"
+    );
     assert!(world.says(next, CONN, "select v, 'v' from t where id <> 2", "SELECT 2"));
     assert!(world.says(next, CONN, "select v, 'v' from t where id = 2", "SELECT 0"));
 }
@@ -190,10 +208,11 @@ fn what_has_to_run_elsewhere_does_not_run_before_it() {
     let mut undone = 0;
     for delay in 1..16 {
         let (mut world, old) = three_with_a_row();
-        // The ring is led by another one, where it could commit at once.
+        // Move the ring leadership to another instance, where the DDL could commit immediately.
         let ring = (old + 1) % 3;
         world.transfer(GroupId::RING, ring);
-        // Its first message is lost, and it is cut off before it says so again.
+        // The first append is lost, and the leader is partitioned again around the time it
+        // retransmits.
         cut(&mut world, old);
         world.query(old, CONN, UPDATE);
         world.run(Duration::from_micros(500));
@@ -211,7 +230,7 @@ fn what_has_to_run_elsewhere_does_not_run_before_it() {
             assert!(!is_there && world.said(old, CONN, "CREATE"), "after {delay} ms");
         }
     }
-    assert!(undone > 0, "the change was always repeated in time");
+    assert!(undone > 0, "the update was always retransmitted in time");
 }
 
 #[test]
@@ -230,7 +249,7 @@ fn one_sent_by_way_of_another_instance_is_done_by_the_next_leader() {
     let (mut world, old) = three_with_a_row();
     let other = (old + 1) % 3;
     world.query(other, CONN, UPDATE);
-    // It reaches the leader, whose words reach nobody.
+    // The statement reaches the leader, which is partitioned before it can replicate the write.
     world.run(Duration::from_micros(500));
     cut(&mut world, old);
     world.run(Duration::from_millis(250));
@@ -252,7 +271,7 @@ fn an_answer_that_is_on_its_way_when_a_link_breaks_is_still_read() {
     assert!(world.said(other, CONN, "UPDATE 1"), "{:?}", world.answer(other, CONN));
 }
 
-/// Three instances, a client of each, and which one leads the ring.
+/// Returns three instances with a client on each, and the index of the ring leader.
 fn three_with_clients() -> (World, usize) {
     let mut world = three();
     (0..3).for_each(|at| world.connect(at, CONN));
@@ -262,7 +281,7 @@ fn three_with_clients() -> (World, usize) {
 
 const CREATE: &str = "create table made (id int primary key)";
 
-/// Whether an instance has heard that the table is wanted or there.
+/// Returns whether node `at` has the table in its catalog or has a pending DDL change.
 fn has_heard(world: &World, at: usize) -> bool {
     world.state(at, |s| {
         let ring = &s.ring.as_ref().unwrap().state;
@@ -273,10 +292,10 @@ fn has_heard(world: &World, at: usize) -> bool {
 #[test]
 fn a_change_of_the_catalog_is_made_by_the_next_leader_of_the_ring() {
     let ways = [
-        // The entry has left for the others, and is in the log of the next leader.
+        // The entry was sent before the partition and is in the next leader's log.
         (0, Some(Duration::from_micros(500))),
         (1, Some(Duration::from_millis(1))),
-        // It is lost with the first leader, and another is in its place.
+        // The entry never leaves the old leader and is overwritten.
         (0, None),
     ];
     for (other, cut_after) in ways {
@@ -290,9 +309,10 @@ fn a_change_of_the_catalog_is_made_by_the_next_leader_of_the_ring() {
         cut(&mut world, old);
         world.run(Duration::from_millis(900));
         let leaders = world.leaders(GroupId::RING);
-        let next = *leaders.iter().find(|at| **at != old).expect("the others elect a leader");
+        let next =
+            *leaders.iter().find(|at| **at != old).expect("the majority should elect a leader");
         assert_eq!(has_heard(&world, next), cut_after.is_some(), "{other} {cut_after:?}");
-        assert_eq!(world.answer(asked, CONN), None, "nothing is told that is not known");
+        assert_eq!(world.answer(asked, CONN), None, "the outcome is not known yet");
         heal(&mut world);
         world.run(Duration::from_secs(3));
         assert!(world.said(asked, CONN, "CREATE TABLE"), "{:?}", world.answer(asked, CONN));
@@ -329,10 +349,10 @@ fn a_change_of_the_catalog_is_called_unknown_when_the_leader_that_was_asked_is_g
     world.kill(old);
     world.run(Duration::from_secs(3));
     assert!(world.said(asked, CONN, "08007"), "{:?}", world.answer(asked, CONN));
-    assert!(world.says(asked, CONN, CREATE, "42P07"), "it was made once");
+    assert!(world.says(asked, CONN, CREATE, "42P07"), "the table should exist");
 }
 
-/// The leader in between was not frozen, so the snapshot may be torn.
+/// The interim leader did not freeze writes, so the global snapshot may be inconsistent.
 #[test]
 fn a_freeze_does_not_count_after_another_has_led() {
     for is_interrupted in [false, true] {

@@ -1,11 +1,12 @@
-//! Instances without rows, as no buckets move to them: they serve clients all the same.
+//! Tests of instances that own no buckets and serve clients by forwarding their statements.
 
 use super::*;
 
 const CONN: ConnId = ConnId(7);
 const AWAY: usize = 2;
 
-/// One instance with the rows and two without, each alone in its replica set.
+/// Returns three single-instance replica sets with rebalancing disabled, so that the first owns
+/// every bucket.
 fn three_of_factor_one() -> World {
     let mut world = World::new();
     world.add(1);
@@ -25,7 +26,8 @@ fn rows(world: &World, at: usize) -> u64 {
     })
 }
 
-/// Writes a row by way of the third instance, and reads it there.
+/// Inserts and reads row `id` through the third instance, and asserts that only the first instance
+/// stores rows.
 fn serves(world: &mut World, id: u64) {
     world.connect(AWAY, CONN);
     let insert = format!("insert into t values ({id})");
@@ -63,7 +65,7 @@ fn a_statement_that_arrives_again_after_a_restart_is_not_run_again() {
     world.run(Duration::from_millis(10));
     let copy = |(to, event): &(usize, Event<Msg>)| match event {
         Event::Peer { from, msg } => (*to, Event::Peer { from: from.clone(), msg: msg.clone() }),
-        other => panic!("{other:?} is no message"),
+        other => panic!("{other:?} is not a message"),
     };
     let copies: Vec<_> = world.late.iter().map(copy).collect();
     world.deliver_late();

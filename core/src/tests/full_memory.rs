@@ -1,5 +1,5 @@
-//! A leader whose memory is full refuses what adds to it, before anything is in the log; what is in the log,
-//! every replica applies.
+//! Tests of the memory limit. A leader at its limit rejects writes that need more memory before it
+//! logs them. Every replica applies logged entries regardless of its own limit.
 
 use super::*;
 
@@ -11,7 +11,8 @@ fn set_memory(world: &World, at: usize, bytes: u64) {
     me.borrow_mut().config.limits.memory = bytes;
 }
 
-/// Three instances with a table, of which the leader has some room and the others have none.
+/// Returns three instances with table `t`, and the leader's index. The leader has
+/// [`HEADROOM_BYTES`] of free memory and the followers have none.
 fn three_with_little_room() -> (World, usize) {
     let mut world = three();
     let leader = world.leaders(GroupId(1))[0];
@@ -24,7 +25,7 @@ fn three_with_little_room() -> (World, usize) {
     (world, leader)
 }
 
-/// Inserts large rows until one is refused; gives how many went in.
+/// Inserts 50 kB rows until one fails with SQLSTATE 53200. Returns the number inserted.
 fn fill(world: &mut World, at: usize) -> usize {
     let insert = |id: usize| format!("insert into t values ({id}, repeat('x', 50000))");
     let went_in = (0..100).take_while(|id| world.says(at, CONN, &insert(*id), "INSERT 0 1"));
@@ -55,7 +56,7 @@ fn followers_apply_what_they_would_not_take_as_leaders() {
     let follower = (leader + 1) % 3;
     world.connect(follower, CONN);
     let rows = fill(&mut world, follower);
-    assert!(rows > 9, "the leader decides, whichever instance is asked");
+    assert!(rows > 9, "only the leader's memory limit applies");
     assert!(world.says(follower, CONN, "delete from t where id = 0", "DELETE 1"));
     world.run(Duration::from_secs(1));
     for at in 0..3 {
@@ -66,7 +67,7 @@ fn followers_apply_what_they_would_not_take_as_leaders() {
     assert!((0..3).all(|at| applied(at) == applied(leader)));
 }
 
-/// Its log stays in memory for as long as no snapshot can be written.
+/// The leader cannot free the memory of its Raft log, because it cannot write a snapshot.
 #[test]
 fn a_leader_whose_memory_and_disk_are_full_refuses_at_once_and_transfers_leadership() {
     let (mut world, leader) = three_with_little_room();

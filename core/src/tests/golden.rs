@@ -1,5 +1,5 @@
-//! The golden scripts of SQL, told to an instance as a client tells them: what the parts of a database do with a
-//! statement, the whole has to do as well.
+//! Runs the SQL golden scripts against a whole instance over the PostgreSQL wire protocol. The
+//! results must match those of the planner and executor tested in isolation.
 
 use basalt_base::golden;
 use basalt_pgwire::client::{self, Client, ClientEvent, Login, Reply, ResultEnd, ServerError};
@@ -9,7 +9,7 @@ use super::*;
 
 const CONN: ConnId = ConnId(7);
 const STEP: Duration = Duration::from_millis(5);
-/// Simulated seconds that a statement may take, in steps.
+/// The maximum number of [`STEP`]s to wait for a response.
 const PATIENCE: u32 = 10_000;
 
 struct Session {
@@ -36,6 +36,7 @@ impl Session {
         session
     }
 
+    /// Sends protocol messages and runs the cluster until the client reports an event.
     fn say(&mut self, bytes: BytesMut) -> ClientEvent {
         self.world.send(0, CONN, bytes.to_vec());
         for _ in 0..PATIENCE {
@@ -43,16 +44,17 @@ impl Session {
             if let Some((said, _)) = self.world.nodes[0].said.remove(&CONN) {
                 let mut more = BytesMut::new();
                 self.client.receive(said.into(), &mut more).unwrap();
-                assert!(more.is_empty(), "nobody asks for a password");
+                assert!(more.is_empty(), "unexpected authentication request");
             }
             if let Some(event) = self.client.event() {
                 return event;
             }
         }
-        panic!("no answer");
+        panic!("timed out waiting for a response");
     }
 
-    /// Runs what `\bind a, b` gives its parameters, or a plain text.
+    /// Runs a statement and returns its result in the script format. A statement with `$1` or a
+    /// trailing `\bind a, b` uses the extended protocol; any other uses a simple query.
     fn run(&mut self, statement: &str) -> String {
         let mut message = BytesMut::new();
         match statement.split_once("\\bind") {
@@ -74,7 +76,7 @@ impl Session {
     }
 }
 
-/// As the scripts show an answer.
+/// Formats a reply as the scripts show it.
 fn shown(reply: &Reply) -> String {
     if let Some(error) = &reply.error {
         return shown_error(error);
@@ -107,7 +109,7 @@ fn shown_error(error: &ServerError) -> String {
             text += &format!("{prefix}{field}");
         }
     }
-    // The scripts run statements that have no name.
+    // The scripts' expected output omits the empty name of the unnamed prepared statement.
     text.replace("prepared statement \"\" requires", "prepared statement requires")
 }
 
@@ -116,7 +118,7 @@ fn check(name: &str, script: &str) {
     golden::check_rows(name, script, |statement| session.run(statement));
 }
 
-/// As [`check`], where others have their turn after each row that a statement looks at.
+/// Like [`check`], with a time slice of one row, so that statements yield after every row.
 fn check_in_slices(name: &str, script: &str) {
     let mut session = Session::new();
     let state = session.world.nodes[0].instance.as_ref().unwrap().state.clone();
@@ -124,8 +126,9 @@ fn check_in_slices(name: &str, script: &str) {
     golden::check_rows(name, script, |statement| session.run(statement));
 }
 
-/// Every part of a statement gets somewhere in the shortest slice. (Numbers of sequences are left out by statements that
-/// run again for the next one, so scripts that show them are not among these.)
+/// Every stage of a statement must make progress with the shortest possible time slice. Scripts
+/// that show sequence values are excluded, because a statement that restarts to fetch more values
+/// leaves gaps.
 #[test]
 fn short_slices_change_no_answer() {
     check_in_slices("foreign_keys.txt", include_str!("scripts/foreign_keys.txt"));
@@ -140,7 +143,7 @@ fn short_slices_change_no_answer_to_changes() {
     check_in_slices("with_change.txt", include_str!("../../testkit/golden/with_change.txt"));
 }
 
-/// What a script says holds over rows in two replica sets, too.
+/// The scripts give the same results when the rows are sharded over two replica sets.
 #[test]
 fn queries_over_replica_sets_script() {
     let mut session = Session::in_world(distributed::sets(2));
@@ -251,7 +254,8 @@ fn error_script() {
     check("errors.txt", include_str!("../../testkit/golden/errors.txt"));
 }
 
-/// The answer of a line in short: rows with ` / ` between them, or the error.
+/// Runs a statement or bare expression and returns its result on one line: the rows separated by
+/// ` / `, or `!` followed by the error.
 fn answer(session: &mut Session, line: &str) -> String {
     let is_statement =
         ["set ", "show ", "select "].iter().any(|word| line.to_ascii_lowercase().starts_with(word));
@@ -277,7 +281,8 @@ fn answer(session: &mut Session, line: &str) -> String {
     }
 }
 
-/// Each line is `expression => answer`, as PostgreSQL 15 gives it in a session that follows the lines.
+/// Checks a script of `expression => result` lines, which run in order in one session. The expected
+/// results are those of PostgreSQL 15.
 fn check_answers(script: &str) {
     let mut session = Session::new();
     let mut wrong = Vec::new();
@@ -311,7 +316,7 @@ fn recursive_queries_are_as_in_postgresql() {
     check_answers(include_str!("../../testkit/golden/recursion.txt"));
 }
 
-/// The answers in these are PostgreSQL's.
+/// The expected output of these scripts comes from PostgreSQL.
 #[test]
 fn schemas_script() {
     check("schemas.txt", include_str!("scripts/schemas.txt"));

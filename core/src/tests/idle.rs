@@ -1,4 +1,4 @@
-//! Turns in which there is nothing to do.
+//! Tests of idle turns, which must skip the periodic work.
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn a_tick_that_comes_too_early_asks_again_and_what_left_asks_for_nothing() {
         let mut effects = Vec::new();
         instance.step(now, event, &mut effects);
         instance.end_turn(now, &mut effects);
-        // A turn with something to do looks for logs to cut.
+        // A non-idle turn checks whether a log needs compaction, which advances this time.
         (effects, instance.state.borrow().snapshots.looks_next())
     };
     let wake = |effects: &[Effect<Msg>]| {
@@ -24,9 +24,9 @@ fn a_tick_that_comes_too_early_asks_again_and_what_left_asks_for_nothing() {
             Effect::Wake { at } => Some(*at),
             _ => None,
         });
-        wakes.last().expect("an instance asks to be woken")
+        wakes.last().expect("the instance should request a wake-up")
     };
-    // Up to a pause that is longer than that between two such looks.
+    // Advance until the next wake-up is later than the next compaction check.
     let mut now = Mono(world.now);
     let (due, looks) = loop {
         let (effects, looks) = turn(now, Event::Tick);
@@ -38,9 +38,9 @@ fn a_tick_that_comes_too_early_asks_again_and_what_left_asks_for_nothing() {
     };
     let just_before = Mono(due.0 - 1);
     let (effects, then) = turn(just_before, Event::Flushed { conn: CONN, bytes: 1 });
-    assert!(effects.is_empty() && then == looks, "that wake-up is on its way");
+    assert!(effects.is_empty() && then == looks, "the wake-up is already scheduled");
     let (effects, then) = turn(just_before, Event::Tick);
     assert!(matches!(effects[..], [Effect::Wake { at }] if at == due), "{effects:?}");
     assert_eq!(then, looks);
-    assert!(turn(due, Event::Tick).1 > looks, "it is due");
+    assert!(turn(due, Event::Tick).1 > looks, "a due tick should run the check");
 }

@@ -1,4 +1,4 @@
-//! Transactions that are too large for one entry of the log.
+//! Tests of transactions that are too large for one log entry and commit through write intents.
 
 use basalt_exec::key;
 use basalt_storage::key::Key;
@@ -11,7 +11,8 @@ const LONG: ConnId = ConnId(1);
 const SHORT: ConnId = ConnId(2);
 const SUM: &str = "select 'sum', sum(v) from t";
 
-/// Three instances, a table with values all 1, and connections to each; a turn takes a millisecond.
+/// Returns three instances, each with two connections, and a table `t` in which every `v` is 1. A
+/// turn takes 1 ms.
 fn filled() -> World {
     let mut world = three();
     for at in 0..3 {
@@ -27,7 +28,8 @@ fn filled() -> World {
     world
 }
 
-/// Runs in steps until instance `at` has intents that nothing is decided about, on `entries` entries or more.
+/// Runs until node `at` has undecided intents and has applied at least `entries` more log entries.
+/// Panics after half a second.
 fn run_to_intents(world: &mut World, at: usize, entries: u64) {
     let applied = |world: &World| world.state(at, |s| s.shard.as_ref().unwrap().store.applied().0);
     let is_open = |s: &State| s.shard.as_ref().unwrap().store.has_open_intents();
@@ -59,8 +61,8 @@ fn others_see_all_of_it_or_nothing_and_write_elsewhere() {
     world.query(leader, SHORT, "insert into u values (1)");
     world.run(Duration::from_millis(5));
     assert!(world.said(leader, SHORT, "INSERT 0 1"), "{:?}", world.answer(leader, SHORT));
-    assert!(has_intents(&world, leader), "that was meanwhile");
-    // Who writes to the same table has its turn afterwards, and changes what it finds then.
+    assert!(has_intents(&world, leader), "the large commit should still be running");
+    // A write to the same table waits for the large transaction and then applies to its result.
     world.query(leader, SHORT, "update t set v = v + 1 where id = 7");
     let mut sums = std::collections::BTreeSet::new();
     let reader = ConnId(3);
@@ -78,7 +80,8 @@ fn others_see_all_of_it_or_nothing_and_write_elsewhere() {
     world.check_stores();
 }
 
-/// Kills the leader after each of many delays: all of the transaction is there or nothing, and the table is free.
+/// Kills the leader at a range of points during the commit. The transaction must be atomic, and the
+/// table must be writable afterward.
 #[test]
 fn a_leader_that_dies_on_the_way_leaves_nothing_half_written() {
     let (mut written, mut lost) = (0, 0);
@@ -137,7 +140,7 @@ fn one_that_is_given_up_by_its_client_was_never_there() {
     world.check_stores();
 }
 
-/// Its rows in the log are more than a snapshot is taken after.
+/// Each transaction logs more bytes than the snapshot threshold.
 #[test]
 fn a_snapshot_waits_for_its_end_and_a_restart_finds_all_of_it() {
     let mut world = filled();
@@ -163,7 +166,8 @@ fn a_snapshot_waits_for_its_end_and_a_restart_finds_all_of_it() {
     world.check_stores();
 }
 
-/// The snapshot that the log is long enough for waits for the end of the log, and nothing in it waits for the snapshot.
+/// At restart the log already exceeds the snapshot threshold. The snapshot must wait for the replay
+/// to finish, and the replay must not wait for the snapshot.
 #[test]
 fn a_restart_replays_large_transactions_before_it_takes_the_snapshot_that_is_due() {
     let mut world = filled();
@@ -185,7 +189,8 @@ fn a_restart_replays_large_transactions_before_it_takes_the_snapshot_that_is_due
     world.check_stores();
 }
 
-/// Each of its statements is large, one is taken back, and it goes by way of a follower, too.
+/// Every write statement is large, and one is rolled back to a savepoint. The transaction runs once
+/// on the leader and once through a follower.
 #[test]
 fn a_transaction_of_several_statements_may_be_large() {
     let mut world = filled();
@@ -215,7 +220,8 @@ fn a_transaction_of_several_statements_may_be_large() {
     world.check_stores();
 }
 
-/// Who reads what a large transaction changes is told, or it is; never both go on.
+/// A large transaction's reads are validated at commit: it fails if another transaction has changed
+/// a row that it read.
 #[test]
 fn a_large_transaction_over_rows_that_changed_begins_again() {
     let mut world = filled();
@@ -233,7 +239,8 @@ fn a_large_transaction_over_rows_that_changed_begins_again() {
     world.check_stores();
 }
 
-/// Somebody else locked it after the transaction had begun to take over what it changes.
+/// Another session locks a row after the large update has started locking its rows. The update gets
+/// the row next, ahead of a later waiter.
 #[test]
 fn a_large_change_keeps_the_row_that_it_has_waited_for() {
     let mut world = filled();
@@ -261,19 +268,20 @@ fn a_large_change_keeps_the_row_that_it_has_waited_for() {
     });
     let update = |v: &str| format!("update t set v = {v} where id = {free}");
     assert!(world.says(leader, SHORT, &update("10"), "UPDATE 1"));
-    assert_eq!(world.answer(leader, LONG), None, "it does not wait");
+    assert_eq!(world.answer(leader, LONG), None, "the large update should wait");
     world.query(leader, other, &update("v * 2"));
     world.run(Duration::from_millis(100));
     assert!(world.says(leader, SHORT, "commit", "COMMIT"));
     assert!(world.said(leader, LONG, "UPDATE 5000"), "{:?}", world.answer(leader, LONG));
-    assert_eq!(world.answer(leader, other), None, "it came later");
+    assert_eq!(world.answer(leader, other), None, "the later update should still wait");
     assert!(world.says(leader, LONG, "commit", "COMMIT"));
     assert!(world.said(leader, other, "UPDATE 1"), "{:?}", world.answer(leader, other));
     let one = format!("select 'v', v from t where id = {free}");
     assert!(world.says(leader, SHORT, &one, "v22"), "{:?}", world.answer(leader, SHORT));
 }
 
-/// The followers commit it, and the leader resolves its intents, while the leader's own log has only a part of them.
+/// The followers form the commit quorum, so the leader resolves the intents while its own WAL holds
+/// only some of the transaction's entries.
 #[test]
 fn a_leader_with_a_slow_disk_takes_no_snapshot_in_the_middle_of_it() {
     let mut world = filled();

@@ -1,10 +1,11 @@
-//! Clean stops, and what a client of the instance that stops hears.
+//! Tests of graceful shutdown and of the errors that clients of a stopping instance receive.
 
 use super::*;
 
 const CLIENT: ConnId = ConnId(3);
 
-/// Three instances, one that leads the rows and one that does not, and a client of the second one.
+/// Returns three instances with a filled table, and the indexes of the replica set leader and of a
+/// follower. [`CLIENT`] is connected to the follower.
 fn cluster() -> (World, usize, usize) {
     let mut world = three();
     let leader = world.leaders(GroupId(1))[0];
@@ -21,12 +22,12 @@ fn stop(world: &mut World, at: usize) {
     world.push(at, 0, Happening::Event(Box::new(Event::Shutdown)));
 }
 
-/// Runs until an instance has stopped, and gives how long that took.
+/// Runs until node `at` has stopped, and returns the elapsed time.
 fn until_stopped(world: &mut World, at: usize) -> Duration {
     let start = world.now;
     while world.nodes[at].stopped.is_none() {
         world.run(Duration::from_millis(1));
-        assert!(world.now - start < 10_000 * MS, "it does not stop");
+        assert!(world.now - start < 10_000 * MS, "the instance did not stop");
     }
     Duration::from_nanos(world.now - start)
 }
@@ -42,7 +43,7 @@ fn a_leader_that_stops_has_handed_over_whenever_it_was_told_to() {
         assert!(took < Duration::from_secs(1), "after {took:?}");
         for group in [GroupId::RING, GroupId(1)] {
             let taken = world.leaders(group).iter().any(|at| *at != leader);
-            assert!(taken, "told {offset} ticks on: nobody leads group {group}");
+            assert!(taken, "shutdown at offset {offset}: group {group} has no leader");
         }
     }
 }
@@ -58,9 +59,12 @@ fn a_statement_under_way_ends_before_its_instance_does() {
     world.run(Duration::from_millis(100));
     stop(&mut world, other);
     world.run(Duration::from_millis(100));
-    assert_eq!(world.answer(other, CLIENT), None, "it takes longer");
+    assert_eq!(world.answer(other, CLIENT), None, "the statement should still be running");
     let took = until_stopped(&mut world, other);
-    assert!(took < Duration::from_millis(2500), "it was not interrupted: {took:?}");
+    assert!(
+        took < Duration::from_millis(2500),
+        "the statement should finish uninterrupted: {took:?}"
+    );
     let (said, _) = world.answer(other, CLIENT).unwrap();
     assert!(said.starts_with("CINSERT 0 1Z"), "{said}");
     assert!(said.contains("57P01"), "{said}");
@@ -77,7 +81,8 @@ fn a_client_of_an_expelled_instance_is_told_that_it_stops() {
     assert!(said.contains("57P01"), "{said}");
 }
 
-/// The leader says that nothing was done, where it can be heard.
+/// If the leader is reachable, it confirms that the statement had no effect (57P01). Otherwise the
+/// outcome is unknown (08007).
 #[test]
 fn an_interrupted_change_may_have_been_made_and_its_client_hears_so() {
     for hears_leader in [true, false] {
@@ -90,7 +95,7 @@ fn an_interrupted_change_may_have_been_made_and_its_client_hears_so() {
             world.nodes[leader].deaf.push(other);
         }
         let took = until_stopped(&mut world, other);
-        assert!(took > Duration::from_millis(500), "it had its time: {took:?}");
+        assert!(took > Duration::from_millis(500), "the grace period was too short: {took:?}");
         let (said, _) = world.answer(other, CLIENT).unwrap();
         let code = if hears_leader { "57P01" } else { "08007" };
         assert!(said.contains("FATAL") && said.contains(code), "{hears_leader}: {said}");
@@ -117,7 +122,8 @@ fn who_comes_while_it_stops_is_sent_away() {
     let late = ConnId(4);
     world.connect(other, late);
     assert!(world.said(other, late, "57P03"), "{:?}", world.answer(other, late));
-    // One that asks for TLS first shows no error that comes in the place of an answer to that.
+    // An `SSLRequest` is answered first, because clients do not display an error sent in place of
+    // that answer.
     let careful = ConnId(5);
     let accepted = Event::Accepted { conn: careful, kind: ConnKind::Postgres, remote: "x".into() };
     world.push(other, 0, Happening::Event(Box::new(accepted)));
@@ -128,7 +134,7 @@ fn who_comes_while_it_stops_is_sent_away() {
     assert!(world.said(other, careful, "57P03"), "{:?}", world.answer(other, careful));
 }
 
-/// The leader loses its way to who asked; that one, still there, notices nothing.
+/// Only the leader sees the link go down. The forwarding instance stays up and notices nothing.
 #[test]
 fn a_forwarded_statement_survives_a_broken_link() {
     let mut world = World::new();
@@ -145,7 +151,7 @@ fn a_forwarded_statement_survives_a_broken_link() {
     world.turn_time = 20 * MS;
     world.query(other, CLIENT, "update t set v = v * 2");
     world.run(Duration::from_millis(10));
-    assert!(world.state(leader, |s| !s.serving.is_idle()), "it runs on the leader");
+    assert!(world.state(leader, |s| !s.serving.is_idle()), "should be running on the leader");
     let peer = PeerAddr::new(world.nodes[other].config.address.as_str());
     for event in [Event::LinkDown { peer: peer.clone() }, Event::LinkUp { peer }] {
         world.push(leader, 0, Happening::Event(Box::new(event)));
@@ -171,7 +177,7 @@ fn every_instance_shows_what_the_rings_leader_knows() {
     let other = (leader + 1) % 3;
     assert_eq!(page(&mut world, other), of_leader);
 
-    // Alone it knows its own groups' members, and not who hears whom.
+    // An isolated instance still knows the members of its own groups, but not their reachability.
     for gone in (0..3).filter(|at| *at != other) {
         world.kill(gone);
     }
@@ -198,11 +204,11 @@ fn the_superuser_comes_in_where_nobody_leads() {
     let event = Event::Accepted { conn: stranger, kind: ConnKind::Postgres, remote: "x".into() };
     world.push(0, 0, Happening::Event(Box::new(event)));
     world.run(Duration::from_secs(4));
-    assert_eq!(world.answer(0, stranger), None, "it is told at login");
+    assert_eq!(world.answer(0, stranger), None, "the error should wait for the login");
     world.run(Duration::from_secs(2));
     assert!(
         world.said(0, stranger, "57P03"),
-        "that is not waited for: {:?}",
+        "the wait for the login should time out: {:?}",
         world.answer(0, stranger)
     );
     for at in 1..3 {

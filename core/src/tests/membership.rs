@@ -1,4 +1,5 @@
-//! What the ring knows of its instances, and what becomes of them for it.
+//! Tests of the ring's record of each instance: readiness, online state, format version and failure
+//! domain.
 
 use basalt_cluster::topology::{FORMAT_VERSION, PresenceAt};
 
@@ -6,7 +7,7 @@ use super::*;
 
 const CONN: ConnId = ConnId(7);
 
-/// What the ring has about an instance, as the first one knows it.
+/// Returns the ring's record of node `node`, as seen by node 0.
 fn in_ring(world: &World, of: usize) -> basalt_cluster::topology::Instance {
     let id = world.state(of, |s| s.me());
     world.state(0, |s| s.ring.as_ref().unwrap().state.instances[&id].clone())
@@ -24,7 +25,7 @@ fn an_instance_is_ready_once_it_has_the_rows_and_stays_so() {
     world.connect(leader, CONN);
     assert!(world.says(leader, CONN, "create table t (id int primary key)", "CREATE TABLE"));
     assert_eq!(why_not_ready(&world, away), None);
-    // Not for long enough to be missed by the ring.
+    // The outage is too short for the ring to mark the instance offline.
     world.kill(away);
     assert!(world.says(leader, CONN, "insert into t values (1)", "INSERT 0 1"));
     let misses_rows = |group, m: &Message| group == GroupId(1) && m.entry_bytes() > 0;
@@ -36,7 +37,7 @@ fn an_instance_is_ready_once_it_has_the_rows_and_stays_so() {
     world.nodes[away].misses = |_, _| false;
     world.run(Duration::from_secs(1));
     assert_eq!(why_not_ready(&world, away), None);
-    // Nobody is sent away from it for what it lacks later.
+    // Once ready, an instance stays ready even if it falls behind again.
     world.nodes[away].misses = misses_rows;
     assert!(world.says(leader, CONN, "insert into t values (2)", "INSERT 0 1"));
     assert_eq!(why_not_ready(&world, away), None);
@@ -48,13 +49,13 @@ fn a_newcomer_is_ready_when_the_ring_calls_it_online() {
     world.add(2);
     while why_not_ready(&world, 0).is_some() {
         world.run(Duration::from_millis(1));
-        assert!(world.now < 100 * MS, "one that is alone waits for nobody");
+        assert!(world.now < 100 * MS, "a sole instance should be ready immediately");
     }
     world.run(Duration::from_secs(1));
     world.add(2);
     while why_not_ready(&world, 1).is_some() {
         world.run(Duration::from_millis(1));
-        assert!(world.now < 60_000 * MS, "it takes too long");
+        assert!(world.now < 60_000 * MS, "timed out");
     }
     assert!(in_ring(&world, 1).is_online());
     assert_eq!(world.voters(1, GroupId(1)), [1, 2]);
@@ -95,7 +96,7 @@ fn an_instance_with_a_new_format_or_place_says_so() {
         world.run(Duration::from_secs(2));
         assert_eq!(place(&world), [("DC".to_owned(), known.to_owned())].into(), "{told:?}");
     }
-    // As an older build of the same version left it.
+    // Simulate a record written by an older build with a lower format version.
     for node in &world.nodes {
         let me = node.instance.as_ref().unwrap().state.clone();
         let ring = &mut me.borrow_mut().ring;
@@ -128,13 +129,13 @@ fn rows_are_found_at_their_new_leader_though_the_ring_has_none() {
         world.add(3);
         world.run(Duration::from_secs(1));
     }
-    assert_eq!(world.voters(3, GroupId(2)), [4], "it has no rows itself");
+    assert_eq!(world.voters(3, GroupId(2)), [4], "node 3 is in a replica set without rows");
     world.connect(3, CONN);
     assert!(world.says(3, CONN, "create table t (id int primary key)", "CREATE TABLE"));
     assert!(world.says(3, CONN, "insert into t values (1)", "INSERT 0 1"));
     world.nodes.iter_mut().for_each(|node| node.misses = |group, _| group == GroupId::RING);
     world.run(Duration::from_secs(2));
-    // The one that the ring knows is gone.
+    // Kill the leader that the ring has on record.
     let first = world.leaders(GroupId(1))[0];
     world.kill(first);
     let peer = PeerAddr::new(world.nodes[first].config.address.as_str());
@@ -142,7 +143,7 @@ fn rows_are_found_at_their_new_leader_though_the_ring_has_none() {
     world.run(Duration::from_secs(2));
     let insert = "insert into t values (2)";
     assert!(world.says(3, CONN, insert, "INSERT 0 1"), "{:?}", world.answer(3, CONN));
-    // The next one knows who leads in its place.
+    // After a leadership transfer, the former leader redirects requests to its successor.
     let second = world.leaders(GroupId(1))[0];
     world.transfer(GroupId(1), 3 - first - second);
     assert!(world.says(3, CONN, "select * from t", "SELECT 2"), "{:?}", world.answer(3, CONN));

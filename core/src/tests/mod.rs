@@ -1,6 +1,8 @@
-//! Whole instances in a small, kind world: one message a millisecond, disks that always work.
+//! Integration tests that run whole instances on a small deterministic host.
 //!
-//! The simulator in `sim` is the unkind one; this is where a change of the instance is seen first.
+//! [`World`] delivers every message after 1 ms and completes every disk operation, unless a test
+//! injects a specific fault. The simulator in `sim` injects faults at random instead. These
+//! scripted scenarios are the first check of a change to the instance.
 
 mod activity;
 mod address_change;
@@ -56,88 +58,97 @@ use crate::rpc::message::{self, Body, Request, RequestKind};
 use crate::state::State;
 use crate::{Config, Instance, Limits, Msg, Times};
 
+/// One millisecond, in the nanoseconds of [`World::now`].
 const MS: u64 = 1_000_000;
 
+/// An input that is scheduled for delivery to a node.
 enum Happening {
     Event(Box<Event<Msg>>),
     Wake,
 }
 
+/// A simulated machine: its instance (`None` while killed), its disk and its injected faults.
 struct Node {
     instance: Option<Instance>,
     disk: ModelDisk,
     config: Config,
-    /// The wake-up that counts; earlier ones were replaced.
+    /// The id of the most recently requested wake-up. Earlier wake-ups are superseded and ignored.
     wake: u64,
+    /// The number of times the instance has been started. Varies the random seed between runs.
     lives: u64,
     stopped: Option<StopReason>,
-    /// Messages from here to these are lost.
+    /// The nodes that this node cannot reach: messages from this node to them are dropped.
     deaf: Vec<usize>,
-    /// Requests from here to this one are kept back until [`World::deliver_late`].
+    /// The node whose requests from this node are held until [`World::deliver_delayed`].
     slow_to: Option<usize>,
-    /// Which Raft messages do not reach it.
+    /// Selects the incoming Raft messages to drop.
     misses: fn(GroupId, &Message) -> bool,
-    /// Which messages from here are lost.
+    /// Selects the outgoing messages to drop.
     loses: fn(&Body) -> bool,
-    /// Happenings of an earlier life are dropped.
+    /// A counter that every start and kill increments. Inputs scheduled for an earlier value are
+    /// dropped.
     life: u64,
-    /// What it wrote to its clients, and when the last of it.
+    /// The bytes written to each client connection, and the time of the last write.
     said: BTreeMap<ConnId, (Vec<u8>, u64)>,
-    /// The disk has no room for new snapshots; when each was refused.
+    /// Whether creating a snapshot file fails with "no space".
     no_room: bool,
-    /// Nor for another file of the log.
+    /// Whether preallocating a WAL segment fails with "no space".
     no_room_for_log: bool,
+    /// The times at which creating a snapshot file failed.
     refused: Vec<u64>,
-    /// How long a write to its disk takes, and a sync.
+    /// The latency of a disk write or sync, in nanoseconds.
     write_time: u64,
-    /// Nor for temporary files.
+    /// Whether opening a spill file fails with "no space".
     no_room_for_statements: bool,
-    /// The disk does not give the list of members.
+    /// Whether opening the peer file fails with an I/O error.
     no_members: bool,
-    /// How often it asked each of the others whether it has a change.
+    /// The number of `RingReached` requests that this node has sent to each other node.
     asked: BTreeMap<usize, usize>,
-    /// The page it showed last.
+    /// The body of the most recent response to [`Event::Inspect`].
     page: String,
-    /// Clients that read nothing, and the bytes that wait for each.
+    /// The clients that have stopped reading, with the number of unread bytes of each.
     unread: BTreeMap<ConnId, usize>,
 }
 
 impl Node {
+    /// Executes a disk operation, or fails it if the matching fault is enabled.
     fn disk(&mut self, now: u64, what: DiskOp) -> DiskResult {
         match &what {
             DiskOp::Open { path, mode, .. }
                 if self.no_room && *mode != OpenMode::Existing && path.starts_with("snap/") =>
             {
                 self.refused.push(now);
-                Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no room".into() })
+                Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no space left".into() })
             }
             DiskOp::Open { path, .. }
                 if self.no_room_for_statements && path.starts_with("temporary/") =>
             {
-                Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no room".into() })
+                Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no space left".into() })
             }
             DiskOp::Allocate { .. } if self.no_room_for_log => {
-                Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no room".into() })
+                Err(DiskError { kind: DiskErrorKind::NoSpace, message: "no space left".into() })
             }
             DiskOp::Open { path, .. }
                 if self.no_members && &**path == crate::membership::peer_file::FILE =>
             {
-                Err(DiskError { kind: DiskErrorKind::Io, message: "it is broken".into() })
+                Err(DiskError { kind: DiskErrorKind::Io, message: "injected I/O error".into() })
             }
             _ => self.disk.run(what).unwrap(),
         }
     }
 }
 
+/// A test cluster with a virtual clock and an event queue. Nodes are addressed by index.
 struct World {
     now: u64,
     nodes: Vec<Node>,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
     happenings: BTreeMap<u64, (usize, u64, Happening)>,
     next: u64,
-    /// Who gets what, late.
+    /// The requests held back by [`Node::delay_requests_to`], each with its destination node.
     late: Vec<(usize, Event<Msg>)>,
-    /// How long after the end of a turn the next may come, though more work waits.
+    /// The minimum delay between a turn and the wake-up that it requests, in nanoseconds, even if
+    /// work is pending. A nonzero value makes time-sliced work take simulated time.
     turn_time: u64,
 }
 
@@ -154,7 +165,8 @@ impl World {
         }
     }
 
-    /// Adds an instance that joins through the first one, and starts it.
+    /// Adds and starts an instance whose peers are the first three addresses, up to its own.
+    /// Returns its index.
     fn add(&mut self, replication_factor: u8) -> usize {
         let number = self.nodes.len() + 1;
         let address = format!("i{number}:3301");
@@ -223,6 +235,7 @@ impl World {
         self.happenings.insert(self.next, (to, self.nodes[to].life, happening));
     }
 
+    /// Advances the clock by `time` and delivers every input that becomes due.
     fn run(&mut self, time: Duration) {
         let end = self.now + time.as_nanos() as u64;
         while let Some(Reverse((at, id))) = self.queue.peek().copied() {
@@ -316,7 +329,7 @@ impl World {
         }
     }
 
-    /// What was kept back arrives.
+    /// Delivers all delayed requests and stops delaying new ones.
     fn deliver_late(&mut self) {
         self.nodes.iter_mut().for_each(|node| node.slow_to = None);
         for (at, event) in std::mem::take(&mut self.late) {
@@ -324,7 +337,8 @@ impl World {
         }
     }
 
-    /// Hands the lead of a group over.
+    /// Transfers the leadership of `group` to node `to`, and asserts that it leads one second
+    /// later.
     fn transfer(&mut self, group: GroupId, to: usize) {
         self.transfer_within(group, to, Duration::from_secs(1));
     }
@@ -343,13 +357,13 @@ impl World {
         self.push(at, MS, Happening::Event(Box::new(flushed)));
     }
 
-    /// The client reads what has waited, and from now on everything.
+    /// Makes a stalled client read its pending output and keep reading from now on.
     fn reads(&mut self, at: usize, conn: ConnId) {
         let unread = self.nodes[at].unread.remove(&conn).unwrap_or_default();
         self.flushed(at, conn, unread);
     }
 
-    /// Logs the superuser in.
+    /// Opens an admin connection and logs in as the superuser.
     fn connect(&mut self, at: usize, conn: ConnId) {
         let accepted = Event::Accepted { conn, kind: ConnKind::Admin, remote: "x".into() };
         self.push(at, 0, Happening::Event(Box::new(accepted)));
@@ -358,7 +372,8 @@ impl World {
         self.run(Duration::from_secs(1));
     }
 
-    /// Sends a query; what is answered replaces what was said before.
+    /// Sends a simple query and discards the connection's earlier output. Does not advance the
+    /// clock.
     fn query(&mut self, at: usize, conn: ConnId, sql: &str) {
         let len = (sql.len() as u32 + 5).to_be_bytes();
         self.send(at, conn, [b"Q", &len[..], sql.as_bytes(), b"\0"].concat());
@@ -370,33 +385,36 @@ impl World {
         self.push(at, 0, Happening::Event(Box::new(event)));
     }
 
-    /// The last answer on a connection as text, without what is not printable, and when it came.
+    /// Returns the connection's output since the last request, reduced to printable ASCII, and the
+    /// time of the last write. Returns `None` if there has been no output.
     fn answer(&self, at: usize, conn: ConnId) -> Option<(String, u64)> {
         let (bytes, when) = self.nodes[at].said.get(&conn)?;
         let printable = bytes.iter().filter(|byte| (32..127).contains(*byte));
         Some((printable.map(|byte| char::from(*byte)).collect(), *when))
     }
 
-    /// Runs a statement; whether the answer holds this text.
+    /// Sends a query, runs the cluster for one second and returns whether the response contains
+    /// `text`.
     fn says(&mut self, at: usize, conn: ConnId, sql: &str, text: &str) -> bool {
         self.query(at, conn, sql);
         self.run(Duration::from_secs(1));
         self.said(at, conn, text)
     }
 
+    /// Returns whether the connection's output since the last request contains `text`.
     fn said(&self, at: usize, conn: ConnId, text: &str) -> bool {
         self.answer(at, conn).is_some_and(|(said, _)| said.contains(text))
     }
 
-    /// Runs statements one after the other; each answer holds its text.
+    /// Runs the statements in order and asserts that each response contains the paired text.
     fn expect(&mut self, at: usize, conn: ConnId, statements: &[(&str, &str)]) {
         for (sql, text) in statements {
             assert!(self.says(at, conn, sql, text), "{sql}: {:?}", self.answer(at, conn));
         }
     }
 
-    /// Indexes and counts on every instance are what its rows say; replicas that have applied the same
-    /// have the same.
+    /// Asserts that every instance's indexes and counters agree with its rows, and that replicas
+    /// with the same applied index have the same state digest.
     fn check_stores(&self) {
         let mut digests = BTreeMap::new();
         for node in &self.nodes {
@@ -416,6 +434,7 @@ impl World {
         read(&self.nodes[at].instance.as_ref().unwrap().state.borrow())
     }
 
+    /// Returns the number of instances that node `at` considers online.
     fn online(&self, at: usize) -> usize {
         self.state(at, |s| {
             let ring = &s.ring.as_ref().unwrap().state;
@@ -479,10 +498,10 @@ fn a_killed_leader_is_replaced_and_comes_back() {
     let leader = world.leaders(GroupId(1))[0];
     world.kill(leader);
     world.run(Duration::from_secs(1));
-    assert_eq!(world.leaders(GroupId(1)).len(), 1, "nobody took over");
+    assert_eq!(world.leaders(GroupId(1)).len(), 1, "no new leader was elected");
     world.run(Duration::from_secs(8));
     let other = world.leaders(GroupId::RING)[0];
-    assert_eq!(world.online(other), 2, "the dead one is still called online");
+    assert_eq!(world.online(other), 2, "the killed instance is still marked online");
     world.start(leader);
     world.run(Duration::from_secs(2));
     assert_eq!(world.online(leader), 3);
@@ -514,7 +533,7 @@ fn a_clean_stop_hands_leadership_over_first() {
     world.run(Duration::from_millis(200));
     assert_eq!(world.nodes[leader].stopped, Some(StopReason::Shutdown));
     world.kill(leader);
-    assert_eq!(world.leaders(GroupId(1)).len(), 1, "somebody leads already");
+    assert_eq!(world.leaders(GroupId(1)).len(), 1, "a new leader should already exist");
 }
 
 #[test]
@@ -523,7 +542,7 @@ fn a_damaged_log_is_set_aside_and_the_instance_comes_back_as_a_new_one() {
     world.kill(2);
     let disk = &mut world.nodes[2].disk;
     let log = disk.paths().into_iter().find(|path| path.starts_with("wal/")).unwrap();
-    // In the header of a segment: no torn tail.
+    // Corrupt the segment header, so that recovery cannot mistake the damage for a torn tail.
     disk.file(&log)[3] ^= 1;
     world.nodes[2].config.peers.retain(|peer| peer != "i3:3301");
     world.start(2);
@@ -551,10 +570,11 @@ fn the_only_instance_of_a_cluster_with_a_damaged_log_stops() {
     world.run(Duration::from_secs(1));
     let stopped = world.nodes[0].stopped.clone();
     assert!(matches!(stopped, Some(StopReason::Unusable(_))), "{stopped:?}");
-    assert_eq!(world.nodes[0].disk.paths(), before, "nothing is moved");
+    assert_eq!(world.nodes[0].disk.paths(), before, "no file should be moved");
 }
 
-/// Two of three come back with old copies of their disks, and go on from there: the third has what they lost.
+/// Two of three instances are restored from old copies of their disks and accept new writes. The
+/// third still holds the entries that they lost, so its log has diverged.
 #[test]
 fn an_instance_whose_entries_the_others_have_lost_comes_back_as_a_new_one() {
     for written_since in [1, 40] {
@@ -629,7 +649,7 @@ fn an_instance_with_an_old_copy_of_its_disk_comes_back_as_a_new_one() {
     world.run(Duration::from_secs(1));
     let stopped = world.nodes[away].stopped.clone();
     assert!(matches!(stopped, Some(StopReason::LostEntries(_))), "{stopped:?}");
-    // Whoever starts it again need not know.
+    // A plain restart is enough: the operator does not have to know why the instance stopped.
     world.kill(away);
     world.start(away);
     world.run(Duration::from_secs(8));
@@ -688,7 +708,7 @@ fn the_ring_is_led_in_peace_while_it_has_learners_and_somebody_is_down() {
         world.run(Duration::from_millis(10));
         reports.insert(world.state(leader, |s| s.governing.next_wake()));
     }
-    // Four a second; learners on their way are worth twenty.
+    // The idle rate is four reports per second. It is twenty only while a learner is catching up.
     assert!(reports.len() <= 22, "{} reports in five seconds", reports.len());
 }
 
@@ -718,7 +738,8 @@ fn what_one_instance_does_not_hear_reaches_it_through_another() {
     let [deaf, other] = [(leader + 1) % 3, (leader + 2) % 3];
     world.nodes[leader].deaf.push(deaf);
     world.run(Duration::from_secs(3));
-    // The leader, and the one that hears everybody, keep everything going for the third.
+    // The leader keeps the third instance up to date by relaying through the one that can reach
+    // both.
     let led = |world: &World, at: usize| world.state(at, |s| s.leader_of(GroupId::RING));
     assert_eq!(led(&world, deaf), led(&world, other));
     let applied = |world: &World, at: usize| world.state(at, |s| s.ring.as_ref().unwrap().applied);
@@ -727,7 +748,7 @@ fn what_one_instance_does_not_hear_reaches_it_through_another() {
     assert!(world.state(leader, |s| s.reach.detour(&at(deaf)) == Some(&at(other))));
     world.nodes[leader].deaf.clear();
     world.run(Duration::from_secs(2));
-    assert!(world.state(leader, |s| s.reach.detour(&at(deaf)).is_none()), "the link is back");
+    assert!(world.state(leader, |s| s.reach.detour(&at(deaf)).is_none()), "the link has healed");
 }
 
 #[test]
@@ -785,8 +806,9 @@ fn a_newcomer_that_the_newest_snapshot_does_not_know_gets_a_newer_one() {
     }
     world.run(Duration::from_secs(1));
     let first = |s: &State| s.group(GroupId::RING).unwrap().node().first_index();
-    assert!((0..3).all(|at| world.state(at, first).0 > 2), "the log begins behind a snapshot");
-    // A disk that was lost: the instance comes back in its place, as a member nobody knew.
+    assert!((0..3).all(|at| world.state(at, first).0 > 2), "the log should be compacted");
+    // After losing its disk, the instance rejoins under a new id that the snapshot does not
+    // contain.
     world.kill(2);
     world.nodes[2].disk = ModelDisk::default();
     world.nodes[2].config.peers.retain(|peer| peer != "i3:3301");
@@ -807,7 +829,7 @@ fn who_does_not_log_in_is_not_waited_for() {
     world.run(Duration::from_secs(58));
     assert_eq!(world.state(0, |s| s.clients.count()), 2);
     world.run(Duration::from_secs(2));
-    assert_eq!(world.state(0, |s| s.clients.count()), 1, "the one that logged in stays");
+    assert_eq!(world.state(0, |s| s.clients.count()), 1, "the authenticated client should remain");
 }
 
 #[test]
@@ -821,7 +843,7 @@ fn an_instance_that_came_back_under_a_new_id_is_heard_where_the_old_one_was() {
     let at = PeerAddr::new("i3:3301");
     for other in 0..2 {
         assert_eq!(world.state(other, |s| s.instance_at(&at)), Some(InstanceId(4)));
-        // A word of the old one that was long on its way.
+        // Simulate a long-delayed message from the old id.
         let me = world.nodes[other].instance.as_ref().unwrap().state.clone();
         me.borrow_mut().learned(InstanceId(3), &at);
         assert_eq!(world.state(other, |s| s.instance_at(&at)), Some(InstanceId(4)));
@@ -932,12 +954,13 @@ fn when_there_are_too_many_clients_the_superuser_still_gets_in() {
         world.state(0, |s| s.clients.count())
     };
     assert_eq!(open_now(1, ConnKind::Postgres), 1);
-    assert_eq!(open_now(2, ConnKind::Postgres), 1, "one too many");
+    assert_eq!(open_now(2, ConnKind::Postgres), 1, "over the connection limit");
     assert_eq!(open_now(3, ConnKind::Admin), 2);
     assert_eq!(world.state(0, |s| s.counting.metrics.connections_refused), 1);
 }
 
-/// Each says who it is before it is told: an answer to its first question, which is for TLS, many clients do not show.
+/// The instance waits for the startup message before it rejects a client, because many clients do
+/// not display an error that is sent in response to their initial `SSLRequest`.
 #[test]
 fn clients_that_come_again_and_again_are_told_why_they_may_not_come_in() {
     let mut world = World::new();
@@ -951,13 +974,21 @@ fn clients_that_come_again_and_again_are_told_why_they_may_not_come_in() {
         let accepted = Event::Accepted { conn, kind: ConnKind::Postgres, remote: "x".into() };
         world.push(0, 0, Happening::Event(Box::new(accepted)));
         world.run(Duration::from_millis(1));
-        assert_eq!(world.state(0, |s| s.clients.turned_away.len()), 1, "{conn:?} is waited for");
+        assert_eq!(
+            world.state(0, |s| s.clients.turned_away.len()),
+            1,
+            "{conn:?} should be pending"
+        );
         let startup = [&[0, 0, 0, 20, 0, 3, 0, 0][..], b"user\0admin\0\0"].concat();
         world.send(0, conn, startup);
         world.run(Duration::from_millis(1));
-        assert_eq!(world.state(0, |s| s.clients.turned_away.len()), 0, "{conn:?} was told");
+        assert_eq!(
+            world.state(0, |s| s.clients.turned_away.len()),
+            0,
+            "{conn:?} should be rejected"
+        );
     }
-    // One that says nothing is not waited for for ever.
+    // A client that never sends a startup message is disconnected after a timeout.
     let accepted =
         Event::Accepted { conn: ConnId(251), kind: ConnKind::Postgres, remote: "x".into() };
     world.push(0, 0, Happening::Event(Box::new(accepted)));

@@ -1,4 +1,4 @@
-//! `LISTEN` and `NOTIFY` between clients of any instances.
+//! Tests of `LISTEN` and `NOTIFY` between clients on the same and on different instances.
 
 use super::transactions::everywhere;
 

@@ -1,4 +1,5 @@
-//! Transactions that change tables which they have written to, as other sessions see them.
+//! Tests of transactions that run DDL on tables they have written to, as seen by concurrent
+//! sessions.
 
 use super::transactions::{clients, everywhere, play};
 use super::*;
@@ -35,7 +36,8 @@ fn others_obey_a_constraint_before_it_is_validated() {
     );
 }
 
-/// The other session cannot see the row that it duplicates, or the deletion of the row that it refers to.
+/// The other session's write passes its own check, because it cannot see the uncommitted row that
+/// it duplicates, or the uncommitted deletion of the row that it references.
 #[test]
 fn it_fails_if_others_write_what_violates_a_constraint_together_with_its_rows() {
     everywhere(

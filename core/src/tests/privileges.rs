@@ -1,4 +1,4 @@
-//! Whose rights a statement has.
+//! Tests of privilege checks: ownership, views, functions, roles and user management.
 
 use basalt_pgwire::client::{self, Client, ClientEvent, Login};
 use bytes::BytesMut;
@@ -8,7 +8,8 @@ use super::*;
 const ADMIN: ConnId = ConnId(1);
 const ANN: ConnId = ConnId(2);
 
-/// A world with tables of `admin`, and a session of `ann`, who may only log in.
+/// Returns one instance on which `admin` has run `statements`, with an open session of the new user
+/// `ann`.
 fn with_ann(statements: &[(&str, &str)]) -> World {
     let mut world = World::new();
     world.add(1);
@@ -35,7 +36,8 @@ fn log_in(world: &mut World, login: Login<'_>) {
     assert_eq!(client.event(), Some(ClientEvent::Ready));
 }
 
-/// Whoever may only write finds out nothing by that, and holds nobody up.
+/// A user with only `INSERT` cannot read rows through `RETURNING`, and a user with only `SELECT`
+/// cannot block others by locking rows.
 #[test]
 fn rows_are_shown_and_locked_by_right_only() {
     let mut world = with_ann(&[
@@ -102,7 +104,7 @@ fn what_is_made_belongs_to_who_makes_it_though_another_has_sent_the_same_text() 
         ("create domain made_domain as int", "CREATE DOMAIN"),
         ("create schema made", "CREATE SCHEMA"),
     ] {
-        // She has it planned, no more.
+        // Ann only parses the statement, which may cache its plan. She does not execute it.
         let length = (sql.len() as u32 + 8).to_be_bytes();
         let parse = [b"P", &length[..], b"\0", sql.as_bytes(), b"\0\0\0", b"S\0\0\0\x04"];
         world.send(0, ANN, parse.concat());
@@ -134,7 +136,7 @@ fn a_right_to_alter_users_is_none_to_become_the_superuser() {
             ("alter user admin password 'Secret-word2'", "must be superuser to alter superuser"),
             ("alter user admin set search_path = ann", "42501"),
             ("drop user admin", "must be superuser to drop superusers"),
-            // He has all rights of the superuser.
+            // Dan is a member of `admin`, so he has all superuser privileges.
             ("alter user dan password 'Secret-word2'", "42501"),
             ("drop user dan", "42501"),
             ("drop user bob", "DROP ROLE"),
@@ -165,7 +167,8 @@ fn who_creates_a_user_may_alter_and_drop_it() {
     );
 }
 
-/// A view reads what its owner may read.
+/// Changing an owner could escalate privileges, because a view reads tables with its owner's
+/// privileges.
 #[test]
 fn nobody_gives_what_is_theirs_to_those_who_may_more_nor_takes_what_is_others() {
     let mut world = with_ann(&[
@@ -272,7 +275,8 @@ fn a_session_may_begin_with_a_role() {
     assert!(world.says(0, conn, "reset role; select current_user", "ann"));
 }
 
-/// What a session does by itself runs where the rows are led, like its statements.
+/// The implicit statements of a session, such as `ON COMMIT DELETE ROWS`, are forwarded to the
+/// replica set leader like the client's own.
 #[test]
 fn a_session_with_a_role_ends_its_temporary_rows_on_a_follower() {
     let mut world = three();

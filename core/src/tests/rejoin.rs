@@ -1,10 +1,12 @@
-//! Instances that lost their data or their identity, and whom they ask to be taken back.
+//! Tests of instances that rejoin after losing their data or identity, and of how they find a peer
+//! to contact.
 
 use super::*;
 use crate::membership::identity;
 use crate::membership::peer_file::{FILE, Members};
 
-/// Damages the log of the founder, which is told no peer but itself, and starts it again.
+/// Corrupts the WAL of the bootstrap instance, whose only configured peer is itself, and restarts
+/// it.
 fn founder_with_a_damaged_log(world: &mut World) {
     assert_eq!(world.nodes[0].config.peers, ["i1:3301"]);
     world.kill(0);
@@ -13,7 +15,8 @@ fn founder_with_a_damaged_log(world: &mut World) {
     world.run(Duration::from_secs(8));
 }
 
-/// Nobody else can start the replica set that it was to found.
+/// The instance must keep its id, because no other instance can bootstrap the replica set that was
+/// assigned to it.
 #[test]
 fn an_instance_that_dies_while_it_joins_is_the_same_one_in_its_next_life() {
     let mut world = three();
@@ -45,7 +48,8 @@ fn the_founder_comes_back_through_those_it_has_written_down() {
     assert_eq!(world.state(0, |s| s.me()), InstanceId(4));
     assert_eq!(world.online(1), 3);
     assert_eq!(world.voters(0, GroupId(1)), [2, 3, 4]);
-    // A crash between giving up the old identity and having a new one is no reason to found a cluster.
+    // A crash after discarding the old identity and before getting a new one must not bootstrap a
+    // new cluster.
     world.kill(0);
     world.nodes[0].disk.remove(identity::FILE);
     world.start(0);
@@ -69,7 +73,8 @@ fn a_founder_that_the_others_cannot_take_back_without_its_vote_keeps_its_data() 
     assert!(world.nodes[0].disk.paths().contains(&identity::FILE.to_owned()));
 }
 
-/// Three instances of which the ring can lose any, in replica sets of at most so many.
+/// Returns three instances in replica sets of at most `replication_factor` members. All are ring
+/// voters, so the ring tolerates the loss of any one.
 fn three_in_sets_of(replication_factor: u8) -> World {
     let mut world = World::new();
     for _ in 0..3 {
@@ -98,7 +103,7 @@ fn a_founder_without_which_nobody_would_lead_its_rows_keeps_its_data() {
             let ring = &s.ring.as_ref().unwrap().state;
             ring.instances.values().filter(|i| i.is_member()).map(|i| i.id.0).collect::<Vec<_>>()
         });
-        assert_eq!(members, [1, 2, 3], "its place is kept");
+        assert_eq!(members, [1, 2, 3], "the instance should remain a member");
     }
 }
 
@@ -114,7 +119,7 @@ fn one_without_which_nobody_would_lead_its_rows_is_not_replaced() {
     world.kill(1);
     let sound = world.nodes[1].disk.clone();
     damage_the_log(&mut world, 1);
-    // Damaged, then not mounted.
+    // Try a corrupt disk, then an empty one, as when the volume is not mounted.
     for disk in [world.nodes[1].disk.clone(), ModelDisk::default()] {
         world.kill(1);
         world.nodes[1].disk = disk;
@@ -125,8 +130,8 @@ fn one_without_which_nobody_would_lead_its_rows_is_not_replaced() {
         assert_eq!(world.state(1, |s| s.phase), Phase::Joining);
         let mut after = world.nodes[1].disk.paths();
         after.retain(|path| path != identity::JOINING_FILE);
-        assert_eq!(after, before, "its data stays in place");
-        assert_eq!(members(&world), [1, 2, 3], "and so does it");
+        assert_eq!(after, before, "no file should be moved");
+        assert_eq!(members(&world), [1, 2, 3], "the instance should remain a member");
     }
     world.kill(1);
     world.nodes[1].disk = sound;
@@ -156,7 +161,7 @@ fn no_cluster_is_founded_where_there_was_one_with_others_that_decide_nothing_alo
         let mut world = World::new();
         world.add(replication_factor);
         world.run(Duration::from_secs(2));
-        assert!(!world.nodes[0].disk.paths().contains(&FILE.to_owned()), "it is alone");
+        assert!(!world.nodes[0].disk.paths().contains(&FILE.to_owned()), "there are no peers yet");
         world.add(replication_factor);
         world.run(Duration::from_secs(2));
         assert_eq!(file_of_members(&mut world).addresses, [""; 0]);
@@ -177,11 +182,11 @@ fn a_list_of_members_that_cannot_be_read_tells_nothing() {
     world.kill(0);
     world.start(0);
     world.run(Duration::from_secs(3));
-    assert_eq!(world.online(1), 3, "it is a hint only");
+    assert_eq!(world.online(1), 3, "the peer file is only a hint");
     founder_with_a_damaged_log(&mut world);
-    assert_eq!(world.nodes[0].stopped, None, "and was written anew");
+    assert_eq!(world.nodes[0].stopped, None, "the peer file should be rewritten");
     assert_eq!(world.online(1), 3);
-    // Where the log is damaged too, somebody else has to say whom to ask.
+    // If the WAL is corrupt as well, the operator has to supply a peer.
     world.nodes[0].disk.file(FILE)[12] ^= 1;
     founder_with_a_damaged_log(&mut world);
     asks_for_a_peer(&world);
@@ -192,7 +197,7 @@ fn a_list_of_members_that_cannot_be_read_tells_nothing() {
     assert_eq!(world.nodes[0].stopped, None);
     assert_eq!(world.online(1), 3);
     world.nodes[0].config.peers.pop();
-    // Without an identity, it is a reason not to found a cluster.
+    // Without an identity file, even an unreadable peer file prevents bootstrapping a new cluster.
     world.kill(0);
     world.nodes[0].disk.remove(identity::FILE);
     world.nodes[0].disk.file(FILE)[12] ^= 1;
@@ -238,10 +243,11 @@ fn a_list_of_members_that_the_disk_does_not_give_keeps_no_instance_down() {
     world.run(Duration::from_secs(3));
     assert_eq!(world.nodes[0].stopped, None);
     assert_eq!(world.online(1), 3);
-    assert_eq!(file_of_members(&mut world), before, "it was written anew");
+    assert_eq!(file_of_members(&mut world), before, "the peer file should be rewritten");
 }
 
-/// An operator has `asked` take an instance out of the cluster.
+/// Sends a forced expel request for `uuid` to node `contacted`, as an operator would, and runs the
+/// cluster for three seconds.
 pub(super) fn expel(world: &mut World, asked: usize, uuid: uuid::Uuid) {
     let body = Body::Expel { request: 1, uuid, force: true };
     let event = Event::Peer { from: PeerAddr::new("operator:1"), msg: Msg { cluster: 0, body } };
@@ -249,7 +255,7 @@ pub(super) fn expel(world: &mut World, asked: usize, uuid: uuid::Uuid) {
     world.run(Duration::from_secs(3));
 }
 
-/// Three, of which the first and another are left.
+/// Returns a three-instance cluster from which one instance, other than node 0, has been expelled.
 fn two_of_three() -> World {
     let mut world = three();
     let out = (1..3).find(|at| !world.leaders(GroupId::RING).contains(at)).unwrap();
@@ -271,7 +277,7 @@ fn one_that_was_expelled_before_it_heard_of_the_ring_again_is_told() {
     while !is_back(&world) {
         world.run(Duration::from_micros(100));
     }
-    // Its new name is on disk, and nothing else yet.
+    // The new identity is now durable, but no ring state is.
     world.run(Duration::from_millis(2));
     let knows_the_cluster =
         |s: &State| s.ring.as_ref().is_some_and(|ring| ring.state.cluster.is_some());
@@ -288,20 +294,20 @@ fn one_that_was_expelled_before_it_heard_of_the_ring_again_is_told() {
 #[test]
 fn no_cluster_is_founded_where_another_member_may_live_on() {
     let mut world = two_of_three();
-    assert_eq!(file_of_members(&mut world).addresses, [""; 0], "nobody can decide without it");
+    assert_eq!(file_of_members(&mut world).addresses, [""; 0], "the peers have no quorum alone");
     world.kill(0);
     world.nodes[0].disk.remove(identity::FILE);
     let before = world.nodes[0].disk.paths();
     world.start(0);
     world.run(Duration::from_secs(2));
     asks_for_a_peer(&world);
-    assert_eq!(world.nodes[0].disk.paths(), before, "nothing is moved");
+    assert_eq!(world.nodes[0].disk.paths(), before, "no file should be moved");
 }
 
 #[test]
 fn without_an_identity_those_that_are_configured_are_asked_and_nobody_else() {
     let mut world = three();
-    // One that founds a cluster of its own, later.
+    // Add an instance that will later bootstrap a separate cluster.
     world.add(3);
     world.kill(3);
     world.nodes[3].config.peers = vec!["i4:3301".into()];

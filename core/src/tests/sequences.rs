@@ -1,4 +1,4 @@
-//! No value of a sequence is given twice, whoever is asked and whoever leads.
+//! Tests that a sequence never returns a value twice, across instances and leader changes.
 
 use super::*;
 
@@ -8,7 +8,7 @@ const RENEWED: ConnId = ConnId(8);
 fn given(world: &mut World, at: usize, conn: ConnId) -> String {
     assert!(world.says(at, conn, "select 'v' || nextval('s') || 'v'", "SELECT 1"));
     let (said, _) = world.answer(at, conn).unwrap();
-    said.split('v').rev().nth(1).expect("the value stands between two v").to_owned()
+    said.split('v').rev().nth(1).expect("the value is delimited by 'v'").to_owned()
 }
 
 #[test]
@@ -26,7 +26,7 @@ fn no_value_is_given_twice_when_leaders_are_lost() {
         for (at, conn) in conns.into_iter().enumerate() {
             let value = given(&mut world, at, conn);
             assert!(values.insert(value.clone()), "round {round}, instance {at}: {value} again");
-            // A value given twice would break the primary key.
+            // A duplicate value would violate the primary key.
             let insert = "insert into t (v) values (1), (2)";
             assert!(world.says(at, conn, insert, "INSERT 0 2"), "round {round}, at {at}");
         }

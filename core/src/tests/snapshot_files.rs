@@ -1,4 +1,5 @@
-//! Snapshots that fail, and files of those that are sent.
+//! Tests of Raft snapshots: failed writes, transfer to followers, fallback to the older snapshot,
+//! and WAL retention.
 
 use basalt_base::Timestamp;
 use basalt_shard::ShardPosition;
@@ -12,7 +13,7 @@ use crate::rpc::message::{SnapshotChunk, SnapshotPull};
 
 const CONN: ConnId = ConnId(7);
 
-/// One instance with a table, whose log is long after every write.
+/// Returns one instance with a table of one row and a client on [`CONN`].
 fn one_that_snapshots_often() -> World {
     let mut world = World::new();
     world.add(1);
@@ -23,6 +24,7 @@ fn one_that_snapshots_often() -> World {
     world
 }
 
+/// Makes node 0 attempt a snapshot after every write. The attempts fail if `disk_full`.
 fn no_room(world: &mut World, no_room: bool) {
     world.nodes[0].no_room = no_room;
     let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
@@ -39,7 +41,7 @@ fn a_snapshot_that_fails_is_tried_again_after_a_pause_and_holds_nothing_back() {
         assert!(world.says(0, CONN, "update t set v = v + 1", "UPDATE 1"));
     }
     let refused = world.nodes[0].refused.clone();
-    // Two groups, each at most once a second.
+    // Each of the two groups retries at most once per second.
     assert!((4..=12).contains(&refused.len()), "{} attempts in five seconds", refused.len());
     let second = |k: usize| refused[k + 2] - refused[k] >= 1_000 * MS;
     assert!((0..refused.len() - 2).all(second), "{refused:?}");
@@ -48,10 +50,10 @@ fn a_snapshot_that_fails_is_tried_again_after_a_pause_and_holds_nothing_back() {
     assert_eq!((kept.holds, kept.superseded, kept.snapshots_under_way), (0, 0, 0));
     no_room(&mut world, false);
     world.run(Duration::from_secs(2));
-    assert!(written(&world) > before, "with room again one is written");
+    assert!(written(&world) > before, "a snapshot should succeed once space is free");
 }
 
-/// Somebody asks for a chunk of the newest snapshot.
+/// Sends node 0 a request for one chunk of its latest snapshot, as a follower would.
 fn ask_chunk(world: &mut World, group: GroupId, chunk: u32) {
     let cluster = world.state(0, State::cluster_tag);
     let index = world.state(0, |s| s.group(group).unwrap().node().snapshot().index);
@@ -86,11 +88,11 @@ fn the_file_of_a_snapshot_is_closed_when_it_is_sent_and_when_nobody_asks_for_mor
         (world.kept(0).snapshot_readers, world.nodes[0].disk.open_files())
     };
     let files = world.nodes[0].disk.open_files();
-    // What the snapshot is, its one row, and the end.
+    // The snapshot has three chunks: the header, the single row and the end marker.
     assert_eq!(pull(&mut world, 0), (1, files + 1));
     assert_eq!(pull(&mut world, 1), (1, files + 1));
     assert_eq!(pull(&mut world, 2), (0, files));
-    // Somebody who goes back, and is not heard of again.
+    // A receiver requests an earlier chunk and then goes silent.
     assert_eq!(pull(&mut world, 1), (1, files + 1));
     assert_eq!(pull(&mut world, 0), (1, files + 1));
     world.run(Duration::from_secs(4));
@@ -99,7 +101,7 @@ fn the_file_of_a_snapshot_is_closed_when_it_is_sent_and_when_nobody_asks_for_mor
     assert_eq!((world.kept(0).snapshot_readers, world.nodes[0].disk.open_files()), (0, files));
 }
 
-/// The number of a file is in its name.
+/// Returns the path of replica set 1's snapshot at `index`.
 fn path_of(index: LogIndex) -> String {
     format!("snap/{:016x}/{:016x}", 1, index.0)
 }
@@ -119,7 +121,8 @@ fn who_asks_late_or_twice_has_nothing_read_again() {
     assert_eq!((world.kept(0).snapshot_readers, world.nodes[0].disk.open_files()), (0, files));
     let path = path_of(world.state(0, |s| s.group(group).unwrap().node().snapshot().index));
     world.nodes[0].disk.spoil(&path, 0);
-    // Twice at once: one file is opened, and read from there on.
+    // Two simultaneous requests open the file once and read from that chunk, not from the
+    // unreadable start.
     let before = world.now;
     ask_chunk(&mut world, group, 30);
     ask_chunk(&mut world, group, 30);
@@ -133,7 +136,7 @@ fn who_asks_late_or_twice_has_nothing_read_again() {
     assert_eq!(world.state(0, |s| s.counting.metrics.snapshots_unreadable), 1);
 }
 
-/// Takes a snapshot of the rows in chunks of so many bytes.
+/// Starts a snapshot of replica set 1 on node `at`, with chunks of `chunk` bytes.
 fn take(world: &World, at: usize, chunk: usize) {
     let me = world.nodes[at].instance.as_ref().unwrap().state.clone();
     me.borrow_mut().config.limits.snapshot_chunk = chunk;
@@ -141,8 +144,8 @@ fn take(world: &World, at: usize, chunk: usize) {
     spawner.spawn(create::take(me, GroupId(1)));
 }
 
-/// Three instances: the leader of the rows, which has a snapshot of all of them in many small chunks, and
-/// one that is down and needs it.
+/// Returns three instances and two node indexes: the replica set leader, which has a snapshot of
+/// all rows in many small chunks, and a killed follower that needs the snapshot.
 fn three_with_one_far_behind() -> (World, usize, usize) {
     let mut world = three();
     let leader = world.leaders(GroupId(1))[0];
@@ -177,7 +180,8 @@ fn is_fetching(world: &World, at: usize) -> bool {
     world.state(at, |s| s.snapshots.fetching.contains_key(&GroupId(1)))
 }
 
-/// The rows are there soon. To put them into the indexes takes longer than a leader waits for who asks for nothing.
+/// The rows arrive quickly, but building their indexes takes longer than the leader's timeout for
+/// an idle snapshot receiver.
 #[test]
 fn a_follower_that_fills_its_indexes_is_waited_for() {
     let (mut world, leader, away) = three_with_one_far_behind();
@@ -190,7 +194,7 @@ fn a_follower_that_fills_its_indexes_is_waited_for() {
         }
     }
     world.turn_time = 50 * MS;
-    // Its log is cut where nobody is known to need it.
+    // The leader would compact its log here if it had forgotten the receiver.
     for id in 2_000..2_003 {
         world.run(Duration::from_secs(2));
         assert!(is_fetching(&world, away));
@@ -234,7 +238,7 @@ fn files_that_no_start_needs_go_after_a_takeover_and_after_a_start() {
         paths.retain(|path| path.starts_with("snap/0000000000000001/"));
         paths
     };
-    // One of its own, before it hears of the leader's.
+    // Have the follower take its own snapshot before it receives the leader's.
     world.nodes.iter_mut().for_each(|node| node.deaf = vec![away]);
     world.start(away);
     world.run(Duration::from_secs(1));
@@ -276,7 +280,11 @@ fn a_fetched_state_that_nobody_takes_over_is_freed_little_by_little() {
         assert!(store.doomed() == 1 && store.bytes() > before + 30_000 * 10);
     }
     world.run(Duration::from_millis(1));
-    assert_eq!(me.borrow().shard.as_ref().unwrap().store.doomed(), 1, "not at once");
+    assert_eq!(
+        me.borrow().shard.as_ref().unwrap().store.doomed(),
+        1,
+        "should be freed incrementally"
+    );
     world.run(Duration::from_secs(1));
     assert_eq!(me.borrow().shard.as_ref().unwrap().store.doomed(), 0);
 }
@@ -296,7 +304,7 @@ fn a_snapshot_that_is_fetched_is_not_swept_away_at_the_end_of_the_own_one() {
         world.nodes[away].disk.paths().contains(&part)
     });
     assert!(fetching, "{:?}", world.nodes[away].disk.paths());
-    // Less than it takes the leader to offer one again.
+    // This is too short for the leader to offer the snapshot a second time.
     world.run(Duration::from_secs(3));
     assert_eq!(applied(&world, away), newest);
 }
@@ -305,7 +313,7 @@ fn a_snapshot_that_is_fetched_is_not_swept_away_at_the_end_of_the_own_one() {
 fn a_damaged_snapshot_is_replaced_when_somebody_needs_it() {
     let (mut world, leader, away) = three_with_one_far_behind();
     let index = world.state(leader, |s| s.group(GroupId(1)).unwrap().node().snapshot().index);
-    assert_eq!(applied(&world, leader), index, "nothing is newer");
+    assert_eq!(applied(&world, leader), index, "the snapshot should cover the whole log");
     let name = format!("{:016x}", index.0);
     let disk = &mut world.nodes[leader].disk;
     let of_rows = |path: &String| path.contains(&format!("{:016x}/", 1)) && path.ends_with(&name);
@@ -314,7 +322,8 @@ fn a_damaged_snapshot_is_replaced_when_somebody_needs_it() {
     let at = file.len() - 40;
     file[at] ^= 1;
     world.start(away);
-    // It hears at once that there is nothing to send, and a second later of another one.
+    // The follower is notified immediately that the snapshot is unavailable, and is offered a new
+    // one a second later.
     world.run(Duration::from_secs(4));
     assert!(applied(&world, away) > index);
     assert_eq!(applied(&world, away), applied(&world, leader));
@@ -334,7 +343,8 @@ fn a_snapshot_that_is_being_pulled_stays_while_newer_ones_are_taken() {
     while !is_there(&world, away, &format!("{pulled}.part")) {
         world.run(Duration::from_millis(1));
     }
-    // A chunk gets lost twice, and before it is asked for again, two snapshots are taken.
+    // A chunk is lost twice, and the leader takes two snapshots before the follower requests it
+    // again.
     let silent = |world: &mut World, to: &[usize]| {
         world.nodes.iter_mut().for_each(|node| node.deaf = to.to_vec());
     };
@@ -346,11 +356,11 @@ fn a_snapshot_that_is_being_pulled_stays_while_newer_ones_are_taken() {
     silent(&mut world, &[]);
     assert_eq!(newest(&world, leader).0, index.0 + 2);
     assert!(is_there(&world, leader, &pulled), "{:?}", world.nodes[leader].disk.paths());
-    // Sooner than another one could be offered, and without another.
+    // The original transfer must complete, sooner than a new snapshot could be offered.
     world.run(Duration::from_millis(1_500));
     assert_eq!(applied(&world, away), applied(&world, leader));
     assert_eq!(newest(&world, away), index);
-    assert!(!is_there(&world, leader, &pulled), "nobody needs it any more");
+    assert!(!is_there(&world, leader, &pulled), "the sent snapshot should be deleted");
 }
 
 #[test]
@@ -377,10 +387,10 @@ fn a_log_that_is_kept_for_somebody_makes_no_more_snapshots() {
     let written = |world: &World| world.state(leader, |s| s.counting.metrics.snapshots_written);
     let before = written(&world);
     (1..4).for_each(|k| insert(&mut world, 2_000 + k * 100));
-    assert!(bytes(&world) as u64 > 3 * one, "all of it is kept");
+    assert!(bytes(&world) as u64 > 3 * one, "the whole log should be retained");
     let first = world.state(leader, |s| s.group(GroupId(1)).unwrap().node().first_index());
     assert_eq!((receivers(&world, leader), first.0 <= index.0 + 1), (1, true));
-    assert_eq!(written(&world) - before, 1, "after the third");
+    assert_eq!(written(&world) - before, 1, "only the third insert should trigger one");
 }
 
 #[test]
@@ -407,7 +417,7 @@ fn one_that_is_alone_keeps_its_log_on_disk_and_members_that_join_get_everything(
             (node.first_index(), node.snapshot().index, node.log_bytes())
         })
     };
-    // Entries are forgotten while snapshots are written that do not cover them.
+    // Entries are evicted from memory even though no snapshot covers them yet.
     let (first, snapshot, bytes) = log(&world);
     assert!(snapshot.0 > 0 && first > snapshot && bytes < 1_000, "{first} {snapshot} {bytes}");
 
@@ -428,7 +438,7 @@ fn one_that_is_alone_keeps_its_log_on_disk_and_members_that_join_get_everything(
     assert_eq!((world.voters(0, GroupId(1)).len(), rows(1), rows(2)), (3, rows(0), rows(0)));
 }
 
-/// The snapshots of a group on disk, oldest first.
+/// Returns the paths of `group`'s snapshots on node 0, oldest first.
 fn files(world: &World, group: GroupId) -> Vec<String> {
     let dir = format!("snap/{:016x}/", group.0);
     let mut paths = world.nodes[0].disk.paths();
@@ -442,7 +452,8 @@ fn flip_a_bit(world: &mut World, path: &str) {
     file[at] ^= 1;
 }
 
-/// One instance with fifteen rows and two snapshots of each group, and with more in its log.
+/// Returns one instance with fifteen rows and two snapshots of each group. The last four rows are
+/// only in the log.
 fn one_with_two_snapshots() -> World {
     let mut world = one_that_snapshots_often();
     no_room(&mut world, false);
@@ -485,7 +496,8 @@ fn a_start_from_the_older_snapshot_loses_nothing() {
         assert!(is_all_there(&mut world), "{group}: {:?}", world.answer(0, CONN));
         world.check_stores();
         assert_eq!(world.state(0, |s| s.counting.metrics.snapshots_unreadable), 1);
-        // Another was taken in its place, which the same one backs.
+        // A new snapshot has replaced the corrupt one, with the same older snapshot as its
+        // fallback.
         let after = files(&world, group);
         assert_eq!((after.len(), &after[0]), (2, &before[0]), "{group}: {before:?} {after:?}");
         flip_a_bit(&mut world, &after[1]);
@@ -516,7 +528,7 @@ fn the_state_a_group_begins_with_backs_its_first_snapshot() {
     assert!(world.says(0, CONN, "select v from t where id = 1", "SELECT 1"));
 }
 
-/// So many statements with much in the log, each; gives the most bytes of log that there were.
+/// Inserts and deletes 40 rows, `statements` times. Returns the peak WAL size in bytes.
 fn write_much(world: &mut World, statements: usize) -> u64 {
     let many: Vec<String> = (0..40).map(|id| format!("({}, 0)", id + 1_000)).collect();
     let mut most = 0;
@@ -559,10 +571,10 @@ fn the_log_that_is_kept_for_two_snapshots_is_bounded() {
     me.borrow_mut().config.limits.log_before_snapshot = limit;
     let segment = world.nodes[0].config.limits.wal_segment;
     let most = write_much(&mut world, 300);
-    assert!(most > limit + 2 * segment, "the log was long: {most}");
-    // As the module of snapshots says.
+    assert!(most > limit + 2 * segment, "the WAL never grew: {most}");
+    // This is the bound documented for log compaction.
     assert!(most <= 3 * limit + 5 * segment, "{most}");
-    // The ring rested meanwhile, and has two snapshots that the log goes on from all the same.
+    // The ring was idle, but the WAL must still reach back to the older of its two snapshots.
     for group in [GroupId::RING, GroupId(1)] {
         let of_group = files(&world, group);
         assert_eq!(of_group.len(), 2, "{of_group:?}");
@@ -577,11 +589,11 @@ fn the_log_that_is_kept_for_two_snapshots_is_bounded() {
     );
 }
 
-/// Snapshots of one are taken after so many bytes of log.
+/// The number of logged bytes that triggers a snapshot.
 const LOG_LIMIT: u64 = 100 << 10;
 
-/// One instance with a row and two snapshots of each group, and more log behind the older of them than
-/// is in one segment.
+/// Returns one instance with one row and two snapshots of each group. The WAL after the older
+/// snapshot spans more than one segment.
 fn one_with_much_log_for_two_snapshots() -> World {
     let mut world = one_that_snapshots_often();
     let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
@@ -593,7 +605,8 @@ fn one_with_much_log_for_two_snapshots() -> World {
     world
 }
 
-/// Bytes of log beyond which it is not kept for two snapshots.
+/// Returns the WAL size, in bytes, above which the WAL is no longer retained for the fallback
+/// snapshot.
 fn bound_for_two(world: &World) -> u64 {
     3 * LOG_LIMIT + 3 * world.nodes[0].config.limits.wal_segment
 }
@@ -610,17 +623,17 @@ fn the_log_of_the_older_snapshot_is_kept_while_the_newest_is_known_to_be_damaged
     while world.kept(0).log_bytes <= 2 * bound_for_two(&world) {
         write_much(&mut world, 1);
     }
-    // Nor is it given up by an instance that goes on from the older one.
+    // The WAL is also retained after a restart from the older snapshot.
     world.nodes[0].config.limits.log_before_snapshot = LOG_LIMIT;
     for _ in 0..2 {
         start_again(&mut world);
         assert_eq!(world.nodes[0].stopped, None);
-        // The damaged one has made room for another.
+        // The corrupt snapshot was deleted to free space for its replacement.
         assert_eq!(files(&world, rows), before[..1]);
         world.connect(0, CONN);
         assert!(world.says(0, CONN, "select count(*), sum(v) from t", "11"));
     }
-    // When another has taken its place, the log has its bound again.
+    // Once a new snapshot is written, the WAL shrinks to its usual bound.
     world.nodes[0].no_room = false;
     world.run(Duration::from_secs(3));
     let log = world.kept(0).log_bytes;
@@ -668,11 +681,12 @@ fn a_start_keeps_the_log_behind_the_older_snapshot() {
     }
 }
 
-/// A crash when the snapshot that takes the place of a damaged one is durable, and the damaged one is there.
+/// The instance crashes after the replacement for a corrupt snapshot is durable, but before the
+/// corrupt file is deleted.
 #[test]
 fn a_start_between_two_snapshots_and_a_damaged_one_is_backed_by_the_sound_one() {
     let mut world = one_with_much_log_for_two_snapshots();
-    // The ring needs nothing of the log that the rows do.
+    // Snapshot the ring twice, so that only the replica set retains old WAL segments.
     let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
     for table in ["u", "w"] {
         let create = format!("create table {table} (id int primary key)");
@@ -706,8 +720,8 @@ fn a_start_between_two_snapshots_and_a_damaged_one_is_backed_by_the_sound_one() 
     assert!(world.says(0, CONN, "select count(*), sum(v) from t", "11"));
 }
 
-/// Three of which one was away for so long that it needs a snapshot of the rows; it is started now. Who leads, and
-/// who was away.
+/// Returns three instances and the indexes of the leader and of a follower that has just restarted.
+/// The follower has missed enough writes to need a snapshot of the replica set.
 fn one_needs_a_snapshot() -> (World, usize, usize) {
     let mut world = three();
     let leader = world.leaders(GroupId(1))[0];
@@ -732,7 +746,7 @@ fn receivers(world: &World, leader: usize) -> usize {
     world.state(leader, |s| s.shard.as_ref().unwrap().group.node().snapshot_receivers().count())
 }
 
-/// Whether the one that was away has all rows after so long.
+/// Runs for `time` and returns whether the follower has reached the leader's applied index.
 fn has_all_within(world: &mut World, (leader, away): (usize, usize), time: Duration) -> bool {
     world.run(time);
     let applied = |at: usize| world.state(at, |s| s.shard.as_ref().unwrap().applied);
@@ -752,7 +766,7 @@ fn a_follower_whose_word_of_its_snapshot_is_lost_gets_the_rest_soon() {
     world.nodes[away].deaf = vec![leader];
     world.run(Duration::from_millis(10));
     world.nodes[away].deaf.clear();
-    assert_eq!(receivers(&world, leader), 1, "the leader has not heard of it");
+    assert_eq!(receivers(&world, leader), 1, "the acknowledgment should be lost");
     assert!(world.says(leader, CONN, "update t set v = v + 1", "UPDATE 1"));
     assert!(has_all_within(&mut world, (leader, away), Duration::from_millis(100)));
 }
@@ -775,7 +789,8 @@ fn a_follower_that_did_not_get_the_offer_of_a_snapshot_gets_another_soon() {
     assert!(lost > 0, "no offer was lost");
 }
 
-/// It is reserved long before it is needed.
+/// The next WAL segment is preallocated long before it is needed, so a failed allocation can be
+/// retried.
 #[test]
 fn no_room_for_the_next_file_of_the_log_stops_nobody_yet() {
     let mut world = World::new();
@@ -788,7 +803,7 @@ fn no_room_for_the_next_file_of_the_log_stops_nobody_yet() {
     assert_eq!(world.nodes[0].stopped, None);
     world.connect(0, ConnId(50));
     assert!(world.says(0, ConnId(50), "create table room (id int primary key)", "CREATE TABLE"));
-    // A segment takes about 120 of them.
+    // A segment holds about 120 of these inserts.
     for id in 0..200 {
         world.nodes[0].no_room_for_log = id < 80;
         let insert = format!("insert into room values ({id})");
@@ -802,7 +817,7 @@ fn writes_wait_while_the_log_has_no_room_and_not_for_ever() {
     for has_room_again in [true, false] {
         let mut world = one_that_snapshots_often();
         world.nodes[0].no_room_for_log = true;
-        // What is left of this file, and the next one.
+        // Fill the rest of the current segment and the preallocated one.
         let answered = (2..500).find(|id| {
             let insert = format!("insert into t values ({id}, 1)");
             world.query(0, CONN, &insert);

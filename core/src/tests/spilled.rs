@@ -1,4 +1,4 @@
-//! Statements that need more memory than they have, and what they leave on the disk.
+//! Tests of statements that spill to disk, and of the cleanup of their temporary files.
 
 use super::*;
 
@@ -6,7 +6,7 @@ const ROWS: usize = 8_000;
 const LONG: ConnId = ConnId(1);
 const SHORT: ConnId = ConnId(2);
 
-/// One instance with a table, whose statements write to temporary files from some kilobytes on.
+/// Returns one instance with a filled table, whose statements spill once they use 100 kB.
 fn one() -> World {
     let mut world = World::new();
     world.add(1);
@@ -22,11 +22,12 @@ fn one() -> World {
     world
 }
 
-/// Names and open files beside those of the log.
+/// Returns the number of temporary files on disk plus the number of open files other than WAL
+/// segments.
 fn temporary_files(world: &mut World) -> usize {
     let disk = &mut world.nodes[0].disk;
     let named = disk.paths().iter().filter(|path| path.starts_with("temporary/")).count();
-    // The log has its present segment and the next one open.
+    // The WAL keeps the current and the next segment open.
     named + disk.open_files() - 2
 }
 

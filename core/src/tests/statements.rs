@@ -1,4 +1,5 @@
-//! Statements that take many turns.
+//! Tests of statements that span many turns, and of their interaction with concurrent writes and
+//! DDL.
 
 use super::*;
 
@@ -6,7 +7,8 @@ const ROWS: usize = 20_000;
 const LONG: ConnId = ConnId(1);
 const SHORT: ConnId = ConnId(2);
 
-/// One instance, a table with values all 1, and two connections to it.
+/// Returns one instance with two connections and a table `t` in which every `v` is 1. A turn takes
+/// 1 ms.
 fn one() -> World {
     let mut world = World::new();
     world.add(1);
@@ -27,7 +29,7 @@ fn fill(world: &mut World, at: usize) {
     assert!(answer.contains("INSERT 0 20000"), "{answer}");
 }
 
-/// Three instances with the table, and which one leads; a turn takes a millisecond.
+/// Returns three instances with the filled table `t`, and the leader's index. A turn takes 1 ms.
 fn three_filled() -> (World, usize) {
     let mut world = three();
     let leader = world.leaders(GroupId(1))[0];
@@ -49,13 +51,14 @@ fn a_long_query_is_of_one_moment_and_holds_nobody_up() {
         (world.answer(0, LONG).unwrap(), world.answer(0, SHORT).unwrap());
     assert!(sum.contains("sum") && sum.contains("1000000CSELECT 1"), "{sum}");
     assert!(update.contains("UPDATE 1"), "{update}");
-    assert!(updated < summed, "the short statement came later and ended first");
+    assert!(updated < summed, "the short statement should finish first");
     world.query(0, LONG, "select sum(v) from t");
     world.run(Duration::from_secs(1));
     assert!(world.answer(0, LONG).unwrap().0.contains("519999"));
 }
 
-/// While it runs, garbage collection keeps what it reads, and lets it go at its end.
+/// MVCC garbage collection retains the versions that a running query can see, and frees them when
+/// it ends.
 #[test]
 fn what_a_long_query_reads_is_held() {
     let mut world = one();
@@ -64,7 +67,7 @@ fn what_a_long_query_reads_is_held() {
         world.query(0, SHORT, "update t set v = v + 1 where id > 19000");
         world.run(Duration::from_millis(5));
     }
-    assert!(world.answer(0, LONG).is_none(), "the columns are known, the rows are not");
+    assert!(world.answer(0, LONG).is_none(), "the query should still be running");
     let superseded =
         |world: &World| world.state(0, |s| s.shard.as_ref().unwrap().store.superseded());
     assert!(superseded(&world) >= 1000);
@@ -74,7 +77,7 @@ fn what_a_long_query_reads_is_held() {
     assert_eq!(superseded(&world), 0);
 }
 
-/// What it counts for its memory is nothing when it has ended, or its client has gone.
+/// A query's accounted memory returns to zero when it finishes or its client disconnects.
 #[test]
 fn what_a_long_query_keeps_is_given_back() {
     let mut world = one();
@@ -108,7 +111,8 @@ fn a_long_change_starts_over_when_its_rows_have_changed() {
     assert!(world.answer(0, LONG).unwrap().0.contains("40018"), "19,999 twos and a twenty");
 }
 
-/// Somebody always writes to its table; in the end they wait.
+/// Another client writes to the table continuously. Eventually it must be made to wait, so that the
+/// long update can finish.
 #[test]
 fn a_long_change_ends_under_any_load() {
     let mut world = one();
@@ -121,9 +125,9 @@ fn a_long_change_ends_under_any_load() {
             writes += 1;
         }
         world.run(Duration::from_millis(1));
-        assert!(writes < 500, "the long one never comes to its end");
+        assert!(writes < 500, "the long update is starved");
     }
-    assert!(writes > 3, "it was under load: {writes}");
+    assert!(writes > 3, "too few concurrent writes: {writes}");
     assert!(world.state(0, |s| !s.slices.are_wanted()));
 }
 
@@ -138,7 +142,7 @@ fn a_forwarded_statement_is_waited_for_and_withdrawn() {
     world.connect(other, SHORT);
     world.run(Duration::from_secs(1));
     world.query(other, SHORT, "select count(*) from t a, t b");
-    // Longer than anybody waits for an instance that says nothing.
+    // Run longer than the timeout for an unresponsive instance.
     world.run(Duration::from_secs(15));
     let running = |world: &World| world.state(leader, |s| s.slices.are_wanted());
     assert!(world.answer(other, SHORT).is_none());
@@ -149,7 +153,8 @@ fn a_forwarded_statement_is_waited_for_and_withdrawn() {
     assert!(!running(&world));
 }
 
-/// A leader that runs a text of many statements goes on leading, and tells of them as they commit.
+/// While a leader runs a query string of many statements, it keeps its leadership and sends results
+/// as the statements commit.
 #[test]
 fn a_query_of_many_statements_holds_nobody_up() {
     let mut world = three();
@@ -169,7 +174,7 @@ fn a_query_of_many_statements_holds_nobody_up() {
         assert_eq!(world.leaders(GroupId(1)), [leader]);
         assert!(world.now < 100_000 * MS, "{last}");
     }
-    assert!(steps > 1, "all of them at once");
+    assert!(steps > 1, "all results arrived at once");
 }
 
 #[test]
@@ -201,7 +206,8 @@ fn what_a_session_knows_of_itself_does_not_depend_on_where_it_runs() {
     assert!(here.contains("77MB") && here.contains("t"), "{here}");
 }
 
-/// A change of the schema that could not be sent was not made; one that was sent may have been.
+/// DDL that could not be proposed has certainly failed (57014). DDL that was proposed has an
+/// unknown outcome (08007).
 #[test]
 fn a_schema_change_that_times_out_says_what_it_knows() {
     for (leads, expected) in [(false, "57014"), (true, "08007")] {
@@ -214,7 +220,7 @@ fn a_schema_change_that_times_out_says_what_it_knows() {
             world.kill(other);
         }
         if !leads {
-            // Nobody leads any more, and this one knows.
+            // Wait until the surviving instance knows that there is no leader.
             world.run(Duration::from_secs(3));
         }
         world.query(at, LONG, "create table t (id int primary key)");
@@ -251,11 +257,12 @@ fn a_forwarded_statement_knows_its_session() {
     assert!(refused.contains("0A000"), "{refused}");
 }
 
-/// Begins a schema change, and after each of many delays a statement that takes longer than a turn, so that
-/// the change takes effect in every part of one of them. What both answered is given to `check`.
+/// Starts the DDL `change` and then the multi-turn `statement`, with a range of delays, so that the
+/// DDL takes effect at every stage of the statement. Passes the responses to `change` and
+/// `statement` to `check`.
 fn race(change: &str, statement: &str, check: impl Fn(&mut World, &str, &str)) {
     let mut world = one();
-    // With a pause after each slice: the change comes between two of them.
+    // Use short time slices, so that the DDL can take effect between two of them.
     let me = world.nodes[0].instance.as_ref().unwrap().state.clone();
     me.borrow_mut().config.limits.slice_rows = 100;
     for delay in 0..40 {
@@ -274,7 +281,8 @@ fn race(change: &str, statement: &str, check: impl Fn(&mut World, &str, &str)) {
     }
 }
 
-/// It may leave its transaction far behind what others write: begun again, it would not be faster.
+/// The statement's snapshot may fall far behind concurrent writes. It is not restarted to free old
+/// versions, because a second attempt would be no faster.
 #[test]
 fn the_first_statement_of_a_transaction_comes_to_its_end() {
     let mut world = one();
@@ -289,11 +297,11 @@ fn the_first_statement_of_a_transaction_comes_to_its_end() {
     world.run(Duration::from_millis(100));
     me.borrow_mut().config.limits.slice_rows = 10_000;
     assert!(world.says(0, SHORT, "update t set v = 1", "UPDATE 20000"));
-    assert!(world.answer(0, LONG).is_none(), "it was too fast for this test");
+    assert!(world.answer(0, LONG).is_none(), "the query finished too early for this test");
     let bytes = me.borrow().shard.as_ref().unwrap().store.bytes();
     me.borrow_mut().config.limits.memory = bytes * 10 / 8;
     world.run(Duration::from_secs(10));
-    let (answer, _) = world.answer(0, LONG).expect("an answer");
+    let (answer, _) = world.answer(0, LONG).expect("a response");
     assert!(answer.contains("D20000rows"), "{answer}");
 }
 
@@ -337,12 +345,12 @@ fn an_index_is_built_beside_other_work() {
         }
         world.run(Duration::from_micros(20));
     }
-    assert!(wrote > 0, "it was built in one turn");
+    assert!(wrote > 0, "the index was built in one turn");
     world.run(Duration::from_secs(1));
     world.check_stores();
     let schemas = (0..3).map(|at| world.state(at, |s| s.shard.as_ref().unwrap().schema));
     assert_eq!(schemas.collect::<std::collections::BTreeSet<_>>().len(), 1);
-    // The last one may have come when the old definition was not in force any more.
+    // The last update may have arrived after the old table definition was replaced.
     let rows = |world: &mut World, rows: usize| {
         world.says(leader, LONG, "select id from t where v = 0", &format!("SELECT {rows}"))
     };
@@ -360,10 +368,10 @@ fn a_unique_index_is_refused_alike_everywhere_and_nothing_of_it_stays() {
     assert!(refused.contains("23505"), "{refused}");
     world.check_stores();
     assert!(world.says(leader, LONG, "update t set v = id where id >= 19999", "UPDATE 2"));
-    // Who writes meanwhile waits, and is told of the rule.
+    // A concurrent write waits for the build and is then checked against the new index.
     world.query(leader, LONG, "create unique index by_v on t (v)");
     while world.kept(leader).indexes_under_way == 0 {
-        assert!(!world.said(leader, LONG, "CREATE INDEX"), "it was built in one turn");
+        assert!(!world.said(leader, LONG, "CREATE INDEX"), "the index was built in one turn");
         world.run(Duration::from_micros(20));
     }
     world.query(leader, SHORT, "update t set v = 5 where id = 6");
@@ -402,7 +410,8 @@ fn garbage_goes_a_part_a_turn_and_does_not_pile_up() {
     world.check_stores();
 }
 
-/// A client that sends more and more and waits for nothing.
+/// A client pipelines writes without waiting for responses. Backpressure must bound the uncommitted
+/// bytes.
 #[test]
 fn writes_wait_for_those_that_nobody_confirmed() {
     let mut world = one();
@@ -459,7 +468,7 @@ fn an_error_by_an_old_catalog_is_not_told() {
     world.query(leader, here, "create table t (id int primary key)");
     world.run(Duration::from_secs(2));
     assert!(world.said(leader, here, "CREATE TABLE"), "{:?}", world.answer(leader, here));
-    // The cut ends, and before anybody else speaks, a client does.
+    // Heal the partition and send a query before the instance can catch up on the catalog.
     heal(&mut world);
     assert!(
         world.says(away, there, "select id from t", "SELECT 0"),
@@ -471,14 +480,16 @@ fn an_error_by_an_old_catalog_is_not_told() {
         "{:?}",
         world.answer(away, there)
     );
-    // Where nobody can be asked, that is what a client is told.
+    // If the instance cannot confirm that its catalog is current, it reports that it is
+    // unavailable.
     cut(&mut world);
     world.query(away, there, "select id from u");
     world.run(Duration::from_secs(3));
     assert!(world.said(away, there, "57P03"), "{:?}", world.answer(away, there));
 }
 
-/// How long a statement took to answer, and what it said; one instance is gone and still called online.
+/// Runs `CREATE TABLE` with `clause` while one instance is down but still marked online. Returns
+/// the latency and the response.
 fn with_one_gone(clause: &str) -> (Duration, String) {
     let mut world = three();
     let at = world.leaders(GroupId::RING)[0];
@@ -505,7 +516,7 @@ fn a_schema_change_waits_for_the_others_as_it_is_told() {
         said.contains("WARNING")
             && said.contains("not every instance applied it in time: default_1_")
     );
-    // Until it is known to be gone.
+    // With a long timeout, the wait ends when the instance is marked offline.
     let (globally, said) = with_one_gone("wait applied globally option (timeout = 14)");
     assert!((3_000..12_000).contains(&globally.as_millis()), "{globally:?}");
     assert!(!said.contains("WARNING"), "{said}");
@@ -518,13 +529,14 @@ fn who_is_waited_for_globally_has_the_change() {
     let late = (0..3).find(|k| *k != at && world.leaders(GroupId(1)) != [*k]).unwrap();
     world.connect(at, SHORT);
     world.connect(late, LONG);
-    // Nothing of the ring reaches it for some seconds, and it is heard all the same.
+    // For a few seconds the instance receives no messages, while its own still arrive, so it stays
+    // online.
     for from in (0..3).filter(|from| *from != late) {
         world.nodes[from].deaf.push(late);
     }
     world.query(at, SHORT, "create table w (id int primary key) wait applied globally");
     world.run(Duration::from_millis(2_500));
-    assert!(!world.said(at, SHORT, "CREATE TABLE"), "it is waited for");
+    assert!(!world.said(at, SHORT, "CREATE TABLE"), "the DDL should wait for the lagging instance");
     for from in 0..3 {
         world.nodes[from].deaf.clear();
     }
@@ -533,7 +545,8 @@ fn who_is_waited_for_globally_has_the_change() {
     assert!(world.says(late, LONG, "select count(*) from w", "SELECT 1"));
 }
 
-/// One of four is heard and cannot be reached. Another one has the change, and does not hear of a later one.
+/// One of four instances can send messages but cannot receive them. Another has applied the first
+/// change but misses a later one, and must not be named in the warning about the first.
 #[test]
 fn who_has_a_change_is_asked_once_and_not_named() {
     let mut world = four();
@@ -557,7 +570,10 @@ fn who_has_a_change_is_asked_once_and_not_named() {
     let asked_at = world.now;
     world.query(at, SHORT, &format!("{create} wait applied globally option (timeout = 3.5)"));
     world.run(Duration::from_millis(1_500));
-    assert!(!world.said(at, SHORT, "CREATE TABLE"), "who is away is waited for");
+    assert!(
+        !world.said(at, SHORT, "CREATE TABLE"),
+        "the DDL should wait for the unreachable instance"
+    );
     cut(&mut world, behind);
     world.query(at, LONG, "create user ann with password 'Xx123456'");
     world.run(Duration::from_secs(3));
@@ -566,8 +582,8 @@ fn who_has_a_change_is_asked_once_and_not_named() {
     assert!(said.contains("CREATE TABLE") && said.contains("in time: default_1_4"), "{said}");
     assert!((3_500 * MS..3_600 * MS).contains(&(when - asked_at)), "{}", when - asked_at);
     let name = format!("default_1_{}", behind + 1);
-    assert!(!said.contains(&name), "{name} has it: {said}");
-    // Once for each of the two changes.
+    assert!(!said.contains(&name), "{name} has applied the change: {said}");
+    // Each reachable instance is asked once for each of the two changes.
     let others = (0..3).filter(|k| *k != at);
     assert_eq!(world.nodes[at].asked, others.map(|k| (k, 2)).collect());
 }

@@ -1,4 +1,5 @@
-//! Temporary tables of several sessions, and when sessions and instances end.
+//! Tests of temporary tables: isolation between sessions, and cleanup after a session or an
+//! instance ends.
 
 use super::*;
 

@@ -1,20 +1,23 @@
-//! Transactions over several statements, as clients on any instance see them.
+//! Tests of multi-statement transactions, with clients on the leader and on followers.
 
 use std::rc::Rc;
 
 use super::*;
 use crate::txn::leader_state::LockedTables;
 
-/// Runs lines `client: statement => what the answer has in it`, one after the other. `...` is a statement that waits;
-/// `client => …` is its answer later. `a`, `b` and `c` are clients of the instances given.
+/// Runs a script of `client: statement => expected` lines in order, and asserts that each response
+/// contains `expected`.
+///
+/// The clients `a`, `b` and `c` are connected to the nodes in `at`. An expected `...` means that
+/// the statement blocks. A later line `client => expected` checks its response.
 pub(super) fn play(world: &mut World, at: [usize; 3], script: &str) {
     let mut waits = [false; 3];
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        let (asked, expected) = line.rsplit_once(" => ").expect("an answer");
+        let (asked, expected) = line.rsplit_once(" => ").expect("the line should contain ` => `");
         let client = usize::from(asked.as_bytes()[0] - b'a');
         let conn = ConnId(client as u64 + 1);
         if let Some((_, sql)) = asked.split_once(": ") {
-            assert!(!waits[client], "{line}: it has not answered yet");
+            assert!(!waits[client], "{line}: the client is still blocked");
             world.query(at[client], conn, sql);
         }
         world.run(Duration::from_millis(300));
@@ -27,7 +30,9 @@ pub(super) fn play(world: &mut World, at: [usize; 3], script: &str) {
     }
 }
 
-/// Three instances with a table, clients `a`, `b` and `c`; `c` is where the leader is, the others are not if `far`.
+/// Returns three instances with table `t`, and the nodes of clients `a`, `b` and `c`. Client `c` is
+/// on the leader. The other two are on the followers if `on_followers`, and otherwise on the
+/// leader.
 pub(super) fn clients(far: bool) -> (World, [usize; 3]) {
     let mut world = three();
     let leader = world.leaders(GroupId(1))[0];
@@ -45,7 +50,8 @@ pub(super) fn clients(far: bool) -> (World, [usize; 3]) {
     (world, at)
 }
 
-/// Plays a script with the clients at the leader, and with two of them elsewhere. At the end nothing is kept.
+/// Runs a script twice: with all clients on the leader, and with two of them on followers. Asserts
+/// that no transaction, lock, GC pin or statement memory remains afterward.
 pub(super) fn everywhere(script: &str) {
     for far in [false, true] {
         let (mut world, at) = clients(far);
@@ -106,7 +112,7 @@ fn savepoints_take_back_a_part() {
     );
 }
 
-/// Neither sees the other's change: one of them must begin again.
+/// Neither transaction sees the other's write, so one of them must fail with a serialization error.
 #[test]
 fn write_skew_is_refused() {
     everywhere(
@@ -122,7 +128,7 @@ fn write_skew_is_refused() {
     );
 }
 
-/// Reads by the primary key have a path of their own, and follow the same rules.
+/// Primary key lookups use a separate fast path, which must follow the same isolation rules.
 #[test]
 fn point_reads_are_part_of_their_transaction() {
     everywhere(
@@ -141,7 +147,8 @@ fn point_reads_are_part_of_their_transaction() {
     );
 }
 
-/// What a transaction has seen that there is nothing cannot appear, by primary key or by index.
+/// A concurrent insert or delete in a primary key or index range that a transaction has read is a
+/// conflict.
 #[test]
 fn phantoms_are_noticed() {
     for (query, row) in [
@@ -171,7 +178,7 @@ fn phantoms_are_noticed() {
     );
 }
 
-/// Who wants to change a changed row waits, and then changes what is there.
+/// A writer waits for an uncommitted write to the same row, and then updates the latest version.
 #[test]
 fn changed_rows_are_waited_for() {
     everywhere(
@@ -199,7 +206,7 @@ fn changed_rows_are_waited_for() {
     );
 }
 
-/// A row that was waited for stays with the one it was handed to.
+/// A waiter that is granted a row lock holds it until its transaction ends.
 #[test]
 fn several_transactions_wait_for_a_row() {
     everywhere(
@@ -218,7 +225,7 @@ fn several_transactions_wait_for_a_row() {
     );
 }
 
-/// Rows that were locked behind a savepoint are free after going back to it.
+/// Rolling back to a savepoint releases the row locks acquired after it.
 #[test]
 fn a_savepoint_gives_rows_up() {
     everywhere(
@@ -238,7 +245,8 @@ fn a_savepoint_gives_rows_up() {
     );
 }
 
-/// The versions that it might read would fill the memory.
+/// The transaction is aborted because the old versions that its snapshot retains would exhaust
+/// memory.
 #[test]
 fn one_that_is_left_far_behind_is_given_up() {
     let (mut world, at) = clients(false);
@@ -252,7 +260,7 @@ fn one_that_is_left_far_behind_is_given_up() {
     let me = world.nodes[at[0]].instance.as_ref().unwrap().state.clone();
     let superseded = || me.borrow().shard.as_ref().unwrap().store.superseded();
     play(&mut world, at, "a: select count(*) from t where id < 10 => 3");
-    assert!(superseded() > 10_000, "there is memory enough");
+    assert!(superseded() > 10_000, "versions should be retained while memory suffices");
     let bytes = me.borrow().shard.as_ref().unwrap().store.bytes();
     me.borrow_mut().config.limits.memory = bytes * 10 / 8;
     world.run(Duration::from_secs(1));
@@ -260,7 +268,7 @@ fn one_that_is_left_far_behind_is_given_up() {
     play(&mut world, at, "a: select 1 from t => 40001\n a: rollback => ROLLBACK");
 }
 
-/// As many rows as a statement alone may write.
+/// A transaction block can write as many rows as an autocommit statement.
 #[test]
 fn a_transaction_writes_many_rows() {
     everywhere(
@@ -288,7 +296,7 @@ fn a_circle_of_waits_is_broken() {
     );
 }
 
-/// Rows can be locked before they are changed, and nobody else is in the way: nothing fails then.
+/// Transactions that lock rows with `FOR UPDATE` before writing them wait instead of failing.
 #[test]
 fn rows_are_locked_for_update() {
     everywhere(
@@ -311,7 +319,8 @@ fn rows_are_locked_for_update() {
     );
 }
 
-/// It has counted on nobody else having them.
+/// Row locks are lost when the leadership changes. The commit must fail, because the transaction
+/// relied on exclusive access.
 #[test]
 fn who_has_lost_the_rows_it_has_locked_is_told() {
     for far in [false, true] {
@@ -326,7 +335,7 @@ fn who_has_lost_the_rows_it_has_locked_is_told() {
     }
 }
 
-/// Whoever leads the rows keeps it waiting, and has done nothing yet.
+/// The commit is blocked on the leader before anything is logged, so it can be canceled safely.
 #[test]
 fn a_commit_that_waits_can_be_cancelled() {
     let (mut world, at) = clients(true);
@@ -363,7 +372,7 @@ fn each_transaction_has_a_number_of_its_own() {
     }
 }
 
-/// Workers take jobs from a table: none waits for another, and none has to begin again.
+/// Workers take jobs from a queue table. None of them waits or has to retry.
 #[test]
 fn locked_rows_are_skipped() {
     everywhere(
@@ -424,7 +433,8 @@ fn locked_rows_are_shared() {
     );
 }
 
-/// The rows were locked by statements that no longer count, also by one that waited for the row and failed.
+/// The locks of rolled-back statements are released, including that of a statement that waited for
+/// its row and then failed.
 #[test]
 fn rolling_back_to_a_savepoint_releases_rows() {
     everywhere(
@@ -451,7 +461,7 @@ fn rolling_back_to_a_savepoint_releases_rows() {
     );
 }
 
-/// Whoever has locked the row that is in the way may take it away, or not.
+/// The outcome depends on whether the transaction that locked the conflicting row commits.
 #[test]
 fn a_new_row_waits_for_the_end_of_the_one_in_its_way() {
     everywhere(
@@ -475,7 +485,7 @@ fn a_new_row_waits_for_the_end_of_the_one_in_its_way() {
     );
 }
 
-/// Whoever wants a unique value waits for the one who was first.
+/// A write of a unique value waits for the transaction that wrote the same value first.
 #[test]
 fn unique_values_belong_to_who_takes_them_first() {
     everywhere(
@@ -507,7 +517,8 @@ fn unique_values_belong_to_who_takes_them_first() {
     );
 }
 
-/// A parent may change while children come to it, as long as it is there.
+/// Inserting a child conflicts with a concurrent deletion of its parent, but not with an update of
+/// the parent's other columns.
 #[test]
 fn children_do_not_mind_changes_of_their_parent() {
     everywhere(
@@ -531,7 +542,8 @@ fn children_do_not_mind_changes_of_their_parent() {
     );
 }
 
-/// A reader stays with what it saw first where it has to, and never fails.
+/// A read-only transaction advances its snapshot while its earlier reads remain valid and keeps it
+/// otherwise, so it never fails.
 #[test]
 fn who_only_reads_never_fails() {
     everywhere(
@@ -560,7 +572,7 @@ fn the_statements_of_one_query_are_one_transaction() {
     );
 }
 
-/// Its leader is gone, and with it what it had written.
+/// The transaction's buffered writes are lost with the leader.
 #[test]
 fn a_transaction_ends_with_its_leader() {
     let (mut world, at) = clients(true);
@@ -582,8 +594,9 @@ fn a_transaction_ends_with_its_leader() {
     );
 }
 
-/// The first statement was slow on its way to `a`'s first leader, and arrives when that one leads again: it has a part
-/// of the transaction then, which must not be committed.
+/// The first statement is delayed on its way to the original leader, and arrives after that
+/// instance has regained the leadership. The leader then has only part of the transaction, and must
+/// not commit it.
 #[test]
 fn a_late_statement_does_not_begin_half_a_transaction() {
     for (more, answer) in [("update t set v = 2 where id = 2", "UPDATE 1"), ("select 1", "1")] {
@@ -600,13 +613,14 @@ fn a_late_statement_does_not_begin_half_a_transaction() {
         world.run(Duration::from_secs(1));
         play(&mut world, at, &format!("a => UPDATE 1\n a: {more} => {answer}"));
         world.transfer(GroupId(1), leader);
-        assert_eq!(world.late.len(), 1, "only the first statement is late");
+        assert_eq!(world.late.len(), 1, "only the first statement should be delayed");
         world.deliver_late();
         play(&mut world, at, "a: commit => 40001\n b: select sum(v) from t => 60");
     }
 }
 
-/// Nobody ends what the clients of an instance began that is gone.
+/// The leader must abort the transactions of a failed instance, because their clients no longer
+/// can.
 #[test]
 fn a_transaction_ends_with_its_instance() {
     let (mut world, at) = clients(true);
@@ -622,7 +636,8 @@ fn a_transaction_ends_with_its_instance() {
     play(&mut world, at, "c => UPDATE 1");
 }
 
-/// Two of them wait for one row; the second is not waited out after the first.
+/// One transaction holds a row and another from the same instance waits for it. Both are aborted
+/// together, not after one timeout each.
 #[test]
 fn all_transactions_of_an_instance_end_with_it_at_once() {
     let (mut world, mut at) = clients(true);
@@ -642,7 +657,8 @@ fn all_transactions_of_an_instance_end_with_it_at_once() {
     play(&mut world, at, "c => UPDATE 1");
 }
 
-/// What it has written is in an index that was made later, and has the columns that were added.
+/// The transaction's uncommitted rows appear in indexes created later and get the columns added
+/// later.
 #[test]
 fn a_transaction_goes_on_while_its_tables_get_indexes_and_columns() {
     everywhere(
@@ -670,8 +686,9 @@ fn a_transaction_goes_on_while_its_tables_get_indexes_and_columns() {
     );
 }
 
-/// What is to hold from now on was not looked at when the transaction wrote: the change waits for its end, and others wait
-/// behind the change. But not for ever.
+/// Earlier uncommitted writes were not checked against the new constraint, so the DDL waits for
+/// their transactions, and new writers queue after the DDL. After a timeout, the DDL proceeds and
+/// the open transaction fails.
 #[test]
 fn a_change_of_a_table_waits_for_its_writers() {
     everywhere(
@@ -700,7 +717,8 @@ fn a_change_of_a_table_waits_for_its_writers() {
     );
 }
 
-/// As migrations do, and while others write to the table that is referred to.
+/// A transaction may write to a table and then create a foreign key to it, as migrations do. A
+/// deletion fails if another session has concurrently referenced the row.
 #[test]
 fn who_adds_rows_goes_on_when_others_may_refer_to_them() {
     everywhere(
