@@ -8,7 +8,7 @@ use crate::{TransactionId, Wire};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TransactionProgress {
     pub id: TransactionId,
-    /// Microseconds since 2000, when it began.
+    /// The start time of the transaction, in microseconds since 2000-01-01.
     pub began: i64,
     /// The number of completed statements. Writes by later statements are undone before the next
     /// one runs.
