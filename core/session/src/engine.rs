@@ -319,9 +319,6 @@ pub struct Transaction {
     judged: RefCell<Vec<(u64, Judged)>>,
     /// The number of the first statement that locked rows, if any.
     locked_by: Cell<Option<u64>>,
-    /// The last bucket map version at which the transaction's writes were known to be on their
-    /// buckets' owners.
-    map_version: Cell<u64>,
 }
 
 /// The consistency of a transaction's reads across replica sets.
@@ -373,7 +370,6 @@ impl Transaction {
             orphans: RefCell::default(),
             judged: RefCell::default(),
             locked_by: Cell::default(),
-            map_version: Cell::new(0),
         }
     }
 
@@ -427,21 +423,6 @@ impl Transaction {
     /// Returns the participating replica sets, each with whether it may have writes.
     pub fn parts(&self) -> Vec<(GroupId, bool)> {
         self.parts.borrow().iter().map(|(group, part)| (*group, part.has_written())).collect()
-    }
-
-    /// Returns whether buckets may have migrated away from the transaction's writes, given the
-    /// current bucket map version.
-    pub fn may_have_lost_writes(&self, map_version: u64) -> bool {
-        if !self.parts.borrow().values().any(Part::has_written) {
-            self.map_version.set(map_version);
-        }
-        self.map_version.get() != map_version
-    }
-
-    /// Records that the transaction's writes are still on their buckets' owners as of
-    /// `map_version`.
-    pub fn confirm_writes(&self, map_version: u64) {
-        self.map_version.set(map_version);
     }
 
     /// Records that a request is being sent to `group`, which may then hold state for the
@@ -552,6 +533,17 @@ impl Transaction {
     /// Records that the transaction reads from a global snapshot from now on.
     pub fn take_global_snapshot(&self) {
         self.reads.set(Moments::Snapshot);
+    }
+
+    /// Returns whether the transaction reads a global snapshot.
+    pub fn has_global_snapshot(&self) -> bool {
+        self.reads.get() == Moments::Snapshot
+    }
+
+    /// Returns whether a statement on `group` must be validated against the transaction's reads on
+    /// other replica sets before its result is sent.
+    pub fn needs_validation_after(&self, group: GroupId) -> bool {
+        !self.has_global_snapshot() && self.parts.borrow().keys().any(|other| *other != group)
     }
 
     /// Abandons the global snapshot, if any, so that a new one can be taken, possibly over

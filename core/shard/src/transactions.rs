@@ -222,6 +222,14 @@ impl Open {
         }
     }
 
+    /// Moves the snapshot to the newest commit. All reads must be valid.
+    fn advance_snapshot(&mut self, shard: &mut ShardMember) {
+        (self.at, self.moves) = (shard.clock.last(), shard.ledger.changes());
+        self.hold = shard.store.hold(AsOf::ts(self.at));
+        self.is_doubtful = shard.ledger.has_prepared();
+        self.table_changes = shard.store.table_changes();
+    }
+
     /// Merges the previous attempt's reads into the read set, or discards them if `progress` shows
     /// that the attempt was retried.
     fn settle_reads(&mut self, progress: TransactionProgress) {
@@ -655,10 +663,7 @@ impl Transactions {
         if open.at < newest || open.moves != moves {
             validity = open.validity(shard);
             if validity == Validity::Valid || basalt_runtime::canary!(RefreshBlindly) {
-                (open.at, open.moves) = (newest, moves);
-                open.hold = shard.store.hold(AsOf::ts(newest));
-                open.is_doubtful = shard.ledger.has_prepared();
-                open.table_changes = shard.store.table_changes();
+                open.advance_snapshot(shard);
             }
         }
         if open.moves != moves || open.is_doubtful && validity != Validity::Valid {
@@ -722,6 +727,24 @@ impl Transactions {
     /// Validates the transaction's read set. An unknown transaction counts as invalidated.
     pub fn validity(&mut self, shard: &ShardMember, id: TransactionId) -> Validity {
         self.open.get_mut(&id).map_or(Validity::Overtaken, |open| open.validity(shard))
+    }
+
+    /// Moves the snapshot of a transaction that was just validated to the newest commit, so that
+    /// the next validation examines only later writes. A global snapshot does not move.
+    pub fn advance_snapshot(&mut self, shard: &mut ShardMember, id: TransactionId) {
+        if let Some(open) = self.open.get_mut(&id).filter(|open| !open.is_fixed) {
+            open.advance_snapshot(shard);
+        }
+    }
+
+    /// Returns whether prepared writes overlap the reads of the current statement but not those of
+    /// earlier ones. A retry of the statement then waits for their outcome and may succeed.
+    pub fn is_only_statement_in_doubt(&self, shard: &ShardMember, id: TransactionId) -> bool {
+        self.open.get(&id).is_some_and(|open| {
+            let is_in_doubt =
+                |reads| shard.prepared_over(Some(id), std::iter::once((reads, open.at))).is_some();
+            is_in_doubt(&open.latest.reads) && !is_in_doubt(&open.reads)
+        })
     }
 
     /// Records the reads of a statement that another instance coordinates.

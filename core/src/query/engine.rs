@@ -25,7 +25,7 @@ use basalt_types::schema::TableRef;
 use super::async_calls::{ClusterAccess, Statement};
 use super::attempt::Ran;
 use super::distributed::coordinator;
-use super::planning::{catalog_may_be_old, renew_catalog};
+use super::planning::{catalog_may_be_old, reads_ring_only, renew_catalog};
 use super::resources::Behind;
 use super::route::Route;
 use super::{forward, local};
@@ -117,7 +117,9 @@ impl Engine for InstanceEngine {
             return Attempt::MustWait;
         }
         let transaction = call.context.transaction.as_ref();
-        if transaction.is_some_and(|own| own.may_have_lost_writes(state.routes.version())) {
+        if transaction.is_some_and(|own| own.needs_validation_after(state.own_group()))
+            && !reads_ring_only(call.prepared)
+        {
             return Attempt::MustWait;
         }
         let access = ClusterAccess::default();
@@ -150,10 +152,7 @@ impl Engine for InstanceEngine {
     fn begin(&self) -> Transaction {
         let state = &mut *self.me.borrow_mut();
         let me = state.me();
-        let transaction =
-            Transaction::begin(state.transactions.begin(me), state.now.wall.since_2000());
-        transaction.confirm_writes(state.routes.version());
-        transaction
+        Transaction::begin(state.transactions.begin(me), state.now.wall.since_2000())
     }
 
     fn try_commit(&self, transaction: &Transaction) -> Attempt {
@@ -322,9 +321,20 @@ enum Ended {
     Elsewhere(Outcome),
 }
 
+impl Ended {
+    /// Returns whether the result may depend on stored rows, as a data error does.
+    fn reveals_rows(&self) -> bool {
+        let error = match self {
+            Ended::Here((result, _)) => result.as_ref().err(),
+            Ended::Elsewhere(outcome) => outcome.result.as_ref().err(),
+        };
+        error.is_none_or(|error| error.state.is_about_data())
+    }
+}
+
 /// Runs a statement [on the leader](execute_on_leader). Afterward, an autocommit statement releases
-/// its transaction-level advisory locks, and a statement in a transaction checks that no bucket
-/// migration has separated the transaction from its buffered writes.
+/// its transaction-level advisory locks, and a statement in a transaction [validates](coordinator::validate_reads)
+/// the transaction's reads.
 async fn run_and_finish(
     me: &Shared,
     call: &Call<'_>,
@@ -337,7 +347,10 @@ async fn run_and_finish(
         service::end(me, pid, LocksEnd::Transaction { behind: 0 }).await;
         return ended;
     };
-    match commit::check_writes_in_place(me, transaction, call.interrupt).await {
+    if !ended.reveals_rows() || reads_ring_only(call.prepared) {
+        return ended;
+    }
+    match crate::txn::coordinator::validate_reads(me, transaction, call.interrupt).await {
         Ok(()) => ended,
         Err(error) => {
             rows.restart();

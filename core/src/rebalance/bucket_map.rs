@@ -18,15 +18,13 @@ pub struct Routes {
     groups: BTreeSet<GroupId>,
     /// The ring index that the map reflects.
     known: LogIndex,
-    /// The number of ownership changes that this instance has observed.
-    version: u64,
 }
 
 impl Default for Routes {
     fn default() -> Routes {
         let global = GroupId::FIRST;
         let groups = BTreeSet::from([global]);
-        Routes { ranges: BTreeMap::new(), global, groups, known: LogIndex(0), version: 0 }
+        Routes { ranges: BTreeMap::new(), global, groups, known: LogIndex(0) }
     }
 }
 
@@ -43,14 +41,8 @@ impl Routes {
         let ranges: BTreeMap<u16, GroupId> =
             ranges.map(|(_, range)| (range.last, range.owner)).collect();
         let global = ring.global_owner();
-        routes.version += u64::from(routes.ranges != ranges || routes.global != global);
         (routes.ranges, routes.global) = (ranges, global);
         routes.groups = routes.ranges.values().copied().chain([routes.global]).collect();
-    }
-
-    /// Returns a counter that changes whenever any bucket changes owner.
-    pub fn version(&self) -> u64 {
-        self.version
     }
 
     pub fn owner(&self, bucket: BucketId) -> GroupId {
@@ -97,13 +89,8 @@ mod tests {
         let (second, known) = (GroupId(2), LogIndex(0));
         let first = GroupId::FIRST;
         let ranges = BTreeMap::from([(10, first), (20, second), (30, first)]);
-        let routes = Routes {
-            ranges,
-            global: first,
-            groups: BTreeSet::from([first, second]),
-            known,
-            version: 0,
-        };
+        let routes =
+            Routes { ranges, global: first, groups: BTreeSet::from([first, second]), known };
         let owners = [0, 1, 10, 11, 20, 21, 30, 31].map(|bucket| routes.owner(BucketId(bucket)).0);
         assert_eq!(owners, [1, 1, 1, 2, 2, 1, 1, 1]);
         assert_eq!(routes.bucket_counts(), [(first, 20), (second, 10)].into());

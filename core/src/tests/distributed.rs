@@ -142,8 +142,8 @@ fn a_transaction_over_replica_sets_is_whole_or_never_was() {
         assert!(world.says(at, A, &both, &format!("n200{after}")));
         let touch = format!("update account set owner = 'x' where id = {b}");
         assert!(world.says(1 - at, B, &touch, "UPDATE 1"), "{:?}", world.answer(1 - at, B));
-        assert!(world.says(at, A, &take, "UPDATE 1"), "{:?}", world.answer(at, A));
-        assert!(world.says(at, A, "commit", "40001"), "{:?}", world.answer(at, A));
+        assert!(world.says(at, A, &take, "40001"), "{:?}", world.answer(at, A));
+        assert!(world.says(at, A, "commit", "ROLLBACK"), "{:?}", world.answer(at, A));
         assert!(world.says(at, B, &both, &format!("n200{after}")), "{:?}", world.answer(at, B));
     }
     world.run(Duration::from_secs(3));
@@ -288,10 +288,42 @@ fn who_only_reads_is_compared_again_after_one_more_row() {
         (A, "select 'n', sum(balance) from account", "n100000"),
         (B, &*format!("update account set balance = 0 where id = {there}"), "UPDATE 1"),
         (B, &*format!("update other set v = 7 where id = {here}"), "UPDATE 1"),
-        (A, &*format!("select 'v', v from other where id = {here}"), "v7"),
-        (A, "commit", "40001"),
+        (A, &*format!("select 'v', v from other where id = {here}"), "40001"),
     ] {
         assert!(world.says(0, conn, sql, expected), "{sql}: {:?}", world.answer(0, conn));
+    }
+}
+
+/// Returns a statement that moves 10 from one account to another.
+fn transfer(from: u32, to: u32) -> String {
+    format!(
+        "update account set balance = balance + case id when {from} then -10 else 10 end
+         where id in ({from}, {to})"
+    )
+}
+
+/// The second statement would reveal half of the transfer through its rows, count or error.
+#[test]
+fn no_statement_sees_part_of_a_commit() {
+    let mut world = sets(2);
+    world.connect(0, B);
+    let [a, b] = one_of_each(&world, 2)[..] else { unreachable!() };
+    let statements = [
+        format!("select balance from account where id = {b}"),
+        format!("select 1 / (balance - 110) from account where id = {b}"),
+        format!("update account set owner = 'x' where id = {b} returning balance"),
+        format!("delete from account where id = {b} and balance = 100"),
+        "select sum(balance) from account".to_owned(),
+    ];
+    let first = format!("select balance from account where id = {a}");
+    // The second statement is forwarded from one instance, and runs locally on the other.
+    for at in 0..2 {
+        for second in &statements {
+            world.expect(at, A, &[("begin", "BEGIN"), (&first, "SELECT 1")]);
+            world.expect(0, B, &[(&transfer(a, b), "UPDATE 2")]);
+            world.expect(at, A, &[(second, "40001"), ("rollback", "ROLLBACK")]);
+            world.expect(0, B, &[(&transfer(b, a), "UPDATE 2")]);
+        }
     }
 }
 
@@ -358,6 +390,47 @@ fn a_transaction_does_not_read_past_its_writes_in_a_bucket_that_has_left() {
     world.expect(0, A, &[("begin", "BEGIN"), (&delete, "DELETE 1")]);
     move_bucket(&mut world, bucket_of(id), GroupId(2));
     world.expect(0, A, &[(&format!("select owner from account where id = {id}"), "40001")]);
+}
+
+/// Two replica sets swap a bucket between their parts of one scan. Their bucket counts still add up
+/// and the coordinator's map is unchanged, so only validation can reveal the move.
+#[test]
+fn a_deleted_row_is_not_found_after_a_bucket_move_that_the_coordinator_has_missed() {
+    let mut world = sets(3);
+    let [_, deleted, other] = one_of_each(&world, 3)[..] else { unreachable!() };
+    world.expect(
+        0,
+        A,
+        &[
+            ("alter system set governor_move_buckets = false", "ALTER SYSTEM"),
+            (&format!("update account set owner = 'x' where id = {deleted}"), "UPDATE 1"),
+            ("begin", "BEGIN"),
+            (&format!("delete from account where id = {deleted}"), "DELETE 1"),
+        ],
+    );
+    for node in &mut world.nodes[1..] {
+        node.loses = |body| match body {
+            Body::Request(Request { what: RequestKind::Ring { entry }, .. }) => {
+                matches!(RingEntry::decode(entry.clone()), Ok(RingEntry::SetBucketOwner { .. }))
+            }
+            _ => false,
+        };
+    }
+    let routes = world.state(0, |s| s.routes.clone());
+    world.nodes[0].slow_to = Some(2);
+    world.query(0, A, "select id from account where owner = 'x'");
+    world.run(Duration::from_millis(10));
+    give(&world, 1, vec![bucket_of(deleted)], GroupId(3));
+    give(&world, 2, vec![bucket_of(other)], GroupId(2));
+    world.run(Duration::from_millis(800));
+    for (at, id) in [(2, deleted), (1, other)] {
+        assert!(world.state(at, |s| s.shard.as_ref().unwrap().ledger.owns(bucket_of(id))));
+    }
+    world.nodes[0].slow_to = None;
+    world.deliver_late();
+    world.run(Duration::from_secs(1));
+    assert!(world.state(0, |s| s.routes.have_owners_of(&routes)));
+    assert!(world.said(0, A, "40001"), "{:?}", world.answer(0, A));
 }
 
 /// The first replica set has already buffered its writes when the second rejects a row that was

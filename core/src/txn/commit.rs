@@ -14,7 +14,7 @@ use basalt_base::{
 };
 use basalt_consensus::group::commit_waiters::Release;
 use basalt_session::{Attempt, Done, Interrupt, Outcome, Reason, Tag, Transaction};
-use basalt_shard::transactions::{SILENCE, lost, read_changed};
+use basalt_shard::transactions::{SILENCE, lost};
 
 use super::large_commit::{LargeEnd, commit_kept};
 use super::write_admission::{self, HeldBack};
@@ -173,34 +173,6 @@ async fn finish_large(
         LargeEnd::Lost | LargeEnd::Blocked(_) => (Err(lost()), None),
         LargeEnd::Failed(error) => (Err(error), None),
     }
-}
-
-/// Checks, if the bucket map has changed, that no bucket has migrated away from a transaction's
-/// buffered writes. The writes stay with the old owner, so later statements would not see them.
-///
-/// # Errors
-/// `40001`, or the error of `interrupt`.
-pub async fn check_writes_in_place(
-    me: &Shared,
-    transaction: &Transaction,
-    interrupt: &Interrupt,
-) -> SqlResult<()> {
-    let (version, deadline) = {
-        let state = me.borrow();
-        (state.routes.version(), state.patience_ends())
-    };
-    if !transaction.may_have_lost_writes(version) {
-        return Ok(());
-    }
-    basalt_runtime::sometimes!("transaction: buckets moved after its writes");
-    interrupt.check()?;
-    let mut writers = transaction.parts();
-    writers.retain(|(_, has_written)| *has_written);
-    let valid = coordinator::validate(me, transaction, &writers, deadline);
-    let Some(valid) = unless_interrupted(interrupt, valid).await else { return interrupt.check() };
-    valid.map_err(|error| if error.is_statement_outdated() { read_changed() } else { error })?;
-    transaction.confirm_writes(version);
-    Ok(())
 }
 
 /// Rolls back a transaction without waiting. A leader that misses the notification finds out

@@ -21,9 +21,9 @@
 //! acknowledgment. A reader of prepared rows waits for the decision, because it may already have
 //! seen the commit on another replica set.
 //!
-//! Each replica set has its own snapshots and timestamps. Until it commits, a transaction may
-//! therefore have read different replica sets at different instants. The commit validates all of
-//! these reads, even for a read-only transaction.
+//! Each replica set has its own snapshots and timestamps. Unless a transaction reads a global
+//! snapshot, [`validate_reads`] therefore checks its reads after every statement, once they span
+//! replica sets.
 //!
 //! # Failures
 //!
@@ -157,6 +157,35 @@ async fn say_that_it_goes_on(
             ask_part(me, *group, PartRequest::Prepare { transaction, anchor }, deadline)
         };
         wait::join(prepared.iter().map(say)).await;
+    }
+}
+
+/// Checks that a transaction's reads on all replica sets belong to one consistent state.
+///
+/// This must succeed before a result is sent, because a client may use the result without ever
+/// committing. Every read precedes every validation request, so reads that are all still current
+/// were current together when the requests were sent. No message is sent if the transaction uses
+/// one replica set, reads a global snapshot, or has read nothing since the last check.
+///
+/// Validation also fails if a bucket that the transaction has read or written has moved. Only the
+/// replica sets can tell: the coordinator's bucket map may be stale, and buffered writes stay with
+/// the old owner, so the new owner returns the rows as they were before.
+///
+/// # Errors
+/// As [`validate`], or the error of `interrupt`.
+pub async fn validate_reads(
+    me: &Shared,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    let parts = transaction.parts();
+    if parts.len() < 2 || transaction.is_of_one_moment() || basalt_runtime::canary!(TornSnapshot) {
+        return Ok(());
+    }
+    let deadline = me.borrow().patience_ends();
+    match unless_interrupted(interrupt, validate(me, transaction, &parts, deadline)).await {
+        Some(valid) => valid.map(|()| transaction.found_at_one_moment()),
+        None => interrupt.check(),
     }
 }
 

@@ -476,8 +476,14 @@ impl State {
             return Err(read_changed());
         }
         let validated = transactions.validate(shard, progress).map(drop);
+        if validated.is_ok() {
+            transactions.advance_snapshot(shard, progress.id);
+        }
         validated.map_err(|error| match transactions.validity(shard, progress.id) {
             Validity::StatementOutdated => SqlError::statement_outdated(),
+            Validity::Valid if transactions.is_only_statement_in_doubt(shard, progress.id) => {
+                SqlError::statement_outdated()
+            }
             Validity::Valid | Validity::Overtaken => error,
         })
     }
