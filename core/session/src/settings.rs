@@ -62,6 +62,7 @@ pub struct Settings {
     reported: Vec<String>,
     timeouts: Timeouts,
     read_only: bool,
+    requires_snapshot: bool,
     style: TextStyle,
     encoding: Encoding,
     /// A counter that increases with every change.
@@ -123,6 +124,7 @@ impl Settings {
             reported: Vec::new(),
             timeouts: Timeouts::default(),
             read_only: false,
+            requires_snapshot: false,
             style: TextStyle::default(),
             encoding: Encoding::UTF8,
             changes: 0,
@@ -374,6 +376,14 @@ impl Settings {
         self.read_only
     }
 
+    /// Returns whether the transaction is `READ ONLY` and either `REPEATABLE READ` or `DEFERRABLE`.
+    ///
+    /// In these modes, which pg_dump uses, PostgreSQL promises one snapshot and no serialization
+    /// failure (PostgreSQL manual, "Transaction Isolation").
+    pub fn requires_snapshot(&self) -> bool {
+        self.requires_snapshot
+    }
+
     /// Returns the lowest severity to send according to `client_min_messages`: 0 for notices, 1 for
     /// warnings, 2 for errors.
     pub fn least_notice(&self) -> usize {
@@ -436,12 +446,16 @@ impl Settings {
             idle_session: timeout("idle_session_timeout"),
         };
         let read_only = self.raw(table::position("transaction_read_only")) == "on";
+        let requires_snapshot = read_only
+            && (self.raw(table::position("transaction_isolation")) == "repeatable read"
+                || self.raw(table::position("transaction_deferrable")) == "on");
         let encoding = Encoding::named(&self.raw(table::position("client_encoding")));
         let encoding = encoding.unwrap_or(Encoding::UTF8);
         let style = value::text_style(|name| self.raw(table::position(name)));
         self.changes += 1;
         self.timeouts = timeouts;
         self.read_only = read_only;
+        self.requires_snapshot = requires_snapshot;
         self.style = style;
         self.encoding = encoding;
     }

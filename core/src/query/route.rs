@@ -43,6 +43,13 @@ impl State {
         if reads_ring_only(prepared) {
             return Route::One(self.own_group());
         }
+        if statement.context.settings.borrow().requires_snapshot()
+            && super::spread::may_take_snapshot(statement)
+        {
+            // A later statement may read any replica set, and by then it would be too late to take
+            // a snapshot that agrees with this statement's result.
+            return Route::Several;
+        }
         let in_transaction = statement.context.transaction.is_some();
         if in_transaction && (prepared.may_defer_keys() || is_about_constraints(prepared)) {
             // A row's parent may be on any replica set, so the coordinator must collect the

@@ -327,6 +327,40 @@ fn no_statement_sees_part_of_a_commit() {
     }
 }
 
+#[test]
+fn a_read_only_transaction_reads_one_snapshot_and_commits() {
+    let mut world = sets(2);
+    world.connect(0, B);
+    let [a, b] = one_of_each(&world, 2)[..] else { unreachable!() };
+    let balance = |id| format!("select 'n', balance, 'n' from account where id = {id}");
+    let total = ("select 'n', sum(balance) from account", "n100000");
+    for at in 0..2 {
+        for begin in [
+            "begin isolation level repeatable read, read only",
+            "begin; set transaction isolation level serializable, read only, deferrable",
+        ] {
+            world.expect(at, A, &[(begin, "BEGIN"), (&balance(a), "n100n")]);
+            world.expect(0, B, &[(&transfer(a, b), "UPDATE 2")]);
+            world.expect(at, A, &[(&balance(b), "n100n"), total, ("commit", "COMMIT")]);
+            world.expect(0, B, &[(&transfer(b, a), "UPDATE 2")]);
+        }
+    }
+}
+
+#[test]
+fn a_plain_read_only_transaction_takes_a_snapshot_only_for_a_distributed_statement() {
+    let mut world = sets(2);
+    world.connect(0, B);
+    let [a, b] = one_of_each(&world, 2)[..] else { unreachable!() };
+    let balance = |id| format!("select 'n', balance, 'n' from account where id = {id}");
+    let total = ("select 'n', sum(balance) from account", "n100000");
+    world.expect(0, A, &[("begin read only", "BEGIN"), (&balance(a), "n100n")]);
+    assert_eq!(world.state(1, |s| s.transactions.count()), 0);
+    world.expect(0, A, &[total]);
+    world.expect(0, B, &[(&transfer(a, b), "UPDATE 2")]);
+    world.expect(0, A, &[(&balance(b), "n100n"), total, ("commit", "COMMIT")]);
+}
+
 /// Each replica set is read at its own snapshot, so the combined rows may form a state that never
 /// existed. An error caused by such a state must not reach the client.
 #[test]

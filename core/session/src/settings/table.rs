@@ -150,7 +150,12 @@ static USED: &[Setting] = &[
         Kind::Text,
         "Not used: there is no text search.",
     ),
-    row("default_transaction_deferrable", "off", Kind::Bool, "Not used: reads never wait."),
+    row(
+        "default_transaction_deferrable",
+        "off",
+        Kind::Bool,
+        "Whether new transactions are deferrable.",
+    ),
     row(
         "default_transaction_isolation",
         "serializable",
@@ -309,7 +314,12 @@ static USED: &[Setting] = &[
         "Not used: temporary tables are stored like other tables.",
     ),
     reported("TimeZone", "UTC", Kind::Zone, "Time zone of timestamps with time zone."),
-    row("transaction_deferrable", "off", Kind::Bool, "Not used: reads never wait."),
+    row(
+        "transaction_deferrable",
+        "off",
+        Kind::Bool,
+        "Whether a read-only transaction takes a cluster-wide snapshot at its first query.",
+    ),
     row(
         "transaction_isolation",
         "serializable",

@@ -71,21 +71,19 @@ pub async fn run(
             return Ok(CommandTag::SetConstraints);
         }
         transaction.begin_statement();
-        let is_first = transaction.done() == 0 && transaction.parts().is_empty();
-        if !is_first || !only_reads(statement.prepared) {
-            let ran = run_until_valid(me, statement, transaction, interrupt, rows).await;
-            if ran.as_ref().is_err_and(SqlError::is_rows_elsewhere) {
-                // Discard its writes, which some replica sets may have buffered already, because it
-                // is retried after the migration.
-                transaction.restart_statement();
+        let had_snapshot = transaction.has_global_snapshot();
+        let ran = run_in_transaction(me, statement, transaction, interrupt, rows).await;
+        if ran.as_ref().is_err_and(SqlError::is_rows_elsewhere) {
+            // Discard its writes, which some replica sets may have buffered already, because it is
+            // retried after the migration.
+            transaction.restart_statement();
+            if !had_snapshot {
+                // After the restart, a new leader may recreate its part without the snapshot.
+                transaction.drop_global_snapshot();
             }
-            let outcome = ran?;
-            transaction.next_statement();
-            return Ok(outcome.tag);
         }
-        let outcome = run_first(me, statement, transaction, interrupt, rows).await?;
+        let outcome = ran?;
         transaction.next_statement();
-        transaction.found_at_one_moment();
         return Ok(outcome.tag);
     }
     let mut attempts = 0;
@@ -135,33 +133,58 @@ fn only_reads(prepared: &Prepared) -> bool {
     prepared.touches.writes.is_empty() && !prepared.touches.locks_any_rows()
 }
 
-/// Executes a read-only first statement of a transaction so that its reads are consistent across
-/// replica sets. If it is the transaction's only statement, the commit then cannot fail with a
-/// serialization error.
-async fn run_first(
+/// Returns whether a statement may move its transaction to a global snapshot, which requires that
+/// neither of them writes or locks rows.
+pub fn may_take_snapshot(statement: &Statement<'_>) -> bool {
+    only_reads(statement.prepared)
+        && statement.context.transaction.as_ref().is_some_and(|transaction| {
+            !transaction.has_global_snapshot()
+                && !transaction.has_written()
+                && !transaction.has_locked()
+        })
+}
+
+/// Runs a statement of a transaction block, and validates that its result is consistent with all
+/// earlier results of the transaction.
+///
+/// The statement is retried if only its own reads have changed. If it [may](may_take_snapshot), it
+/// then falls back to a global snapshot, which a `READ ONLY` transaction takes immediately. The
+/// statement fails with `40001` if the reads of an earlier statement have changed.
+async fn run_in_transaction(
     me: &Shared,
     statement: Statement<'_>,
     transaction: &Transaction,
     interrupt: &Interrupt,
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
-    // A `READ ONLY` transaction takes a global snapshot immediately, for all of its statements.
-    let only_reads = statement.context.settings.borrow().read_only();
-    let mut attempts = if only_reads { OPTIMISTIC_ATTEMPTS } else { 0 };
+    let parts = transaction.parts();
+    // A snapshot covers only the replica sets that own buckets, so it could not validate earlier
+    // reads on one that has been drained since.
+    let owns_buckets = |(group, _): &(_, bool)| me.borrow().routes.groups().contains(group);
+    let may_take_snapshot = may_take_snapshot(&statement) && parts.iter().all(owns_buckets);
+    // Until the client has seen a row, the transaction can start over after any conflict.
+    let may_start_over = may_take_snapshot && parts.is_empty();
+    let may_retry = |error: &SqlError| match may_start_over {
+        true => is_lost_race(error),
+        false => error.is_statement_outdated(),
+    };
+    let attempts_max = if may_take_snapshot { ATTEMPTS } else { OPTIMISTIC_ATTEMPTS };
+    let is_read_only = statement.context.settings.borrow().read_only();
+    let mut attempts = if may_take_snapshot && is_read_only { OPTIMISTIC_ATTEMPTS } else { 0 };
     loop {
-        let ran = if attempts < OPTIMISTIC_ATTEMPTS {
+        let ran = if may_take_snapshot && attempts >= OPTIMISTIC_ATTEMPTS {
+            run_fixed(me, statement, transaction, (interrupt, Vec::new()), rows).await
+        } else {
             match run_until_valid(me, statement, transaction, interrupt, rows).await {
                 Ok(outcome) => {
-                    let (parts, deadline) = (transaction.parts(), me.borrow().patience_ends());
-                    coordinator::validate(me, transaction, &parts, deadline).await.map(|()| outcome)
+                    coordinator::validate_reads(me, transaction, interrupt).await.map(|()| outcome)
                 }
                 Err(error) => Err(error),
             }
-        } else {
-            run_fixed(me, statement, transaction, (interrupt, Vec::new()), rows).await
         };
         match ran {
-            Err(error) if is_lost_race(&error) && attempts < ATTEMPTS => attempts += 1,
+            Err(error) if may_retry(&error) && attempts < attempts_max => attempts += 1,
+            Err(error) if error.is_statement_outdated() => return Err(read_changed()),
             ran => return ran,
         }
         interrupt.check()?;
