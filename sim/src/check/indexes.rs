@@ -435,11 +435,11 @@ mod tests {
             entry(3, op, refused),
             entry(2, create, failed),
         ];
-        assert_eq!(judge(&History { entries: entries.clone() }), Ok(()));
+        assert_eq!(judge(&History { entries: entries.clone(), ..History::default() }), Ok(()));
         // Reorder the entries so that the two operations no longer overlap.
         entries[2..].rotate_right(1);
         entries[2..4].swap(0, 1);
-        assert!(judge(&History { entries }).is_err());
+        assert!(judge(&History { entries, ..History::default() }).is_err());
     }
 
     #[test]

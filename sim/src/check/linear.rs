@@ -234,7 +234,7 @@ mod tests {
             }
         }
         entries.sort_by_key(|entry| entry.time_ns);
-        History { entries }
+        History { entries, ..History::default() }
     }
 
     fn is_linear(operations: &[(&str, u64, u64)]) -> bool {

@@ -86,7 +86,7 @@ mod tests {
             entry(1, given(7)),
             entry(2, given(6)),
         ];
-        assert_eq!(judge(&History { entries }), Ok(()));
+        assert_eq!(judge(&History { entries, ..History::default() }), Ok(()));
     }
 
     #[test]

@@ -3,6 +3,10 @@
 //! Each transaction is one operation in the history, from the time `BEGIN` was sent until the
 //! response to `COMMIT` arrived. The `basalt-jepsen` checker searches for anomalies that rule out
 //! every serial order consistent with both the reads and the real-time order.
+//!
+//! A client may act on rows before `COMMIT`, or never commit at all. The reads of a transaction
+//! that fails, rolls back or is abandoned therefore enter the history as an additional read-only
+//! transaction over the same interval.
 
 use std::collections::BTreeMap;
 
@@ -33,12 +37,45 @@ fn story(verdict: &Verdict) -> String {
 fn lists(ours: &History) -> Result<history::History, String> {
     let mut theirs = history::History::new();
     let mut open = BTreeMap::new();
-    for entry in &ours.entries {
+    let uncommitted = uncommitted_reads(ours)?;
+    let mut open_readers = BTreeMap::new();
+    for (index, entry) in ours.entries.iter().enumerate() {
         if let Op::Transaction(transaction) = entry.op {
             add(entry, transaction, &mut theirs, &mut open)?;
         }
+        let time_ns = entry.time_ns as i64;
+        if let Some(facts) = uncommitted.get(&index) {
+            // Negative process IDs cannot collide with those of the clients.
+            let process = Atom::from(-1 - i64::from(entry.process));
+            let id = theirs.invoke(process, time_ns, Function::Transaction, &[]);
+            open_readers.insert(entry.process, (id, facts));
+        } else if let Some((id, facts)) = open_readers.remove(&entry.process) {
+            let lists: Vec<Vec<Atom>> = facts.iter().map(elements).collect();
+            let steps: Vec<Step<'_>> =
+                facts.iter().zip(&lists).map(|(fact, list)| step(fact, list)).collect();
+            theirs.complete(id, time_ns, history::Outcome::Ok, &steps);
+        }
     }
     Ok(theirs)
+}
+
+/// Returns the reads of each transaction that is not known to have committed, by the index of its
+/// invocation. Fails if a transaction did not see its own writes.
+fn uncommitted_reads(history: &History) -> Result<BTreeMap<usize, Vec<Fact>>, String> {
+    let mut uncommitted = BTreeMap::new();
+    for operation in history.operations() {
+        let index = operation.begun_at as usize - 1;
+        if let Op::Transaction(transaction) = operation.begun.op
+            && let Some(reads) = history.block_reads.get(&index)
+            && !matches!(operation.outcome(), Some(Outcome::Ok(_)))
+        {
+            let facts = transaction
+                .external_reads(reads.steps, &reads.rows)
+                .map_err(|why| format!("c{} {transaction:?}: {why}", operation.begun.client))?;
+            uncommitted.insert(index, facts);
+        }
+    }
+    Ok(uncommitted)
 }
 
 fn add(
@@ -98,7 +135,7 @@ fn step<'a>(fact: &Fact, list: &'a [Atom]) -> Step<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::{Ending, Flaw, Rows, run_in_memory};
+    use crate::workload::{BlockReads, Ending, Flaw, Rows, run_in_memory};
 
     /// Returns a transaction that reads the list `reads` and appends to the list `appends`.
     fn skewed(first: u32, reads: u8, appends: u8) -> Transaction {
@@ -119,7 +156,7 @@ mod tests {
             entries.push(entry(*ended, outcome.clone()));
         }
         entries.sort_by_key(|entry| entry.time_ns);
-        judge(&History { entries })
+        judge(&History { entries, ..History::default() })
     }
 
     /// Returns a successful outcome in which step 0 read `list` at `key`.
@@ -159,6 +196,38 @@ mod tests {
         assert!(judge(Outcome::Fail(why()), &[8]).unwrap_err().starts_with("G1a: "));
         assert!(judge(Outcome::Ok(Vec::new()), &[]).is_err(), "lost");
         assert!(judge(Outcome::Ok(Vec::new()), &[8, 9]).is_err(), "never appended");
+    }
+
+    #[test]
+    fn a_torn_read_is_found_in_a_transaction_that_does_not_commit() {
+        use crate::workload::Step::{Append, Read};
+        let block = |first, steps: [crate::workload::Step; 2]| {
+            let mut transaction = Transaction::alone(first, steps[0]);
+            transaction.steps[1] = Some(steps[1]);
+            Op::Transaction(Transaction { ending: Ending::Commit, ..transaction })
+        };
+        let (writer, reader) = (block(8, [Append(0), Append(1)]), block(16, [Read(0), Read(1)]));
+        for outcome in [Outcome::Fail(String::new()), Outcome::Info(String::new())] {
+            let judge_after = |steps| {
+                let mut history = History::default();
+                let entry = |time_ns, process, op, outcome| Entry {
+                    time_ns,
+                    process,
+                    client: 0,
+                    op,
+                    outcome,
+                };
+                history.push(entry(1, 0, reader, Outcome::Invoked));
+                // The reader sees the writer's element in list 0, but none in list 1.
+                history.record_block_reads(0, BlockReads { steps, rows: vec![(0, Some(8))] });
+                history.push(entry(2, 1, writer, Outcome::Invoked));
+                history.push(entry(3, 1, writer, Outcome::Ok(Vec::new())));
+                history.push(entry(4, 0, reader, outcome.clone()));
+                judge(&history)
+            };
+            assert_eq!(judge_after(1), Ok(()), "the second read returned no result");
+            assert!(judge_after(2).unwrap_err().starts_with("G-single"));
+        }
     }
 
     const SEEDS: u64 = 100;

@@ -315,6 +315,9 @@ impl<W: Wire> Client<W> {
         let Some(wire) = &mut self.wire else { return Ok(()) };
         let mut out = Vec::new();
         let said = wire.feed(bytes, &mut out)?;
+        if let (Some(reads), Some(request)) = (wire.block_reads(), self.in_flight.front()) {
+            history.record_block_reads(request.process, reads);
+        }
         if !out.is_empty() {
             moves.push(Move::Send(out));
         }

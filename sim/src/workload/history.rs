@@ -82,11 +82,29 @@ impl<'a> Operation<'a> {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub entries: Vec<Entry>,
+    /// The rows that each transaction block has read, whether or not it commits, by the index of
+    /// its invocation in `entries`.
+    pub block_reads: BTreeMap<usize, BlockReads>,
+}
+
+/// The results that a client has received so far inside a transaction block.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BlockReads {
+    /// The number of completed steps.
+    pub steps: usize,
+    pub rows: Rows,
 }
 
 impl History {
     pub fn push(&mut self, entry: Entry) {
         self.entries.push(entry);
+    }
+
+    /// Records the reads of the transaction block that `process` is running, replacing any that
+    /// were recorded for the same block.
+    pub fn record_block_reads(&mut self, process: u32, reads: BlockReads) {
+        let invocation = self.entries.iter().rposition(|entry| entry.process == process);
+        self.block_reads.insert(invocation.expect("the block was invoked"), reads);
     }
 
     /// Builds a history of non-overlapping operations from (client, operation, outcome) tuples.

@@ -26,7 +26,7 @@ pub use generate::{
     Mix, draw_bank, draw_bulk, draw_bulk_blocks, draw_clients, draw_fill, draw_followers, draw_hot,
     draw_truncations, draw_visitors,
 };
-pub use history::{Entry, History, Operation, Outcome, Rows};
+pub use history::{BlockReads, Entry, History, Operation, Outcome, Rows};
 pub use message::{MESSAGE_IDS, Message};
 pub use op::{
     ACCOUNT_START, ACCOUNTS, ATTEMPT_SHIFT, FamilyChange, ITEM_ROWS, Item, ItemChange, ItemKey,

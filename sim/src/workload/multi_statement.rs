@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use basalt_core::pgwire::client::{Reply, ServerError};
 
-use super::history::Rows;
+use super::history::{BlockReads, Rows};
 use super::pg::Value;
 use super::wire::{Answer, Tight};
 
@@ -38,6 +38,11 @@ pub trait Talk: Debug {
 
     /// Returns whether the operation is certain to have no effect if the connection is lost now.
     fn leaves_nothing(&self) -> bool;
+
+    /// Returns the reads so far, if this is a list-append transaction block.
+    fn block_reads(&self) -> Option<BlockReads> {
+        None
+    }
 
     /// Returns the average pause before the next statement, in microseconds.
     fn pause_us(&self) -> u32 {

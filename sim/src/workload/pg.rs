@@ -29,6 +29,7 @@ use bytes::{Bytes, BytesMut};
 use super::bulk::{self, BulkBlock};
 use super::ddl::ScratchBlock;
 use super::multi_statement::{Block, PASSING, Statement, Talk, UNKNOWN};
+use super::history::BlockReads;
 use super::op::{
     ACCOUNT_START, ACCOUNTS, BATCH_ROWS_MAX, FamilyChange, GROUPS, HAS_KEY, Item, ItemChange,
     ItemKey, OWN_MODULUS, Op, PAIRS, REGISTERS, SchemaChange, UNIQUES, text,
@@ -247,6 +248,10 @@ impl Wire for PgWire {
         let mut buffer = BytesMut::new();
         self.say(client, statement, &mut buffer);
         out.extend_from_slice(&buffer);
+    }
+
+    fn block_reads(&self) -> Option<BlockReads> {
+        self.talk.as_ref().and_then(|(_, talk)| talk.block_reads())
     }
 
     fn leaves_nothing(&self) -> bool {

@@ -1,6 +1,6 @@
 //! The interface between client operations and a wire protocol.
 
-use super::history::Rows;
+use super::history::{BlockReads, Rows};
 use super::op::Op;
 
 /// An optional table or setting that only some plans need during setup.
@@ -174,6 +174,10 @@ pub trait Wire {
     /// Appends the next statement of a transaction to `out`, after a
     /// [`ServerEvent::StatementDone`].
     fn go_on(&mut self, _out: &mut Vec<u8>) {}
+    /// Returns the reads of the open transaction block, if it is a list-append transaction.
+    fn block_reads(&self) -> Option<BlockReads> {
+        None
+    }
     /// Returns whether the request in flight is certain to have no effect if the connection is lost
     /// now.
     fn leaves_nothing(&self) -> bool {

@@ -13,7 +13,7 @@
 use basalt_core::pgwire::client::{Reply, ServerError};
 
 use super::{CHOSEN, Ending, LISTS, STEPS_MAX, Step, Transaction, element_seen, group_of, missing};
-use crate::workload::history::Rows;
+use crate::workload::history::{BlockReads, Rows};
 use crate::workload::multi_statement::{PASSING, Statement, Talk, UNKNOWN};
 use crate::workload::op::Op;
 use crate::workload::pg::Value;
@@ -42,6 +42,8 @@ pub struct Conversation {
     /// The statement that is in flight or will be sent next.
     at: Place,
     seen: Rows,
+    /// The number of steps whose results are all in `seen`.
+    completed_steps: usize,
     /// The stored elements of the list that was just deleted, or `None` if it had no row.
     deleted: Option<String>,
     /// The result to report after the rollback, once an error has aborted the transaction.
@@ -77,6 +79,11 @@ impl Talk for Conversation {
         !is_alone(&self.transaction) && (!self.is_committing || self.refusal.is_some())
     }
 
+    fn block_reads(&self) -> Option<BlockReads> {
+        let steps = self.completed_steps;
+        (steps > 0).then(|| BlockReads { steps, rows: self.seen.clone() })
+    }
+
     /// Returns the transaction's average pause, which is zero for a single statement.
     fn pause_us(&self) -> u32 {
         self.transaction.pause_us
@@ -95,6 +102,7 @@ impl Conversation {
             transaction,
             at,
             seen: Rows::new(),
+            completed_steps: 0,
             deleted: None,
             refusal: None,
             is_committing: false,
@@ -186,6 +194,7 @@ impl Conversation {
     /// autocommit statement.
     fn go_to(&mut self, place: usize) -> Option<Answer> {
         self.at = step_at(&self.transaction, place);
+        self.completed_steps = place;
         let is_answered = self.at == Place::End && is_alone(&self.transaction);
         is_answered.then(|| Answer::Rows(std::mem::take(&mut self.seen)))
     }

@@ -266,7 +266,12 @@ impl Talker {
             Some(other) => panic!("{other:?}"),
         };
         match ended {
-            None => self.talk = Some((op, conversation)),
+            None => {
+                if let Some(reads) = conversation.block_reads() {
+                    history.record_block_reads(u32::from(self.id), reads);
+                }
+                self.talk = Some((op, conversation));
+            }
             Some((outcome, retry)) => {
                 history.push(self.entry(op, outcome));
                 self.attempt = if retry { self.attempt + 1 } else { 0 };

@@ -216,6 +216,23 @@ impl Transaction {
         facts
     }
 
+    /// Returns the reads of the first `steps` steps as those of a read-only transaction, that is,
+    /// without the transaction's own elements.
+    ///
+    /// # Errors
+    /// As [`Transaction::sees_itself`].
+    pub fn external_reads(mut self, steps: usize, rows: &[Row]) -> Result<Vec<Fact>, String> {
+        self.steps[steps..].fill(None);
+        self.sees_itself(rows)?;
+        let mut facts = self.facts(Some(rows));
+        facts.retain_mut(|fact| {
+            let Fact::Read { key, list: Some(list) } = fact else { return false };
+            list.retain(|element| self.own(*key, steps).all(|(_, own)| own != *element));
+            true
+        });
+        Ok(facts)
+    }
+
     /// Checks that the transaction read its own writes: each list that it read must end with its
     /// earlier appends to that list.
     pub fn sees_itself(&self, rows: &[Row]) -> Result<(), String> {
