@@ -212,6 +212,9 @@ impl Draft {
             );
         }
         let is_rewritten = self.is_rewritten();
+        if is_rewritten || self.checks_rows {
+            self.defer_sequence_restarts();
+        }
         for (column, values) in self.table.columns.iter_mut().zip(&self.values) {
             match values {
                 _ if is_rewritten => column.missing = None,
@@ -244,11 +247,8 @@ impl Draft {
             return Ok(stages(first.into_iter().collect(), self.last, check));
         }
         let is_sharded = matches!(self.table.distribution, Distribution::Sharded { .. });
-        let is_numbered = |values: &Values| matches!(values, Values::Numbered(_));
-        let is_staged = is_sharded
-            && resolver.has_several_sets
-            // A sequence can backfill a column only within a single replica set.
-            && (self.has_new_key || !self.values.iter().any(is_numbered));
+        // Any replica set can reject the rewrite, so none may swap in its copy until all have one.
+        let is_staged = is_sharded && resolver.has_several_sets;
         let gathers = self.has_new_key && is_staged;
         if gathers {
             self.check_gathered()?;
@@ -282,6 +282,21 @@ impl Draft {
         last_step.extend(self.others);
         steps.extend(SchemaOp::of(last_step));
         Ok(stages(steps, self.last, check))
+    }
+
+    /// Moves sequence restarts to the stage after the rows have been validated.
+    ///
+    /// A restart discards the sequence's state, so a stage that contains one cannot be aborted. If
+    /// a replica set rejected that stage, it would stay pending and block all later schema changes.
+    fn defer_sequence_restarts(&mut self) {
+        let restarted: Vec<TableId> =
+            self.others.iter().filter_map(SchemaOp::replaces_rows).collect();
+        // The new definition holds the restart value, so it must take effect with the truncation.
+        let is_restart = |op: &mut SchemaOp| {
+            let id = op.replaces_rows().or_else(|| op.puts_table().map(|table| table.id));
+            id.is_some_and(|id| restarted.contains(&id))
+        };
+        self.last.splice(0..0, self.others.extract_if(.., is_restart));
     }
 
     /// Rejects a redistributing rewrite whose result is not deterministic. Each replica set
