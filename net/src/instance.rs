@@ -47,6 +47,7 @@ impl InstanceThread {
         let doorbell = neighbours.doorbell().clone();
         let thread = std::thread::Builder::new()
             .name(config.name.clone())
+            .stack_size(basalt_core::base::limits::STACK_BYTES)
             .spawn(move || ended(run(config, neighbours, make)))
             .map_err(StartError::Thread)?;
         Ok(InstanceThread { doorbell, thread })

@@ -124,7 +124,8 @@ pub fn sweep(
                     lock(&results).push((k, done(&plan, verdict)));
                 }
             };
-            let worker = std::thread::Builder::new().stack_size(STACK_BYTES);
+            let worker =
+                std::thread::Builder::new().stack_size(basalt_core::base::limits::STACK_BYTES);
             worker.spawn_scoped(scope, work).expect("a worker thread can be spawned");
         }
     });
@@ -139,9 +140,6 @@ pub fn sweep(
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().expect("no worker panics")
 }
-
-/// The stack size of a worker thread, which must allow for deeply nested statements.
-const STACK_BYTES: usize = 16 << 20;
 
 /// Runs a plan, and returns its verdict and whether it was rerun for the determinism check. The
 /// rerun uses a fresh process, which exposes state leaked by earlier simulations on this thread.

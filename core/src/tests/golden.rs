@@ -328,6 +328,11 @@ fn sequences_script() {
 }
 
 #[test]
+fn cyclic_definitions_script() {
+    check("cyclic_definitions.txt", include_str!("scripts/cyclic_definitions.txt"));
+}
+
+#[test]
 fn views_script() {
     check("views.txt", include_str!("scripts/views.txt"));
 }

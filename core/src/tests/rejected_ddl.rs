@@ -1,6 +1,6 @@
 //! Schema changes that only some replica sets reject must leave all of them unchanged.
 
-use super::spread::{one_of_each, sets};
+use super::distributed::{one_of_each, sets};
 use super::*;
 
 const CONN: ConnId = ConnId(1);

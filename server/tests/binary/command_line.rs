@@ -161,7 +161,7 @@ fn a_server_whose_log_nobody_reads_any_more_goes_on() {
 
 /// Retries a script until it succeeds or 30 seconds pass, because a new cluster starts listening
 /// shortly before it is ready. Returns the last result.
-fn until_ready(socket: &Path) -> (bool, String, String) {
+pub fn until_ready(socket: &Path) -> (bool, String, String) {
     let end = Instant::now() + Duration::from_secs(30);
     loop {
         let answer = admin(socket, "CREATE TABLE told (id int PRIMARY KEY); SELECT 1;");

@@ -6,6 +6,7 @@
 mod cluster;
 mod command_line;
 mod demo;
+mod nested_definitions;
 mod process;
 mod recording;
 mod retries;

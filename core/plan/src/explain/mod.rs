@@ -150,7 +150,13 @@ struct Node<'p> {
 }
 
 impl<'p> Node<'p> {
-    fn new(title: impl Into<String>, columns: Vec<String>) -> Node<'p> {
+    fn new(title: impl Into<String>, mut columns: Vec<String>) -> Node<'p> {
+        // A column's text contains that of its inputs, so it can double at each level of the plan.
+        const COLUMN_BYTES_MAX: usize = 4096;
+        for column in columns.iter_mut().filter(|column| column.len() > COLUMN_BYTES_MAX) {
+            column.truncate(column.floor_char_boundary(COLUMN_BYTES_MAX));
+            column.push_str("...");
+        }
         let (notes, children) = (Vec::new(), Vec::new());
         let (part, actual) = (None, None);
         Node { title: title.into(), part, actual, rows: Rows::Below, notes, children, columns }

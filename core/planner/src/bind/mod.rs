@@ -76,7 +76,7 @@ pub use temporary::{TEMPORARY_PREFIX, is_temporary};
 use std::rc::Rc;
 
 use basalt_base::limits::EXPR_DEPTH_MAX;
-use basalt_base::{SqlError, SqlResult, SqlState, UserId};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_expr::{Expr, ExprBuilder, ParamTypes};
 use basalt_parser::Source;
 use basalt_parser::names::QualifiedName;
@@ -176,6 +176,8 @@ pub struct Binder<'a> {
     /// The owner of the view being expanded, whose privileges apply to the relations that it reads.
     /// `None` outside views.
     view_owner: Option<UserId>,
+    /// The views that are being expanded, outermost first. Never contains a view twice.
+    view_stack: Vec<TableId>,
     /// The OIDs of the SQL functions currently being inlined, outermost first.
     calls: Vec<u32>,
     /// The number of expression nodes that function inlining has added to the statement so far.
@@ -301,6 +303,7 @@ impl<'a> Binder<'a> {
             in_with: false,
             in_branch: false,
             view_owner: None,
+            view_stack: Vec::new(),
             calls: Vec::new(),
             inlined_nodes: 0,
             edits: None,

@@ -296,6 +296,8 @@ impl Binder<'_> {
         if self.calls.len() >= CALLS_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
         }
+        // Calls that copy no arguments count too, because their number can double at each level.
+        self.count_nodes(1)?;
         let parsed = parse_once(&def.query)?;
         let query = match parsed.as_deref().map(|parsed| &parsed.stmt) {
             Some(Stmt::Sql(statement)) => match &**statement {
@@ -704,7 +706,7 @@ fn too_deep() -> SqlError {
     SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
 }
 
-fn check_depth(value: Expr) -> SqlResult<Expr> {
+pub(super) fn check_depth(value: Expr) -> SqlResult<Expr> {
     if value.depth() > EXPR_DEPTH_MAX { Err(too_deep()) } else { Ok(value) }
 }
 

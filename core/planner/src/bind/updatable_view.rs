@@ -126,7 +126,7 @@ impl Binder<'_> {
         self.touches.read_for(inner.id, view.owner);
         self.touches.write_for(inner.id, view.owner);
         let mut target = if inner.view().is_some() {
-            self.deeper(|binder| binder.through(&inner, what))?
+            self.within_view(view, def, |binder| binder.through(&inner, what))?
         } else if inner.kind == RelationKind::Table {
             self.touches.change_along(inner.id);
             Target::of(inner)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_catalog::ddl::{
+use basalt_catalog::ddl::{condition_of, 
     CheckRequest, CreateDomainRequest, CreateTableRequest, DdlRequest, DomainAlteration,
     DropRequest, ObjectName, TypeAlteration,
 };
@@ -19,8 +19,12 @@ use basalt_types::{Datum, SqlType, quote_identifier};
 use sqlparser::ast::{ArrayElemTypeDef, ColumnOption, ColumnOptionDef, DataType};
 use sqlparser::tokenizer::Span;
 
+use super::sql_function::check_depth;
 use super::{Binder, types};
 use crate::optimizer::is_volatile;
+
+/// The maximum number of expression nodes that one cast to a domain may expand to (54001).
+const DOMAIN_CAST_NODES_MAX: usize = 100_000;
 
 /// A resolved type name. For a domain, `ty` and `typmod` describe the base type.
 pub(super) struct NamedType {
@@ -78,6 +82,7 @@ impl Binder<'_> {
         if is_volatile(&value) {
             return Err(SqlError::unsupported("a volatile expression as a value of a domain"));
         }
+        check_domain_cast_size(&value, domain)?;
         let mut conditions = Vec::new();
         for check in Check::of_domain(domain, &value)? {
             let text = |text: String| Expr::constant(Datum::text(text), SqlType::Text);
@@ -93,7 +98,7 @@ impl Binder<'_> {
         }
         let ty = value.ty();
         let arms = vec![CaseArm { when: Expr::and(conditions), then: value.clone() }];
-        Ok(Expr::Case { operand: None, arms, otherwise: Some(Box::new(value)), ty })
+        check_depth(Expr::Case { operand: None, arms, otherwise: Some(Box::new(value)), ty })
     }
 
     fn find_type(&self, name: &QualifiedName) -> Option<Arc<TypeDef>> {
@@ -288,4 +293,27 @@ impl Binder<'_> {
         let request = (!request.names.is_empty()).then_some(DdlRequest::Drop(request));
         Ok(Ddl { request, ..Ddl::none(tag, notices) })
     }
+}
+
+/// Rejects a cast to a domain whose expansion would be too large, before it is built (54001).
+///
+/// The cast inlines the domain's constraints and copies `value` for each reference to it, so nested
+/// casts, and constraints that cast to other domains, grow exponentially.
+fn check_domain_cast_size(value: &Expr, domain: &DomainDef) -> SqlResult<()> {
+    if domain.nullable && domain.checks.is_empty() {
+        return Ok(());
+    }
+    let value_nodes = value.node_count();
+    // Both branches of the CASE and the NOT NULL test each hold a copy.
+    let mut nodes = 3 * value_nodes;
+    for check in &domain.checks {
+        condition_of(check)?.walk(&mut |node| {
+            nodes += if matches!(node, Expr::Column { .. }) { value_nodes } else { 1 };
+        });
+    }
+    if nodes > DOMAIN_CAST_NODES_MAX {
+        return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
+            .with_detail(format!("The cast to domain {} is too complex.", domain.name)));
+    }
+    Ok(())
 }

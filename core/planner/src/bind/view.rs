@@ -68,6 +68,13 @@ impl Binder<'_> {
         view: &ViewDef,
         bind: impl FnOnce(&mut Self) -> SqlResult<T>,
     ) -> SqlResult<T> {
+        // As in PostgreSQL, CREATE OR REPLACE VIEW can close a cycle, which is reported on use.
+        if self.view_stack.contains(&relation.id) {
+            let name = &relation.name;
+            let message = format!("infinite recursion detected in rules for relation \"{name}\"");
+            return Err(SqlError::new(SqlState::InvalidObjectDefinition, message));
+        }
+        self.view_stack.push(relation.id);
         let owner = self.view_owner.replace(relation.owner);
         let (ctes, outer) = (std::mem::take(&mut self.ctes), std::mem::take(&mut self.outer));
         let edits = self.edits.take();
@@ -78,6 +85,7 @@ impl Binder<'_> {
         };
         let own_style = self.exprs.change_style(style);
         let bound = self.deeper(bind);
+        self.view_stack.pop();
         self.exprs.change_style(own_style);
         (self.view_owner, self.ctes, self.outer, self.edits) = (owner, ctes, outer, edits);
         bound

@@ -117,7 +117,9 @@ fn apart(mut plan: Logical, arguments: &[MarkArgument]) -> Option<Apart> {
     while !arguments.is_empty() {
         plan = match plan {
             Logical::Project { input, exprs } => {
-                if exprs.iter().any(is_volatile) {
+                if exprs.iter().any(is_volatile)
+                    || !outputs.iter().all(|output| super::inlines_within_limits(output, &exprs))
+                {
                     return None;
                 }
                 for output in &mut outputs {

@@ -27,9 +27,13 @@ pub use late_projection::LateColumns;
 
 use std::cell::Cell;
 
+use basalt_base::limits::EXPR_DEPTH_MAX;
 use basalt_expr::Expr;
 use basalt_plan::Logical;
 use basalt_plan::catalog::Catalog;
+
+/// The number of nodes to which a rule may grow an expression by inlining a projection.
+const INLINED_NODES_MAX: usize = 10_000;
 
 /// Applies all rules, preserving the plan's output columns. `params` is the next unused parameter
 /// number, and is advanced for each parameter that the rules introduce.
@@ -55,4 +59,24 @@ fn mark_columns(expr: &Expr, needed: &mut [bool]) {
             needed[*index] = true;
         }
     });
+}
+
+/// Returns whether `expr` stays within the size and depth limits if each column that it reads is
+/// replaced by the corresponding expression of `projection`.
+///
+/// Inlining a chain of views or subqueries adds up their depths and multiplies their sizes.
+fn inlines_within_limits(expr: &Expr, projection: &[Expr]) -> bool {
+    let (mut added_nodes, mut added_depth) = (0, 0);
+    expr.walk(&mut |node| {
+        if let Expr::Column { index, .. } = node
+            && let Some(inlined) = projection.get(*index)
+            && !matches!(inlined, Expr::Column { .. } | Expr::Param { .. })
+        {
+            added_nodes += inlined.node_count() - 1;
+            added_depth = added_depth.max(inlined.depth());
+        }
+    });
+    added_nodes == 0
+        || (expr.node_count() + added_nodes <= INLINED_NODES_MAX
+            && expr.depth() + added_depth <= EXPR_DEPTH_MAX)
 }

@@ -16,7 +16,7 @@ use basalt_plan::logical::{Group, Join, JoinKind, Mark, SetKind};
 use basalt_plan::window::Windows;
 
 use super::or_factoring::implied;
-use super::{is_volatile, mark_columns};
+use super::{inlines_within_limits, is_volatile, mark_columns};
 
 /// Pushes every condition in the plan as far down as possible.
 pub fn pushdown(plan: Logical) -> Logical {
@@ -214,7 +214,7 @@ fn can_substitute(condition: &Expr, exprs: &[Expr]) -> bool {
             volatile |= exprs.get(*index).is_none_or(is_volatile);
         }
     });
-    !volatile
+    !volatile && inlines_within_limits(condition, exprs)
 }
 
 /// Rewrites a condition over a projection's output as one over its input.
