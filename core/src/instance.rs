@@ -382,7 +382,7 @@ impl State {
         let done = Ok(DiskOk::Done);
         let result = if basalt_runtime::canary!(IgnoreSyncError) { &done } else { result };
         match wal.disk_done(op, result, &disk) {
-            WalEvent::Failed(error) => self.stop(StopReason::DiskFailed(error.message)),
+            WalEvent::Failed(error) => self.stop(StopReason::DiskFailed(error)),
             WalEvent::NoRoom(error) => self.wait_for_room(shared, error),
             WalEvent::Durable(_) => {
                 self.durability.no_room_since = None;
@@ -399,7 +399,7 @@ impl State {
         let now = self.now.mono;
         let since = *self.durability.no_room_since.get_or_insert(now);
         if now.since(since) > ROOM_PATIENCE {
-            return self.stop(StopReason::DiskFailed(error.message));
+            return self.stop(StopReason::DiskFailed(error));
         }
         let (me, pause) = (shared.clone(), self.sleep_until(now + ROOM_RETRY));
         self.spawner.spawn(async move {

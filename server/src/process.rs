@@ -133,8 +133,8 @@ pub fn judge(outcome: Outcome) -> Result<()> {
 fn failure(outcome: Option<Outcome>) -> anyhow::Error {
     match outcome {
         Some(Err(error)) => error.into(),
-        Some(Ok(StopReason::DiskFailed(text))) => anyhow!("the disk failed: {text}"),
-        Some(Ok(StopReason::Unusable(text))) => {
+        Some(Ok(StopReason::DiskFailed(error))) => anyhow!("the disk failed: {}", error.message),
+        Some(Ok(StopReason::Unusable(text) | StopReason::NeedsPeer(text))) => {
             anyhow!("the data directory cannot be used: {text}")
         }
         Some(Ok(StopReason::LostEntries(text))) => {

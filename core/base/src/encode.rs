@@ -17,7 +17,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::codec::{CodecResult, Reader, Writer};
-use super::error::{ErrorFields, SqlError, SqlState};
+use super::error::{ErrorFields, RetryReason, SqlError, SqlState};
 use super::ids::{
     BucketId, CatalogVersion, ConstraintId, GroupId, IndexId, InstanceId, LogIndex, NamespaceId,
     TableId, TransactionId, UserId,
@@ -288,21 +288,26 @@ impl Wire for ErrorFields {
             data_type: Wire::read(r)?,
             constraint: Wire::read(r)?,
             context: None,
+            undefined_function: None,
         })
     }
 }
+
+wire_tags!(RetryReason { TableChanged = 0, RowsElsewhere = 1, StatementOutdated = 2, PlanChanged = 3 });
 
 impl Wire for SqlError {
     fn write(&self, w: &mut Writer) {
         self.state.write(w);
         self.message.write(w);
         self.fields.write(w);
+        self.retry_reason.write(w);
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
         Ok(SqlError {
             state: Wire::read(r)?,
             message: Wire::read(r)?,
             fields: Box::new(Wire::read(r)?),
+            retry_reason: Wire::read(r)?,
         })
     }
 }
@@ -319,6 +324,33 @@ impl Wire for Arc<str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn retry_reason_is_sent_and_does_not_depend_on_the_message() {
+        let classify = |error: &SqlError| {
+            [
+                error.is_table_changed(),
+                error.is_rows_elsewhere(),
+                error.is_statement_outdated(),
+                error.routine().is_some(),
+            ]
+        };
+        let errors = [
+            SqlError::table_changed(),
+            SqlError::rows_elsewhere(),
+            SqlError::statement_outdated(),
+            SqlError::plan_changed(),
+        ];
+        for (index, error) in errors.into_iter().enumerate() {
+            let same_text = SqlError::new(error.state, error.message.clone());
+            assert_eq!(classify(&same_text), [false; 4], "{error}");
+
+            let mut w = Writer::new();
+            SqlError { message: "reworded".into(), ..error }.write(&mut w);
+            let received = SqlError::read(&mut Reader::new(w.into_bytes(), "error")).unwrap();
+            assert_eq!(classify(&received), std::array::from_fn(|i| i == index));
+        }
+    }
 
     #[test]
     fn an_error_survives_the_trip() {

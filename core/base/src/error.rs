@@ -19,6 +19,21 @@ pub struct ErrorFields {
     /// The `CONTEXT` field, which locates the error in the client's data. It is set by the instance
     /// that serves the client and is not sent between instances.
     pub context: Option<String>,
+    /// The name of the function that could not be resolved. Not sent to clients or other instances.
+    pub undefined_function: Option<String>,
+}
+
+/// The reason that a failed statement may succeed if it is retried. The statement had no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RetryReason {
+    /// A table's definition changed after planning. The statement must be replanned.
+    TableChanged,
+    /// The replica set does not own a required bucket. The statement must be rerouted.
+    RowsElsewhere,
+    /// Rows that the statement read have changed. It can be rerun in the same transaction.
+    StatementOutdated,
+    /// A prepared statement's parameter or result types changed. The client must prepare it again.
+    PlanChanged,
 }
 
 /// PostgreSQL's message when a prepared statement's table has changed.
@@ -34,6 +49,9 @@ pub struct SqlError {
     /// The primary message. Follows PostgreSQL's style: lower case, with no final period.
     pub message: String,
     pub fields: Box<ErrorFields>,
+    /// How the statement can be retried, or `None` if the SQLSTATE says all that is known. Sent to
+    /// other instances with the error.
+    pub retry_reason: Option<RetryReason>,
 }
 
 /// The result of an operation that can fail with an SQL error.
@@ -41,7 +59,7 @@ pub type SqlResult<T> = Result<T, SqlError>;
 
 impl SqlError {
     pub fn new(state: SqlState, message: impl Into<String>) -> SqlError {
-        SqlError { state, message: message.into(), fields: Box::default() }
+        SqlError { state, message: message.into(), fields: Box::default(), retry_reason: None }
     }
 
     /// Returns a `feature_not_supported` error (0A000) with the message "`what` is not supported".
@@ -60,53 +78,68 @@ impl SqlError {
     /// told.
     pub fn plan_changed() -> SqlError {
         SqlError::new(SqlState::FeatureNotSupported, PLAN_CHANGED)
+            .with_retry_reason(RetryReason::PlanChanged)
     }
 
     /// `40001`: the statement was planned with another definition of a table than the one in force; nothing
     /// was done.
     pub fn table_changed() -> SqlError {
         SqlError::new(SqlState::SerializationFailure, TABLE_CHANGED)
+            .with_retry_reason(RetryReason::TableChanged)
             .with_hint("Retry the statement.")
     }
 
     /// Whether it is [`SqlError::table_changed`]: planned anew, the statement may do.
     pub fn is_table_changed(&self) -> bool {
-        self.state == SqlState::SerializationFailure && self.message == TABLE_CHANGED
+        self.retry_reason == Some(RetryReason::TableChanged)
     }
 
     /// `40001`: the statement needs rows of buckets that are not here; nothing was done.
     pub fn rows_elsewhere() -> SqlError {
         SqlError::new(SqlState::SerializationFailure, ROWS_ELSEWHERE)
+            .with_retry_reason(RetryReason::RowsElsewhere)
             .with_hint("Retry the statement.")
     }
 
     /// Whether it is [`SqlError::rows_elsewhere`]: sent to whoever has the rows, the statement may do.
     pub fn is_rows_elsewhere(&self) -> bool {
-        self.state == SqlState::SerializationFailure && self.message == ROWS_ELSEWHERE
+        self.retry_reason == Some(RetryReason::RowsElsewhere)
     }
 
     /// `40001`: others have changed what the statement has read; nothing was done.
     pub fn statement_outdated() -> SqlError {
         SqlError::new(SqlState::SerializationFailure, STATEMENT_OUTDATED)
+            .with_retry_reason(RetryReason::StatementOutdated)
             .with_hint("Retry the statement.")
     }
 
     /// Whether it is [`SqlError::statement_outdated`]: its transaction goes on if the statement is run again.
     pub fn is_statement_outdated(&self) -> bool {
-        self.state == SqlState::SerializationFailure && self.message == STATEMENT_OUTDATED
+        self.retry_reason == Some(RetryReason::StatementOutdated)
     }
 
     /// The function of PostgreSQL that reports this, where drivers know the error by it: they prepare
     /// the statement anew and run it again.
     pub fn routine(&self) -> Option<&'static str> {
-        let plan_changed =
-            self.state == SqlState::FeatureNotSupported && self.message == PLAN_CHANGED;
+        let plan_changed = self.retry_reason == Some(RetryReason::PlanChanged);
         plan_changed.then_some("RevalidateCachedQuery")
     }
 
     /// Returns an `internal_error` (XX000), which reports a violated invariant without panicking.
     pub fn internal(message: impl Into<String>) -> SqlError {
         SqlError::new(SqlState::InternalError, message)
+    }
+
+    fn with_retry_reason(mut self, reason: RetryReason) -> SqlError {
+        self.retry_reason = Some(reason);
+        self
+    }
+
+    /// Records the name of the function that could not be resolved.
+    #[must_use]
+    pub fn with_undefined_function(mut self, name: &str) -> SqlError {
+        self.fields.undefined_function = Some(name.to_owned());
+        self
     }
 
     #[must_use]

@@ -144,7 +144,7 @@ pub fn no_function(name: &str, args: &[SqlType]) -> SqlError {
         return SqlError::unsupported(format_args!("function {name}()"));
     }
     let message = format!("function {} does not exist", signature(name, args));
-    SqlError::new(SqlState::UndefinedFunction, message).with_hint(
+    SqlError::new(SqlState::UndefinedFunction, message).with_undefined_function(name).with_hint(
         "No function matches the given name and argument types. You might need to add explicit \
          type casts.",
     )

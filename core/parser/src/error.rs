@@ -62,11 +62,12 @@ pub fn from_parser(
 pub fn from_tokenizer(source: &Source<'_>, error: &TokenizerError) -> SqlError {
     let what = tokenizer_words(&error.message);
     let near = source.text().get(source.byte(error.location)..).unwrap_or("");
-    let near = if what == "syntax error" {
+    let near = if what.is_none() {
         near.get(..near.chars().next().map_or(0, char::len_utf8)).unwrap_or("")
     } else {
         near
     };
+    let what = what.unwrap_or("syntax error");
     let result = if near.is_empty() {
         SqlError::new(SqlState::SyntaxError, format!("{what} at end of input"))
     } else {
@@ -78,18 +79,18 @@ pub fn from_tokenizer(source: &Source<'_>, error: &TokenizerError) -> SqlError {
     }
 }
 
-fn tokenizer_words(message: &str) -> &'static str {
+fn tokenizer_words(message: &str) -> Option<&'static str> {
     let has = |part: &str| message.contains(part);
     if has("close delimiter") {
-        "unterminated quoted identifier"
+        Some("unterminated quoted identifier")
     } else if has("dollar") {
-        "unterminated dollar-quoted string"
+        Some("unterminated dollar-quoted string")
     } else if has("comment") {
-        "unterminated /* comment"
+        Some("unterminated /* comment")
     } else if has("nterminated") {
-        "unterminated quoted string"
+        Some("unterminated quoted string")
     } else {
-        "syntax error"
+        None
     }
 }
 

@@ -3,7 +3,7 @@
 use basalt_base::{ConnId, OpId};
 use bytes::Bytes;
 
-use super::disk::DiskOp;
+use super::disk::{DiskError, DiskOp};
 use super::event::PeerAddr;
 use super::time::Mono;
 
@@ -26,9 +26,12 @@ pub enum StopReason {
     Expelled,
     /// A disk operation failed. The disk's contents are now unknown, so no further writes may be
     /// acknowledged.
-    DiskFailed(String),
+    DiskFailed(DiskError),
     /// The data on disk is unusable. The text tells the operator what to do.
     Unusable(String),
+    /// The data on disk is unusable, but the instance can rejoin its cluster if it is restarted with
+    /// the address of a peer. The text is for the operator.
+    NeedsPeer(String),
     /// Acknowledged log entries are missing from the disk. The loss has been recorded on disk, so
     /// the instance rejoins under a new identity when it restarts.
     LostEntries(String),

@@ -35,6 +35,12 @@ impl Demand {
             Demand::Delete => 95,
         }
     }
+
+    /// Returns the end of the detail of the 53200 error for this demand. The simulator's clients see
+    /// only protocol messages, and use it to tell which threshold was exceeded.
+    pub fn detail_suffix(self) -> String {
+        format!("more exceed {} %", self.percent())
+    }
 }
 
 /// An instance is nearly full when its room for growth is below 1/64 of its memory limit.
@@ -83,8 +89,7 @@ impl MemoryUse {
         let detail = if fragmented {
             format!("The process takes {resident} bytes, {held} of them in use, of {limit}.")
         } else {
-            let percent = demand.percent();
-            format!("{held} of {limit} bytes are in use; {extra} more exceed {percent} %")
+            format!("{held} of {limit} bytes are in use; {extra} {}", demand.detail_suffix())
         };
         Err(SqlError::new(SqlState::OutOfMemory, "out of memory")
             .with_detail(detail)

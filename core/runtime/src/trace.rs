@@ -204,10 +204,11 @@ impl Trace {
         let (tag, text) = match reason {
             StopReason::Shutdown => (0, ""),
             StopReason::Expelled => (1, ""),
-            StopReason::DiskFailed(text) => (2, text.as_str()),
+            StopReason::DiskFailed(error) => (2, error.message.as_str()),
             StopReason::Unusable(text) => (3, text.as_str()),
             StopReason::Refused(text) => (4, text.as_str()),
             StopReason::LostEntries(text) => (5, text.as_str()),
+            StopReason::NeedsPeer(text) => (6, text.as_str()),
         };
         self.number(tag);
         self.bytes(text.as_bytes());

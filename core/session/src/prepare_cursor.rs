@@ -171,8 +171,12 @@ impl<E: Engine> Conversation<E> {
         }
         let mut params = Vec::with_capacity(expected);
         for (at, (text, ty)) in arguments.iter().zip(&prepared.params).enumerate() {
-            let value = self.value_of(text, *ty).await;
-            params.push(value.map_err(|error| not_coerced(error, at + 1, *ty))?);
+            let value = self.parameter_value(text, at + 1, *ty).await;
+            params.push(value.map_err(|mut error| {
+                // The position refers to a generated query, not to the client's statement.
+                error.fields.position = None;
+                error
+            })?);
         }
         let prepared = match explain {
             Some(explain) => {
@@ -184,24 +188,34 @@ impl<E: Engine> Conversation<E> {
         let execution = execution(&self.context, &self.settings, &prepared, &params, formats);
         execution::run(&mut self.client, &*self.engine, execution, Rows::Reply).await
     }
+
+    /// Evaluates `text`, an argument of `EXECUTE`, as parameter `number` (1-based) of type `ty`.
+    ///
+    /// # Errors
+    /// `42804` if the argument cannot be cast to `ty`, and any error of the expression itself.
+    async fn parameter_value(
+        &mut self,
+        text: &str,
+        number: usize,
+        ty: SqlType,
+    ) -> SqlResult<Datum> {
+        let error = match self.value_of(text, ty).await {
+            Err(error) if error.state == SqlState::CannotCoerce => error,
+            result => return result,
+        };
+        // Planning the bare argument finds its type, or fails if the invalid cast is inside it.
+        let argument = self.plan(&format!("SELECT ({text})"), &[]).await?;
+        let Some([column]) = argument.columns.as_deref() else { return Err(error) };
+        let (from, expected) = (column.ty.info().sql_name, ty.info().sql_name);
+        let message = format!(
+            "parameter ${number} of type {from} cannot be coerced to the expected type {expected}"
+        );
+        Err(SqlError::new(SqlState::DatatypeMismatch, message)
+            .with_hint("You will need to rewrite or cast the expression."))
+    }
 }
 
 /// Returns the given byte range of a statement's text.
 fn part<'p>(prepared: &'p Prepared, place: &Range<usize>) -> &'p str {
     prepared.text.get(place.clone()).unwrap_or_default()
-}
-
-/// Rewrites a cast error for argument `number` of `EXECUTE` in PostgreSQL's wording for parameters.
-fn not_coerced(mut error: SqlError, number: usize, ty: SqlType) -> SqlError {
-    error.fields.position = None;
-    let types = error.message.strip_prefix("cannot cast type ").and_then(|m| m.split_once(" to "));
-    let Some((from, _)) = types.filter(|_| error.state == SqlState::CannotCoerce) else {
-        return error;
-    };
-    let expected = ty.info().sql_name;
-    let message = format!(
-        "parameter ${number} of type {from} cannot be coerced to the expected type {expected}"
-    );
-    SqlError::new(SqlState::DatatypeMismatch, message)
-        .with_hint("You will need to rewrite or cast the expression.")
 }

@@ -55,7 +55,7 @@ const ASIDE_DIR: &str = "damaged";
 pub async fn boot(me: Shared) {
     if let Err(failure) = start(&me).await {
         let reason = match failure {
-            Failure::Disk(error) => StopReason::DiskFailed(error.message),
+            Failure::Disk(error) => StopReason::DiskFailed(error),
             Failure::Stop(reason) => reason,
             Failure::Damaged(why) => StopReason::Unusable(why),
         };
@@ -81,7 +81,7 @@ async fn start(me: &Shared) -> Result<(), Failure> {
             let identity = match founds_cluster(me) {
                 // The identity was lost, but the old cluster may still be running.
                 true if me.borrow().members.had_others() => {
-                    return Err(Failure::Stop(StopReason::Unusable(NOBODY_TO_ASK.into())));
+                    return Err(Failure::Stop(StopReason::NeedsPeer(NOBODY_TO_ASK.into())));
                 }
                 true => found_cluster(me),
                 false => join(me, joining_uuid(me, &disk).await?, None).await?,
@@ -103,6 +103,9 @@ async fn start(me: &Shared) -> Result<(), Failure> {
         }
         Err(Failure::Damaged(why)) => {
             let hint = me.borrow().members.why_nobody_is_asked();
+            if me.borrow().members.needs_peer() {
+                return Err(Failure::Stop(StopReason::NeedsPeer(format!("{why}{hint}"))));
+            }
             return Err(Failure::Damaged(format!("{why}{hint}")));
         }
         Err(failure) => return Err(failure),
@@ -196,7 +199,7 @@ async fn end_as_lost(me: Shared, why: String) {
     let noted = atomic_file::write(&disk, identity::LOST_FILE, why.clone().into()).await;
     let reason = match noted {
         Ok(()) => StopReason::LostEntries(why),
-        Err(error) => StopReason::DiskFailed(error.message),
+        Err(error) => StopReason::DiskFailed(error),
     };
     me.borrow_mut().stop(reason);
 }

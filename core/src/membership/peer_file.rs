@@ -116,6 +116,15 @@ impl Remembered {
         }
     }
 
+    /// Returns whether an instance with unusable data could rejoin if it were given a peer address.
+    pub fn needs_peer(&self) -> bool {
+        match &self.file {
+            Found::Nothing => false,
+            Found::Members(members) => !members.addresses.is_empty(),
+            Found::Unreadable => true,
+        }
+    }
+
     /// Clears the addresses, so that none of them is contacted.
     pub fn forget(&mut self) {
         self.addresses.clear();

@@ -223,7 +223,7 @@ fn a_list_of_members_of_another_cluster_tells_nothing() {
 fn asks_for_a_peer(world: &World) {
     let stopped = world.nodes[0].stopped.as_ref();
     assert!(
-        matches!(stopped, Some(StopReason::Unusable(why)) if why.contains("--peer")),
+        matches!(stopped, Some(StopReason::NeedsPeer(why)) if why.contains("--peer")),
         "{stopped:?}"
     );
 }

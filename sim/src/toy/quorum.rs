@@ -19,8 +19,8 @@ use std::time::Duration;
 use basalt_core::base::codec::{CodecResult, Reader, Writer};
 use basalt_core::base::{ConnId, OpId};
 use basalt_core::runtime::{
-    DiskOk, DiskOp, DiskResult, Effect, Effects, Event, FileId, Lane, Mono, Now, OpenMode,
-    PeerAddr, StopReason, Sync, Traced,
+    DiskError, DiskErrorKind, DiskOk, DiskOp, DiskResult, Effect, Effects, Event, FileId, Lane,
+    Mono, Now, OpenMode, PeerAddr, StopReason, Sync, Traced,
 };
 use bytes::Bytes;
 
@@ -260,7 +260,7 @@ impl Quorum {
         let ok = match result {
             Ok(ok) => ok,
             Err(error) => {
-                effects.push(Effect::Stop(StopReason::DiskFailed(error.message)));
+                effects.push(Effect::Stop(StopReason::DiskFailed(error)));
                 return;
             }
         };
@@ -284,7 +284,8 @@ impl Quorum {
             (State::Reading, DiskOk::Read(bytes)) => {
                 self.recover(&bytes);
                 if self.is_restarted && self.has_bug("toy-stops-after-restart") {
-                    let why = "planted: an old log".to_owned();
+                    let message = "planted: an old log".to_owned();
+                    let why = DiskError { kind: DiskErrorKind::Io, message };
                     effects.push(Effect::Stop(StopReason::DiskFailed(why)));
                 }
             }

@@ -24,6 +24,7 @@ use std::sync::LazyLock;
 use basalt_core::pgwire::client::{
     self, BindRequest, Client as PgClient, ClientEvent, Login, Reply, ServerError,
 };
+use basalt_core::storage::Demand;
 use bytes::{Bytes, BytesMut};
 
 use super::bulk::{self, BulkBlock};
@@ -664,14 +665,11 @@ fn has_no_room(request: Request, error: &ServerError, tight: Tight) -> bool {
         Request::Setup(_) => tight == Tight::Unconfirmed && error.code() == "53200",
         Request::Op(op) if tight == Tight::Rows && op.deletes() => {
             let detail = error.fields.get(&b'D').map_or("", String::as_str);
-            error.code() == "53200" && detail.ends_with(DELETES_STOP)
+            error.code() == "53200" && detail.ends_with(&Demand::Delete.detail_suffix())
         }
         Request::Op(op) => tight.refuses(op, error.code()),
     }
 }
-
-/// The end of the error detail with which an instance rejects a delete for lack of memory.
-const DELETES_STOP: &str = "more exceed 95 %";
 
 /// Classifies an error as a definite failure or an unknown outcome. Returns `Err` if the request
 /// cannot legitimately cause this error.

@@ -1,6 +1,6 @@
 //! The process lifecycle: boot, crash, voluntary stop and restart.
 
-use basalt_core::runtime::{Event, PeerAddr, StopReason};
+use basalt_core::runtime::{DiskErrorKind, Event, PeerAddr, StopReason};
 
 use super::host::Process;
 use super::{Happening, World};
@@ -89,7 +89,7 @@ impl<N: Node> World<'_, N> {
                 let name = machine.identity.name.clone();
                 self.fail(Check::Acks, format!("{name} stopped without a fault: {reason:?}"));
             }
-            StopReason::Unusable(text) if !machine.is_damaged => {
+            StopReason::Unusable(text) | StopReason::NeedsPeer(text) if !machine.is_damaged => {
                 let name = machine.identity.name.clone();
                 self.fail(Check::Acks, format!("{name} rejected an undamaged disk: {text}"));
             }
@@ -98,7 +98,7 @@ impl<N: Node> World<'_, N> {
                 self.fail(Check::Acks, format!("{name} lost entries on an undamaged disk: {text}"));
             }
             // Follow the error's advice, as an operator would, and restart with a peer list.
-            StopReason::Unusable(text) if text.contains("--peer") => {
+            StopReason::NeedsPeer(_) => {
                 machine.identity.may_bootstrap = false;
                 let at_ns = self.now_ns + SUPERVISOR_NS;
                 self.queue.push(at_ns, Happening::Restart { host, incarnation });
@@ -125,13 +125,14 @@ impl<N: Node> World<'_, N> {
         match reason {
             // An instance that has started its groups tolerates a full disk for some seconds,
             // measured by its own clock.
-            StopReason::DiskFailed(text) if text.contains("no space left") && has_groups => faults
-                .any(|fault| {
+            StopReason::DiskFailed(error) if error.kind == DiskErrorKind::NoSpace && has_groups => {
+                faults.any(|fault| {
                     let is_long = fault.for_ms.is_none_or(|length| length > LONG_FULL_MS)
                         || !self.heals(host);
                     let lasts = fault.kind == Kind::DiskFull && is_long;
                     (lasts || fault.kind == Kind::MonoJump) && fault.nodes.contains(&host)
-                }),
+                })
+            }
             StopReason::DiskFailed(_) => faults.any(|fault| {
                 matches!(fault.kind.area(), Area::Disk | Area::Files) && fault.nodes.contains(&host)
             }),
@@ -154,6 +155,8 @@ impl<N: Node> World<'_, N> {
 
 #[cfg(test)]
 mod tests {
+    use basalt_core::seam::DiskError;
+
     use super::*;
     use crate::plan::Fault;
     use crate::run::subject;
@@ -170,7 +173,8 @@ mod tests {
             let plan = crate::plan::Plan { faults, ..plan.clone() };
             World::<Quorum>::new(&plan, None).explains_stop(0, reason)
         };
-        let failed = StopReason::DiskFailed("no space".to_owned());
+        let error = DiskError { kind: DiskErrorKind::Io, message: "I/O error".to_owned() };
+        let failed = StopReason::DiskFailed(error);
         assert!(explains(Kind::DiskFull, &[1, 0], &failed));
         assert!(!explains(Kind::DiskFull, &[1], &failed), "another instance's disk");
         assert!(!explains(Kind::ProcessKill, &[0], &failed));

@@ -33,6 +33,8 @@ use crate::catalog::{Access, kind_word};
 
 /// The maximum number of dependent objects listed in a message. The rest are only counted.
 const DEPENDENTS_SHOWN: usize = 100;
+/// How PostgreSQL's messages refer to the targets of a statement that drops more than one object.
+const SEVERAL_OBJECTS: &str = "desired object(s)";
 
 /// An object that depends on a dropped object, as described in error details and notices.
 struct Dependent {
@@ -82,7 +84,7 @@ impl<'a> Resolver<'a> {
         }
         let what = match dropped.as_slice() {
             [one] => shown(one),
-            _ => "desired object(s)".into(),
+            _ => SEVERAL_OBJECTS.into(),
         };
         let gone = Gone { relations: dropped, ..Gone::default() };
         self.drop_with_dependents(gone, &what, request.cascade, Vec::new())
@@ -104,7 +106,7 @@ impl<'a> Resolver<'a> {
         }
         let what = match functions.as_slice() {
             [one] => format!("function {}", one.signature()),
-            _ => "desired object(s)".into(),
+            _ => SEVERAL_OBJECTS.into(),
         };
         let gone = Gone { functions, ..Gone::default() };
         Ok(SchemaOp::of(self.drop_with_dependents(gone, &what, cascade, Vec::new())?))
@@ -437,7 +439,7 @@ impl<'a> Resolver<'a> {
             dropped.iter().flat_map(|schema| catalog.tables.in_schema(&schema.name)).collect();
         let what = match dropped.as_slice() {
             [one] => format!("schema {}", one.name),
-            _ => "desired object(s)".into(),
+            _ => SEVERAL_OBJECTS.into(),
         };
         // An owned sequence is part of its table and is not listed as a separate dependent.
         let stands_alone =
@@ -480,7 +482,7 @@ impl<'a> Resolver<'a> {
         }
         let what = match dropped.as_slice() {
             [one] => format!("type {}", one.name()),
-            _ => "desired object(s)".into(),
+            _ => SEVERAL_OBJECTS.into(),
         };
         let gone = Gone { types: dropped, ..Gone::default() };
         self.drop_with_dependents(gone, &what, request.cascade, Vec::new())
@@ -576,7 +578,7 @@ pub(super) fn shown(table: &TableDef) -> String {
 
 /// Returns the 2BP01 error that lists the dependent objects that block a drop.
 fn still_needed(what: &str, dependents: &[Dependent]) -> SqlError {
-    let pronoun = if what == "desired object(s)" { "them" } else { "it" };
+    let pronoun = if what == SEVERAL_OBJECTS { "them" } else { "it" };
     let message = format!("cannot drop {what} because other objects depend on {pronoun}");
     let line = |dependent: &Dependent| format!("{} depends on {}", dependent.what, dependent.on);
     SqlError::new(SqlState::DependentObjectsStillExist, message)

@@ -61,11 +61,10 @@ fn numbers(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
     let (mut next, stop) = (numeric(args, 0)?.clone(), numeric(args, 1)?);
     let (one, zero) = (Numeric::from_i128(1), Numeric::from_i128(0));
     let step = if args.len() > 2 { numeric(args, 2)? } else { &one };
-    let bounds = [("start", &next), ("stop", stop), ("step size", step)];
+    let bounds = [("start value", &next), ("stop value", stop), ("step size", step)];
     if let Some((name, bound)) = bounds.into_iter().find(|(_, bound)| !bound.is_finite()) {
         let what = if bound.to_string() == "NaN" { "NaN" } else { "infinity" };
-        let verb = if name == "step size" { "" } else { " value" };
-        return Err(invalid_parameter(format!("{name}{verb} cannot be {what}")));
+        return Err(invalid_parameter(format!("{name} cannot be {what}")));
     }
     if *step == zero {
         return no_step();

@@ -207,9 +207,11 @@ impl<'q> Arguments<'q> {
             .map(|(name, ty)| name.map_or_else(|| ty.to_owned(), |name| format!("{name} => {ty}")))
             .collect();
         let message = format!("function {function}({}) does not exist", shown.join(", "));
-        SqlError::new(SqlState::UndefinedFunction, message).with_hint(
-            "No function matches the given name and argument types. You might need to add \
+        SqlError::new(SqlState::UndefinedFunction, message)
+            .with_undefined_function(function)
+            .with_hint(
+                "No function matches the given name and argument types. You might need to add \
              explicit type casts.",
-        )
+            )
     }
 }

@@ -517,8 +517,7 @@ impl Binder<'_> {
         self.subqueries.truncate(subqueries);
         (self.touches, self.view_owner) = (touches, owner);
         checked.map_err(|error| {
-            let own = format!("function {}(", def.name);
-            if error.state == SqlState::UndefinedFunction && error.message.starts_with(&own) {
+            if error.fields.undefined_function.as_ref() == Some(&def.name) {
                 return SqlError::unsupported("a function that calls itself");
             }
             error
