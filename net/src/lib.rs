@@ -27,7 +27,7 @@
 
 mod affinity;
 pub mod clients;
-mod core_instance;
+mod instance_adapter;
 pub mod counters;
 pub mod disk;
 pub mod doorbell;

@@ -9,7 +9,7 @@ use basalt_types::SqlType;
 use basalt_types::schema::ColumnIndex;
 
 use super::ExecContext;
-use super::join::columns::ColumnJoining;
+use crate::join::vectorized::ColumnJoining;
 use super::operator::Row;
 use super::scan::TableScanning;
 use crate::vectorized::Batch;

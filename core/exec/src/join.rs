@@ -4,7 +4,7 @@
 //! vectorized hash join, and a sort-merge fallback for a build side that does not fit in memory.
 
 mod build_side;
-pub mod columns;
+pub mod vectorized;
 mod matcher;
 mod sort_merge;
 

@@ -16,7 +16,7 @@ use super::engine::Engine;
 use super::execution::{self, Rows, complete};
 use super::planning::Patience;
 use super::rows::{ResultFormats, may_have_text};
-use super::text;
+use crate::query_text;
 use crate::message_loop::{Conversation, execution};
 use crate::portal::{Portal, PortalState};
 use crate::utility;
@@ -29,7 +29,7 @@ impl<E: Engine> Conversation<E> {
         if name.is_empty() {
             self.statements.remove("");
         }
-        let prepared = match text::only_statement(sql)? {
+        let prepared = match query_text::only_statement(sql)? {
             None => None,
             Some(range) => {
                 self.check_text(&sql[range.clone()])?;

@@ -62,10 +62,10 @@ pub mod sequences;
 pub mod sessions;
 pub mod settings;
 mod simple_query;
-mod temporary;
+mod temporary_tables;
 #[cfg(test)]
 mod tests;
-mod text;
+mod query_text;
 mod transaction_block;
 mod utility;
 

@@ -26,7 +26,7 @@ use super::execution::{self, Execution};
 use super::planning::check_populated;
 use super::rows::ResultFormats;
 use super::settings::{self, Fixed, Settings};
-use super::temporary::Temporary;
+use crate::temporary_tables::Temporary;
 use crate::ddl::undo_log::Step;
 use crate::fairness::Share;
 use crate::lifecycle::LoggedIn;

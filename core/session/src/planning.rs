@@ -10,7 +10,7 @@ use basalt_runtime::Mono;
 use basalt_types::{Datum, SqlType};
 
 use super::engine::{Engine, SessionContext, depends_on_schema};
-use super::temporary;
+use crate::temporary_tables;
 use crate::message_loop::Conversation;
 
 impl<E: Engine> Conversation<E> {
@@ -35,7 +35,7 @@ impl<E: Engine> Conversation<E> {
         types: &[SqlType],
     ) -> SqlResult<Arc<Prepared>> {
         let prepared = self.plan(sql, types).await?;
-        if temporary::made_by(&prepared).is_none() || self.temporary.schema().is_some() {
+        if temporary_tables::made_by(&prepared).is_none() || self.temporary.schema().is_some() {
             return Ok(prepared);
         }
         self.open_temporary().await?;

@@ -13,7 +13,7 @@ use super::engine::{Engine, Tag};
 use super::execution::{self, Rows, complete};
 use super::planning::Patience;
 use super::rows::ResultFormats;
-use super::text::{self, Text};
+use crate::query_text::{self, Text};
 use crate::ddl::undo_log::BeforeChange;
 use crate::message_loop::{Conversation, execution};
 
@@ -34,7 +34,7 @@ impl<E: Engine> Conversation<E> {
     /// Executes the statements of a query string. As in PostgreSQL, the whole string is parsed
     /// first, so that nothing runs if it has a syntax error.
     async fn batch(&mut self, sql: &str) -> SqlResult<()> {
-        let pieces = match text::statements(sql)? {
+        let pieces = match query_text::statements(sql)? {
             Text::One(Some(range)) => {
                 self.take_turn(range.len()).await?;
                 return self.run_part(sql, range, true).await;
@@ -47,7 +47,7 @@ impl<E: Engine> Conversation<E> {
         };
         for piece in pieces {
             self.take_turn(piece.range.len()).await?;
-            text::check(sql, piece)?;
+            query_text::check(sql, piece)?;
         }
         let mut pieces = pieces.peekable();
         if pieces.peek().is_none() {

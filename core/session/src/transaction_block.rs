@@ -41,7 +41,7 @@ use super::execution::{self, Rows};
 use super::output::outcome_unknown;
 use super::rows::ResultFormats;
 use super::settings::Given;
-use super::temporary;
+use crate::temporary_tables;
 use crate::ddl::own_ddl::{Definitions, Refusal, refusal};
 use crate::ddl::undo_log::{Step, written_before_undo};
 use crate::listen_notify::{self, Said};
@@ -372,7 +372,7 @@ impl<E: Engine> Conversation<E> {
                 }
                 // ROLLBACK drops newly created tables, which also undoes any later changes to them.
                 let is_new = |table: &TableId| block.is_new(*table);
-                let is_undone = temporary::made_by(prepared).is_some()
+                let is_undone = temporary_tables::made_by(prepared).is_some()
                     || can_undo
                     || (!alters.is_empty() && alters.iter().all(is_new));
                 if !is_undone {

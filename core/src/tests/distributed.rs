@@ -10,7 +10,7 @@ use basalt_session::Transaction;
 use basalt_shard::txn::ledger::Record;
 use basalt_types::{Datum, SqlType};
 
-use super::buckets::give;
+use super::rebalance::give;
 use super::*;
 use crate::rpc::message::{Lookup, LookupKind, PartRequest, ResponseKind};
 use crate::rpc::pending::Answer;

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::buckets::part_of;
+use super::rebalance::part_of;
 use super::distributed::{accounts_of, bucket_of, move_bucket, one_of_each, sets};
 use super::transactions::play;
 use super::*;

@@ -163,18 +163,18 @@ fn queries_over_replica_sets_script() {
         ("temporary.txt", include_str!("scripts/temporary.txt")),
         ("generated.txt", include_str!("scripts/generated.txt")),
         ("indexes.txt", include_str!("scripts/indexes.txt")),
-        ("undone.txt", include_str!("scripts/undone.txt")),
-        ("undone_drops.txt", include_str!("scripts/undone_drops.txt")),
+        ("ddl_rollback.txt", include_str!("scripts/ddl_rollback.txt")),
+        ("drop_rollback.txt", include_str!("scripts/drop_rollback.txt")),
         ("migrations.txt", include_str!("scripts/migrations.txt")),
-        ("migrations_refused.txt", include_str!("scripts/migrations_refused.txt")),
+        ("migrations_rejected.txt", include_str!("scripts/migrations_rejected.txt")),
         ("alter_keys.txt", include_str!("scripts/alter_keys.txt")),
         ("alter_domains.txt", include_str!("scripts/alter_domains.txt")),
         ("functions.txt", include_str!("scripts/functions.txt")),
         ("composites.txt", include_str!("scripts/composites.txt")),
-        ("first_rows.txt", include_str!("scripts/first_rows.txt")),
+        ("limit_pushdown.txt", include_str!("scripts/limit_pushdown.txt")),
         ("access_paths.txt", include_str!("scripts/access_paths.txt")),
-        ("unneeded_subqueries.txt", include_str!("scripts/unneeded_subqueries.txt")),
-        ("late.txt", include_str!("scripts/late.txt")),
+        ("subquery_short_circuit.txt", include_str!("scripts/subquery_short_circuit.txt")),
+        ("late_evaluation.txt", include_str!("scripts/late_evaluation.txt")),
     ] {
         session.run("drop schema public cascade");
         session.run("create schema public");
@@ -185,8 +185,8 @@ fn queries_over_replica_sets_script() {
 #[test]
 fn explain_over_replica_sets_script() {
     let mut session = Session::in_world(distributed::sets(2));
-    let script = include_str!("scripts/explain_spread.txt");
-    golden::check_rows("explain_spread.txt", script, |statement| session.run(statement));
+    let script = include_str!("scripts/explain_distributed.txt");
+    golden::check_rows("explain_distributed.txt", script, |statement| session.run(statement));
 }
 
 #[test]
@@ -354,12 +354,12 @@ fn indexes_script() {
 
 #[test]
 fn unneeded_subqueries_script() {
-    check("unneeded_subqueries.txt", include_str!("scripts/unneeded_subqueries.txt"));
+    check("subquery_short_circuit.txt", include_str!("scripts/subquery_short_circuit.txt"));
 }
 
 #[test]
 fn late_evaluation_script() {
-    check("late.txt", include_str!("scripts/late.txt"));
+    check("late_evaluation.txt", include_str!("scripts/late_evaluation.txt"));
 }
 
 #[test]
@@ -369,7 +369,7 @@ fn access_paths_script() {
 
 #[test]
 fn first_rows_script() {
-    check("first_rows.txt", include_str!("scripts/first_rows.txt"));
+    check("limit_pushdown.txt", include_str!("scripts/limit_pushdown.txt"));
 }
 
 #[test]
@@ -419,12 +419,12 @@ fn deferred_keys_script() {
 
 #[test]
 fn undone_script() {
-    check("undone.txt", include_str!("scripts/undone.txt"));
+    check("ddl_rollback.txt", include_str!("scripts/ddl_rollback.txt"));
 }
 
 #[test]
 fn undone_drops_script() {
-    check("undone_drops.txt", include_str!("scripts/undone_drops.txt"));
+    check("drop_rollback.txt", include_str!("scripts/drop_rollback.txt"));
 }
 
 #[test]
@@ -434,7 +434,7 @@ fn migrations_script() {
 
 #[test]
 fn migrations_refused_script() {
-    check("migrations_refused.txt", include_str!("scripts/migrations_refused.txt"));
+    check("migrations_rejected.txt", include_str!("scripts/migrations_rejected.txt"));
 }
 
 #[test]
@@ -499,12 +499,12 @@ fn inet_script() {
 
 #[test]
 fn parts_script() {
-    check("parts.txt", include_str!("scripts/parts.txt"));
+    check("field_assignment.txt", include_str!("scripts/field_assignment.txt"));
 }
 
 #[test]
 fn paths_script() {
-    check("paths.txt", include_str!("scripts/paths.txt"));
+    check("jsonpath.txt", include_str!("scripts/jsonpath.txt"));
 }
 
 #[test]
@@ -514,7 +514,7 @@ fn ranges_script() {
 
 #[test]
 fn listed_script() {
-    check("listed.txt", include_str!("scripts/listed.txt"));
+    check("catalog_stubs.txt", include_str!("scripts/catalog_stubs.txt"));
 }
 
 #[test]
@@ -524,5 +524,5 @@ fn roles_script() {
 
 #[test]
 fn view_changes_script() {
-    check("view_changes.txt", include_str!("scripts/view_changes.txt"));
+    check("view_dml.txt", include_str!("scripts/view_dml.txt"));
 }

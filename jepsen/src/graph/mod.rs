@@ -8,7 +8,7 @@ mod components;
 mod order;
 mod search;
 mod shorten;
-mod walk;
+mod bfs;
 
 pub(crate) use components::components;
 pub(crate) use search::{Component, FoundCycle, find_cycles};

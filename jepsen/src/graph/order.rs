@@ -14,7 +14,8 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use super::search::Component;
-use super::{Mask, walk::Start};
+use super::Mask;
+use super::bfs::Start;
 
 /// A total order over the nodes of one subcomponent. The buffers are reused across the
 /// subcomponents of a component.

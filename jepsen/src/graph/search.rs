@@ -27,7 +27,7 @@
 
 use super::order::Order;
 use super::shorten::shortened;
-use super::walk::{Scratch, Start, Walk};
+use super::bfs::{Scratch, Start, Walk};
 use super::{EdgeList, Graph, Mask, components};
 use crate::verdict::{CycleClass, EdgeReason, Family};
 

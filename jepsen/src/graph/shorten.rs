@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 
 use super::search::{Component, Rule, starts};
-use super::walk::{Scratch, Walk};
+use super::bfs::{Scratch, Walk};
 use super::{EdgeList, Graph};
 use crate::verdict::EdgeReason;
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::load::{Shade, charts};
+use super::load_chart::{Shade, charts};
 use super::{escaped, svg};
 use crate::history::{History, NEVER, Operation, OperationId, Outcome};
 use crate::verdict::Verdict;

@@ -3,12 +3,12 @@
 
 mod dot;
 mod html;
-mod load;
+mod load_chart;
 mod svg;
 
 pub use dot::dot;
 pub use html::{html, html_of_run};
-pub use load::Shade;
+pub use load_chart::Shade;
 pub use svg::svg;
 
 use crate::verdict::EdgeReason;

@@ -20,7 +20,7 @@ use super::cycles::cyclic_anomalies;
 use super::explain::{anomaly, tell};
 use super::is_repeated;
 use super::list_versions::ListVersions;
-use super::readers::relate;
+use super::anti_dependencies::relate;
 use super::writers::Writer;
 use crate::graph::EdgeList;
 use crate::history::{Atom, History, KeyId, OperationId, Outcome, PackedStep, StepKind};

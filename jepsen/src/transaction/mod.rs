@@ -19,7 +19,7 @@ mod explain;
 mod list_append;
 mod list_versions;
 mod long_fork;
-mod readers;
+mod anti_dependencies;
 mod realtime;
 mod rw_register;
 mod writers;

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use super::cycles::cyclic_anomalies;
 use super::explain::{anomaly, tell};
 use super::is_repeated;
-use super::readers::relate;
+use super::anti_dependencies::relate;
 use super::writers::{Writer, Writers};
 use crate::graph::EdgeList;
 use crate::history::{Atom, History, KeyId, OperationId, Outcome, PackedStep, StepKind};

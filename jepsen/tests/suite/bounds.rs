@@ -3,7 +3,7 @@
 use basalt_jepsen::history::{Atom, Outcome};
 use basalt_jepsen::{AnomalyKind, CheckOptions, Verdict, check_list_append, check_rw_register};
 
-use crate::story::{OwnedStep, Told, record};
+use crate::handwritten::{OwnedStep, Told, record};
 
 /// Returns 1,000 writes to one key and 1,000 copies of `read`, all concurrent.
 fn crowd(read: &OwnedStep, write: fn(Atom, Atom) -> OwnedStep) -> Vec<Told> {

@@ -11,7 +11,7 @@ use basalt_jepsen::{
     check_rw_register,
 };
 
-use crate::story::{OwnedStep, Told, record};
+use crate::handwritten::{OwnedStep, Told, record};
 
 pub struct Dice(pub u64);
 

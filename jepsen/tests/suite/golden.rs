@@ -11,7 +11,7 @@ use basalt_jepsen::{
     check_register, check_rw_register, render,
 };
 
-use crate::story::{parse, record};
+use crate::handwritten::{parse, record};
 
 type Check = fn(&History, &CheckOptions) -> Result<Verdict, CheckError>;
 

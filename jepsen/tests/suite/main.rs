@@ -9,4 +9,4 @@ mod command_line;
 mod engines;
 mod golden;
 mod metamorphic;
-mod story;
+mod handwritten;

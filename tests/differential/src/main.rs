@@ -11,7 +11,7 @@
 //! difference, and cases that shrink to the same shape are grouped. All cases are determined by the
 //! seed.
 
-mod change;
+mod dml;
 mod compare;
 mod connection;
 mod expression;

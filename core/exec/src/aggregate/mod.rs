@@ -8,7 +8,7 @@
 //! Input from table scans and hash joins is aggregated in vectorized batches where possible. Groups
 //! that do not fit in memory are spilled to disk.
 
-mod batch;
+mod vectorized;
 mod group_ids;
 mod groups;
 mod spill;
@@ -25,7 +25,7 @@ use super::batches::{BatchInput, Found};
 use super::key::group_key;
 use super::memory::HeldBytes;
 use super::operator::{BATCH_ROWS, Input, Operator, Row, open};
-use batch::BatchValues;
+use vectorized::BatchValues;
 use groups::{Group, Groups, counted_group, new_group};
 use spill::{Later, Merging};
 
@@ -84,7 +84,7 @@ impl<'p> Aggregation<'p> {
                 assert!(added.is_ok(), "adding a preallocated group cannot fail");
             }
         }
-        let batches = batch::takes(plan).then(|| BatchInput::open(&plan.input)).flatten();
+        let batches = vectorized::takes(plan).then(|| BatchInput::open(&plan.input)).flatten();
         let source = match batches {
             Some(input) => Source::Batches(Box::new(input), Vec::new().into_iter()),
             None => Source::Rows(Input::new(open(&plan.input))),

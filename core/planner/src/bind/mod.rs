@@ -54,7 +54,7 @@ mod sql_function;
 mod statement;
 mod subquery;
 mod table_as;
-mod temporary;
+mod temporary_tables;
 mod truncate;
 mod types;
 mod updatable_view;
@@ -71,7 +71,7 @@ pub use scope::Scope;
 pub use statement::{
     Bound, BoundChange, BoundConflict, BoundDelete, BoundInsert, BoundUpdate, Returning,
 };
-pub use temporary::{TEMPORARY_PREFIX, is_temporary};
+pub use temporary_tables::{TEMPORARY_PREFIX, is_temporary};
 
 use std::rc::Rc;
 

@@ -44,7 +44,7 @@ use crate::execution::{self, Rows};
 use crate::message_loop::{Conversation, execution};
 use crate::planning::Patience;
 use crate::rows::ResultFormats;
-use crate::temporary::first_row;
+use crate::temporary_tables::first_row;
 use crate::transaction_block::State;
 
 /// Table definitions, keyed by table ID.

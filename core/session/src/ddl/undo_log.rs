@@ -38,7 +38,7 @@ use super::undo_table::{self, Reversal, qualified};
 use crate::engine::{Engine, Notice};
 use crate::message_loop::Conversation;
 use crate::planning::Patience;
-use crate::temporary::drop_schema;
+use crate::temporary_tables::drop_schema;
 
 /// An entry in a block's undo log: a change that is already visible to other sessions, or a cleanup
 /// action for the end of the block.

@@ -1,6 +1,6 @@
 //! Builds a [`History`] from batches of parsed events by pairing invocations with completions.
 
-use super::shape::Shaper;
+use super::steps::Shaper;
 use super::{Atom, Batch, Dense, Event, EventType, History, OperationId, Outcome, ReadError};
 
 #[derive(Default)]

@@ -19,7 +19,7 @@ mod edn;
 mod json;
 mod parse;
 mod scan;
-mod shape;
+mod steps;
 
 use std::io::Read;
 use std::ops::Range;
